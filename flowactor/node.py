@@ -233,6 +233,8 @@ class Node:
     async def _serve(self, host: EventLoop | None) -> AsyncIterator[None]:
         if host is not None and host is not current_loop():
             self._observe.call = partial(current_loop().call, host)
+        elif host is None and not has_mock_clock():
+            self._observe.call_apart()
         self._resources.share()
         disk = self._world.disk(self.config.data)
         with ExitStack() as closing:

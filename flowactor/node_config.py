@@ -64,7 +64,7 @@ class NodeConfig:
         web: ``HOST:PORT`` of the dashboard; None serves none. Port 0 picks a free port.
         metrics: ``HOST:PORT`` of ``/metrics``, ``/health`` and ``/ready`` alone, which any machine
             may reach. The dashboard has them, too.
-        on_event: called synchronously with each event of the node (see
+        on_event: called with each event of the node, in order (see
             ``flowactor.observability``).
 
     A node whose data directory has been used before needs none of bootstrap, peers and join.

@@ -8,13 +8,12 @@ import logging
 import os
 import select
 import sys
-import threading
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from flowactor.limits import LOGGED_EVENTS_MAX, LOGGING_IDLE_SECONDS, OUTPUT_FLUSH_SECONDS
+from flowactor.limits import OUTPUT_FLUSH_SECONDS
+from flowactor.observability.background import BackgroundQueue
 from flowactor.observability.events import (
     AccountActed,
     AccountRefused,
@@ -106,6 +105,11 @@ class EventSink:
         self.call: Callable[[Observer, ObservedEvent], object] = _call
         self._count: Final = count
         self._log: Final = None if is_simulated else EventLog()
+        self._apart: Final = BackgroundQueue("flowactor events", self._tell, _warn_unheard)
+
+    def call_apart(self) -> None:
+        """Call ``on_event`` in a thread of its own from now on."""
+        self.call = lambda _, event: self._apart.put(event)
 
     def __call__(self, event: ObservedEvent) -> None:
         if self._log is not None:
@@ -117,12 +121,13 @@ class EventSink:
     def _tell(self, event: ObservedEvent) -> None:
         try:
             self.on_event(event)
-        except Exception:
+        except (Exception, SystemExit):
             # An error of the user's callback must not affect the node.
             _LOGGER.exception("on_event failed on %s", describe(event))
 
     def close(self) -> None:
-        """See ``EventLog.close``."""
+        """See ``BackgroundQueue.close``."""
+        self._apart.close()
         if self._log is not None:
             self._log.close()
 
@@ -131,62 +136,38 @@ def _call(function: Observer, event: ObservedEvent) -> None:
     function(event)
 
 
+def _warn_unheard(count: int) -> None:
+    _log(_record(logging.WARNING, f"on_event missed {count} events: it is too slow"))
+
+
 class EventLog:
-    """Logs events, each with the record's attribute ``event``. There is a thread only while there
-    are records.
-    """
+    """Logs events, each with the record's attribute ``event``."""
 
     def __init__(self) -> None:
-        self._waiting: Final[deque[logging.LogRecord]] = deque()
-        self._changed: Final = threading.Condition()
-        self._thread: threading.Thread | None = None
-        self._lost = 0
-        self._closed = False
+        self._records: Final = BackgroundQueue("flowactor log", _log, _warn_unlogged)
 
     def __call__(self, event: ObservedEvent) -> None:
         """Log the event if the logger is enabled for its level. Never blocks."""
         level = level_of(event)
         if _logger_of(event).isEnabledFor(level):
-            self._put(_record(level, event_text(event), event))
+            self._records.put(_record(level, event_text(event), event))
 
     def close(self) -> None:
-        """Wait until all records are handed over, but no longer than ``OUTPUT_FLUSH_SECONDS``."""
-        with self._changed:
-            self._closed = True
-            self._changed.notify()
-            thread = self._thread
-        if thread is not None:
-            thread.join(OUTPUT_FLUSH_SECONDS)
+        """See ``BackgroundQueue.close``."""
+        self._records.close()
 
-    def _put(self, record: logging.LogRecord) -> None:
-        with self._changed:
-            if len(self._waiting) >= LOGGED_EVENTS_MAX:
-                self._lost += 1
-                return
-            if self._lost:
-                text = f"{self._lost} events were not logged: the handlers of logging are too slow"
-                self._waiting.append(_record(logging.WARNING, text))
-                self._lost = 0
-            self._waiting.append(record)
-            self._changed.notify()
-            if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="flowactor log", daemon=True)
-                self._thread.start()
 
-    def _run(self) -> None:
-        while True:
-            with self._changed:
-                if not self._waiting and not self._closed:
-                    self._changed.wait(LOGGING_IDLE_SECONDS)
-                if not self._waiting:
-                    self._thread = None
-                    return
-                record = self._waiting.popleft()
-            logger = _logger_of(getattr(record, "event", None))
-            if logger.hasHandlers():
-                logger.handle(record)
-            elif record.levelno >= logging.WARNING and logging.lastResort is not None:
-                _print(record.getMessage())
+def _warn_unlogged(count: int) -> None:
+    text = f"{count} events were not logged: the handlers of logging are too slow"
+    _log(_record(logging.WARNING, text))
+
+
+def _log(record: logging.LogRecord) -> None:
+    logger = _logger_of(getattr(record, "event", None))
+    if logger.hasHandlers():
+        logger.handle(record)
+    elif record.levelno >= logging.WARNING and logging.lastResort is not None:
+        _print(record.getMessage())
 
 
 def _print(text: str) -> None:

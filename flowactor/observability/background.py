@@ -1,0 +1,70 @@
+"""Hands items to a function that may block, in a thread, so that the sender never waits."""
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from typing import Final, Generic, TypeVar
+
+from flowactor.limits import LOGGED_EVENTS_MAX, LOGGING_IDLE_SECONDS, OUTPUT_FLUSH_SECONDS
+
+__all__ = ["BackgroundQueue"]
+
+T = TypeVar("T")
+
+
+class BackgroundQueue(Generic[T]):
+    """Calls ``handle`` with each item, in order. There is a thread only while there are items.
+
+    Args:
+        name: of the thread.
+        handle: may block, but must not raise.
+        on_lost: called in the thread with the number of items that found the queue full, before
+            the first item that found room again.
+    """
+
+    def __init__(
+        self, name: str, handle: Callable[[T], None], on_lost: Callable[[int], None]
+    ) -> None:
+        self._name: Final = name
+        self._handle: Final = handle
+        self._on_lost: Final = on_lost
+        self._waiting: Final[deque[tuple[int, T]]] = deque()
+        self._changed: Final = threading.Condition()
+        self._thread: threading.Thread | None = None
+        self._lost = 0
+        self._closed = False
+
+    def put(self, item: T) -> None:
+        """Queue an item, or drop it if too many wait."""
+        with self._changed:
+            if len(self._waiting) >= LOGGED_EVENTS_MAX:
+                self._lost += 1
+                return
+            self._waiting.append((self._lost, item))
+            self._lost = 0
+            self._changed.notify()
+            if self._thread is None:
+                self._thread = threading.Thread(target=self._run, name=self._name, daemon=True)
+                self._thread.start()
+
+    def close(self) -> None:
+        """Wait until all items are handled, but no longer than ``OUTPUT_FLUSH_SECONDS``."""
+        with self._changed:
+            self._closed = True
+            self._changed.notify()
+            thread = self._thread
+        if thread is not None:
+            thread.join(OUTPUT_FLUSH_SECONDS)
+
+    def _run(self) -> None:
+        while True:
+            with self._changed:
+                if not self._waiting and not self._closed:
+                    self._changed.wait(LOGGING_IDLE_SECONDS)
+                if not self._waiting:
+                    self._thread = None
+                    return
+                lost, item = self._waiting.popleft()
+            if lost:
+                self._on_lost(lost)
+            self._handle(item)
