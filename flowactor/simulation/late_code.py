@@ -122,7 +122,7 @@ class _LateRun:
             answer = QueryAnswered(request.number, Unavailable("the code of the run is blocked"))
         elif not isinstance(request, Query) and self._side.blocks(self._run_id):
             self.close()
-            self._run, answer = None, Blocked("it blocks by chance", by_query=False)
+            self._run, answer = None, Blocked("it blocks by chance", counts=True)
             self._last_ns = self._side.agenda.now_ns + BLOCKED_NS
         else:
             answer = self._run.handle(ticket, request)

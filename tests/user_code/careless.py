@@ -13,6 +13,7 @@ import flowactor as fa
 from tests.processes.outside import Outside
 
 BLOCKED_SECONDS = 4.0
+RELEASED = threading.Event()
 
 
 def misbehave(how: str) -> None:
@@ -20,6 +21,8 @@ def misbehave(how: str) -> None:
     if how == "blocks":
         time.sleep(BLOCKED_SECONDS)
     while how == "loops":
+        pass
+    while how == "spins" and not RELEASED.is_set():
         pass
     while how == "resists":
         with suppress(BaseException):

@@ -76,6 +76,23 @@ async def test_endless_workflow_is_parked(node_of, events, how):
     assert not [event for event in events if isinstance(event, ActorFailed)]
 
 
+async def test_many_loops_hold_up_nobody(node_of, events):
+    """More runs loop than threads may compute. Others are served, and each of them goes on once its
+    loop ends.
+    """
+    careless.RELEASED.clear()
+    async with node_of(app, embedded=False) as node:
+        runs = [await node.client.start(Careless.run, "spins") for _ in range(12)]
+        with trio.fail_after(PATIENCE_SECONDS / 2):
+            await node.client.execute(Quick.run)
+        await assert_serves(node)
+        careless.RELEASED.set()
+        for run in runs:
+            await run.signal(Careless.go_on, "at once")
+            assert await run.result(timeout=PATIENCE_SECONDS) == "done"
+    assert not [event for event in events if isinstance(event, ActorFailed)]
+
+
 async def test_looping_run_can_be_terminated(node_of):
     """Signals, cancellation and termination are accepted while the code loops."""
     async with node_of(app, embedded=False) as node:

@@ -70,7 +70,7 @@ class CodeClient(Protocol):
     def on_diverged(self, mismatch: str) -> None:
         """The code disagrees with the committed history."""
 
-    def on_blocked(self, reason: str, *, by_query: bool) -> None:
+    def on_blocked(self, reason: str, *, counts: bool) -> None:
         """The code has blocked its thread, and was interrupted."""
 
     def wake(self) -> None:
@@ -229,7 +229,7 @@ class CodeSession:
             case Diverged():
                 self._client.on_diverged(answer.mismatch)
             case Blocked():
-                self._client.on_blocked(answer.reason, by_query=answer.by_query)
+                self._client.on_blocked(answer.reason, counts=answer.counts)
             case Crashed():
                 raise InterpreterCrashed(answer.error)
             case QueryAnswered():

@@ -311,13 +311,13 @@ class RunActor:
         self.diverged = mismatch
         self._observer(RunDiverged(self.run_id, self._workflow_id, mismatch))
 
-    def on_blocked(self, reason: str, *, by_query: bool) -> None:
+    def on_blocked(self, reason: str, *, counts: bool) -> None:
         """See ``CodeClient``. The next turn tries again, from the history. If this node only
         follows the run, it stops doing so.
         """
         self._discard_code()
-        self._blocked += not by_query
-        if not by_query and (not self.is_owner or self._blocked >= CODE_TRIES_MAX):
+        self._blocked += counts
+        if counts and (not self.is_owner or self._blocked >= CODE_TRIES_MAX):
             self._blocked = 0
             self.diverged = reason
 

@@ -183,11 +183,11 @@ class Blocked:
 
     Attributes:
         reason: names file and line.
-        by_query: it was the code of a query, and not of the workflow.
+        counts: as a try of the run. False for the code of a query, and for postponed code.
     """
 
     reason: str
-    by_query: bool
+    counts: bool
 
 
 @frozen

@@ -13,6 +13,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from itertools import count
 from queue import SimpleQueue
 from typing import Any, Final, Protocol, TypeVar, TypeVarTuple
@@ -236,11 +237,24 @@ class _ThreadRun:
         if isinstance(request, Query):
             failed = QueryFailed(f"query {request.name}: {reason}")
             self._on_answer(ticket, QueryAnswered(request.number, failed))
+        self._lose_code(ticket, reason, counts=not isinstance(request, Query))
+
+    def postpone(
+        self, item: tuple[Ticket, Request] | None, reason: str
+    ) -> Callable[[], None] | None:
+        """See ``Task``. Until the retry, the run looks as if its code were still at work."""
+        if item is None or self.answers_request(item):
+            self.give_up(item, reason)
+            return None
+        self._is_given_up = True
+        return partial(self._lose_code, item[0], reason, counts=False)
+
+    def _lose_code(self, ticket: Ticket, reason: str, *, counts: bool) -> None:
         for waiting in list(self._requests):
             if waiting is not None and isinstance(waiting[1], Query):
                 lost = Unavailable(f"the code of the run was busy: {reason}")
                 self._on_answer(waiting[0], QueryAnswered(waiting[1].number, lost))
-        self._on_answer(ticket, Blocked(reason, by_query=isinstance(request, Query)))
+        self._on_answer(ticket, Blocked(reason, counts))
 
     def _deliver(self, ticket: Ticket, answer: Answer) -> None:
         if not self._is_given_up:
@@ -297,6 +311,10 @@ class _Call:
     def give_up(self, item: None, reason: str) -> None:  # noqa: ARG002
         """See ``Task``."""
         self.outcome.fail(QueryFailed(reason))
+
+    def postpone(self, item: None, reason: str) -> None:
+        """See ``Task``."""
+        self.give_up(item, reason)
 
     def work(self, worker: _Worker) -> None:
         """Call the function."""

@@ -2,10 +2,14 @@
 
 The engine looks at the threads from outside. A loop in Python is interrupted by an exception. Code
 that waits in C cannot be: it is abandoned, and its thread ends when it returns.
+
+Each loop slows down all other threads. So only the oldest few go on. Others are postponed: they are
+interrupted at once, and tried again when there is room.
 """
 
 import ctypes
 import sys
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from threading import Thread, get_ident
@@ -20,6 +24,7 @@ from flowactor.limits import (
     BLOCKED_REPORT_SECONDS,
     CODE_CPU_SECONDS,
     CODE_DISPLACED_SECONDS,
+    CODE_LOOPS_MAX,
     CODE_REQUEST_SECONDS,
     CODE_SECONDS,
     CODE_THREADS_RUNNING_MAX,
@@ -43,6 +48,7 @@ _DISPLACED_NS: Final = round(CODE_DISPLACED_SECONDS * NANOSECONDS * 0.9)
 _PASSED_NS_MAX: Final = NANOSECONDS
 """More time between two looks does not count: the process may have been suspended."""
 _REQUEST_NS: Final = round(CODE_REQUEST_SECONDS * NANOSECONDS)
+_BLOCKED_NS: Final = round(BLOCKED_REPORT_SECONDS * NANOSECONDS)
 _CURE: Final = "Do such work in a step."
 
 
@@ -79,6 +85,9 @@ class Task(Protocol):
     def give_up(self, item: Any, reason: str) -> None:
         """It has run for too long. What its thread still answers does not count."""
 
+    def postpone(self, item: Any, reason: str) -> Callable[[], None] | None:
+        """It must make room. Return a function that has it tried again, or None if it failed."""
+
 
 @define(eq=False)
 class _Stay:
@@ -89,6 +98,7 @@ class _Stay:
         cpu_ns: the processor time of the thread at the last look.
         seen_ns: how long it has been seen at this work.
         spent_ns, used_ns: how long there was no progress, and the processor time of the thread.
+        idle_ns: how long it has not been seen to use a processor.
         is_running: it uses a processor.
     """
 
@@ -98,13 +108,17 @@ class _Stay:
     seen_ns: int = 0
     spent_ns: int = 0
     used_ns: int = 0
+    idle_ns: int = 0
     is_running: bool = False
     is_reported: bool = False
 
     def look(self, progress: int, cpu_ns: int, passed_ns: int) -> None:
         """Note that time has passed."""
         used_ns, self.cpu_ns = cpu_ns - self.cpu_ns, cpu_ns
-        self.is_running = used_ns > passed_ns * _RUNNING_SHARE
+        # Among many busy threads, one may get no turn between two looks.
+        has_run = used_ns > passed_ns * _RUNNING_SHARE
+        self.idle_ns = 0 if has_run else self.idle_ns + passed_ns
+        self.is_running = has_run or (self.is_running and self.idle_ns < _BLOCKED_NS // 2)
         self.seen_ns += passed_ns
         if progress != self.progress:
             self.progress, self.spent_ns, self.used_ns = progress, 0, 0
@@ -166,7 +180,9 @@ class CodeWatch:
         self._threads: Final[dict[Watched, None]] = {}
         self._places: Final[set[str]] = set()
         self._stirred: trio.Event | None = None
+        self._postponed: Final[deque[tuple[Task, Callable[[], None]]]] = deque()
         self._looked_ns = 0
+        self._retried_ns = 0
 
     def __len__(self) -> int:
         """The number of threads."""
@@ -205,14 +221,14 @@ class CodeWatch:
             while soon:
                 await trio.sleep(CODE_DISPLACED_SECONDS / 10)
                 soon = _SOON_LOOKS if self._look() else soon - 1
-            is_busy = any(thread.work for thread in self._threads)
+            is_busy = self._postponed or any(thread.work for thread in self._threads)
             looks_at_rest = 0 if is_busy else looks_at_rest + 1
 
     def _look(self) -> bool:
         """Look at all threads. Return True if one was displaced."""
         now_ns = self._clock.monotonic_ns()
         passed_ns, self._looked_ns = min(now_ns - self._looked_ns, _PASSED_NS_MAX), now_ns
-        running, displaced = 0, False
+        running, loops, displaced = 0, 0, False
         for thread in list(self._threads):
             turn, work = thread.turn, thread.work
             if work is None:
@@ -224,13 +240,53 @@ class CodeWatch:
                 thread.stay = _Stay(turn, task.progress, cpu_ns)
                 continue
             stay.look(task.progress, cpu_ns, passed_ns)
+            if stay.is_running and thread.given_up is not task:
+                if loops >= CODE_LOOPS_MAX and self._postpone(thread, stay, task, item):
+                    displaced = True
+                    continue
+                loops += stay.spent_ns >= _BLOCKED_NS
             running += stay.is_running
             if running <= CODE_THREADS_RUNNING_MAX and (
                 stay.seen_ns >= _DISPLACED_NS or not stay.is_running
             ):
                 displaced |= self._displace(thread)
             self._judge(thread, stay, task, item)
+        if running < CODE_LOOPS_MAX and now_ns - self._retried_ns >= _BLOCKED_NS:
+            self._retry_next(now_ns)
         return displaced
+
+    def _postpone(self, thread: Watched, stay: _Stay, task: Task, item: Any) -> bool:
+        """Interrupt the code if it is blocked, or at a line where other code was. Return True if
+        so. Without the second rule, each run of a faulty workflow would delay all others.
+        """
+        place = _place_of(thread)
+        if place is None or (stay.spent_ns < _BLOCKED_NS and place not in self._places):
+            return False
+        if not self._abandon(thread, stay, task):
+            return False
+        reason = f"{place} did not await anything, while other code kept the node busy. {_CURE}"
+        if (retry := task.postpone(item, reason)) is not None:
+            self._postponed.append((task, retry))
+        _interrupt(thread.thread)
+        return True
+
+    def _retry_next(self, now_ns: int) -> None:
+        while self._postponed:
+            task, retry = self._postponed.popleft()
+            if not task.is_closed:
+                self._retried_ns = now_ns
+                retry()
+                return
+
+    def _abandon(self, thread: Watched, stay: _Stay, task: Task) -> bool:
+        """Prepare to interrupt a thread. Return False if it has just ended this work: it may be at
+        the code of another run.
+        """
+        self._displace(thread)
+        if thread.turn != stay.turn:
+            return False
+        thread.given_up = task
+        return True
 
     def _judge(self, thread: Watched, stay: _Stay, task: Task, item: Any) -> None:
         """Report a blocked thread, and end its code after a while."""
@@ -239,28 +295,29 @@ class CodeWatch:
                 _interrupt(thread.thread)  # it has caught the exception, or cleans up
             return
         spent_ns, used_ns = stay.spent_ns, stay.used_ns
-        if spent_ns < BLOCKED_REPORT_SECONDS * NANOSECONDS:
+        if spent_ns < _BLOCKED_NS:
             return
         limit_ns = _REQUEST_NS if task.answers_request(item) else self._seconds_ns
         is_over = spent_ns >= limit_ns or used_ns >= self._cpu_ns or task.is_closed
         if stay.is_reported and not is_over:
             return
-        frame = sys._current_frames().get(thread.thread.ident or 0)  # noqa: SLF001  # there is no other way
-        if frame is None:
+        place, seconds = _place_of(thread), round(spent_ns / NANOSECONDS, 1)
+        if place is None:
             return
-        place, seconds = user_line(frame), round(spent_ns / NANOSECONDS, 1)
         if not stay.is_reported:
             stay.is_reported = True
             if place not in self._places:
                 self._places.add(place)
                 self._observer(WorkflowBlocked(RunId(task.run_id), place, seconds))
-        if is_over:
-            self._displace(thread)
-            if thread.turn != stay.turn:
-                return  # it has just ended, and may be at the code of another run
-            thread.given_up = task
+        if is_over and self._abandon(thread, stay, task):
             task.give_up(item, f"{place} did not await anything for {seconds:g} s. {_CURE}")
             _interrupt(thread.thread)
+
+
+def _place_of(thread: Watched) -> str | None:
+    """File and line of the user's code in a thread, or None if the thread has ended."""
+    frame = sys._current_frames().get(thread.thread.ident or 0)  # noqa: SLF001  # there is no other way
+    return None if frame is None else user_line(frame)
 
 
 def _interrupt(thread: Thread) -> None:
