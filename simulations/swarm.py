@@ -6,20 +6,23 @@
 
 All checkers watch every run, and ``simulations.workloads`` checks the results of the workflows. The
 first failure is shrunk, and told as a script for ``simulations/regressions``. Code 1 if
-anything failed; with ``--marks`` also if a rare state was never reached.
+anything failed; with ``--marks`` also if a rare state was never reached. Ctrl-C ends the campaign
+early, and reports the seeds so far.
 """
 
 import argparse
 import json
 import multiprocessing
+import signal
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
 from functools import partial
-from itertools import count
+from itertools import count, takewhile
 from random import Random
+from threading import Event
 
 from attrs import evolve
 
@@ -182,7 +185,8 @@ def outcomes(depth: Depth, seeds: Iterable[int], jobs: int) -> Iterator[Iterator
     if jobs == 1:
         yield map(partial(run, depth), seeds)
         return
-    pool = ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn"))
+    ignore_ctrl_c = partial(signal.signal, signal.SIGINT, signal.SIG_IGN)
+    pool = ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn"), ignore_ctrl_c)
     try:
         yield _in_order(pool, partial(run, depth), seeds, 4 * jobs)
     finally:
@@ -210,16 +214,19 @@ def until(deadline: float, seeds: Iterable[int]) -> Iterator[int]:
         yield seed
 
 
-def play_all(options: argparse.Namespace) -> Campaign:
+def play_all(options: argparse.Namespace, interrupted: Event) -> Campaign:
     """Run the campaign."""
     depth = Depth(options.depth)
     seeds: Iterable[int] = range(options.first, options.first + options.seeds)
     if options.minutes:
         seeds = until(time.monotonic() + options.minutes * 60, count(options.first))
+    seeds = takewhile(lambda _: not interrupted.is_set(), seeds)
     done = count(1)
 
-    def tell(_: Outcome) -> None:
+    def tell(outcome: Outcome) -> None:
         number = next(done)
+        if outcome.failure is not None:
+            print(f"\rseed {outcome.seed} fails: {outcome.failure.checker}", file=sys.stderr)
         if sys.stderr.isatty():
             print(f"\r{number} seeds", end="", file=sys.stderr, flush=True)
 
@@ -288,7 +295,16 @@ def main() -> int:
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     options = parser.parse_args()
-    return report(play_all(options), options)
+    interrupted = Event()
+
+    def interrupt(*_: object) -> None:
+        interrupted.set()
+        signal.signal(signal.SIGINT, before)  # the second one does not wait for the seed
+
+    before = signal.signal(signal.SIGINT, interrupt)
+    code = report(play_all(options, interrupted), options)
+    signal.signal(signal.SIGINT, before)
+    return code or (128 + signal.SIGINT if interrupted.is_set() else 0)
 
 
 if __name__ == "__main__":
