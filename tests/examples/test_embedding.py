@@ -180,6 +180,21 @@ def test_steps_use_the_libraries_of_a_service(tmp_path):
     assert printed == "[6, 1, 200, 2, 3, 1000003]\n"
 
 
+@pytest.mark.long
+def test_a_step_submits_to_dask(tmp_path, addresses):
+    """Scheduler and worker are processes of their own."""
+    address = addresses[0]
+    local = ["--host", "127.0.0.1", "--no-dashboard", "--dashboard-address", "127.0.0.1:0"]
+    with (
+        program(
+            tmp_path, "distributed.cli.dask_scheduler", "--port", address.split(":")[1], *local
+        ),
+        program(tmp_path, "distributed.cli.dask_worker", address, "--no-nanny", *local),
+    ):
+        printed = run(tmp_path, "dask_step", DASK=address)
+    assert int(printed) == sum(number * number for number in range(4000))
+
+
 def test_the_page_shows_the_programs():
     """All of them, as they are."""
     shown = re.findall(r"^```py\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE)
