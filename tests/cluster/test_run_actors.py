@@ -11,6 +11,7 @@ from flowactor.actors import Promise
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.cluster.runs import run_actor as instance
 from flowactor.cluster.runs.run_actor import QueryRequest, RunActor
+from flowactor.cluster.runs.turns import RunTurns
 from flowactor.codec.records import encode
 from flowactor.limits import RESEND_SECONDS
 from flowactor.machine.operations import DrainNode
@@ -153,16 +154,17 @@ async def test_new_owner_catches_up_first(tmp_path, autojump_clock, monkeypatch)
     async with cluster(tmp_path, APP) as c:
         leader, owner, standby = roles(c)
         OUTSIDE.open("first")
-        turn, run_actor = trio.Event(), RunActor.run
+        add, held = RunTurns.add, []
 
-        async def late(actor: RunActor) -> None:
+        def late(turns: RunTurns, actor: RunActor, on_end: object) -> None:
             if actor._node == standby:
-                await turn.wait()
-            await run_actor(actor)
+                held.append((turns, actor, on_end))
+            else:
+                add(turns, actor, on_end)
 
         await c.client(leader).start(Listens.run, id="ballast")
         await c.until(lambda: OUTSIDE.count("first") == 1)
-        monkeypatch.setattr(RunActor, "run", late)
+        monkeypatch.setattr(RunTurns, "add", late)
         run = await c.client(owner).start(Listens.run)
         again = c.client(leader).get_handle(run.id)
         machine = c.node(leader).group.machine
@@ -171,7 +173,9 @@ async def test_new_owner_catches_up_first(tmp_path, autojump_clock, monkeypatch)
         await again.signal(Listens.note, "-")
         await c.until(lambda: c.owner(run) == standby, "the standby owns the run")
         await c.converge()
-        turn.set()
+        ((turns, actor, on_end),) = held
+        add(turns, actor, on_end)
+        actor.on_mail()
         OUTSIDE.open("last")
         assert await again.result() == "first-last"
         assert not c.seen(RunDiverged)

@@ -3,7 +3,6 @@ for clients.
 """
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Final
 
 from flowactor.cluster.group.actor import ExecutionGroup
@@ -17,6 +16,7 @@ from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_queries import RunQueries
 from flowactor.cluster.runs.steps import StepRunner
+from flowactor.cluster.runs.turns import RunTurns
 from flowactor.cluster.runs.variable_watches import VariableActors
 from flowactor.cluster.user_code import UserCode
 from flowactor.identity import NodeId, RunId
@@ -73,20 +73,11 @@ class GroupRuntime:
         self.group: Final = group
         self.incarnation: Final = incarnation
         self.variables: Final = VariableActors(replica, self._variable)
-        make = partial(
-            _make_run_actor,
-            group=group,
-            app=app,
-            node=node,
-            incarnation=incarnation,
-            steps=StepRunner(group, observer, steps, calls),
-            calls=calls,
-            clock=clock,
-            observer=observer,
-            code=code,
-        )
+        runner = StepRunner(group, observer, steps, calls)
+        make = _actor_factory(group, app, node, incarnation, runner, calls, clock, observer, code)
         self.run_actors: Final = RunActors(
             replica,
+            _start_turns(replica),
             node=node,
             group=group,
             make=make,
@@ -146,9 +137,13 @@ class GroupRuntime:
         self.run_actors.leader_changed()
 
 
-def _make_run_actor(
-    run_id: RunId,
-    *,
+def _start_turns(replica: Replica) -> RunTurns:
+    turns = RunTurns()
+    replica.start_soon(turns.run, name=f"runs of {replica.group.name}")
+    return turns
+
+
+def _actor_factory(
     group: ExecutionGroup,
     app: App,
     node: NodeId,
@@ -158,18 +153,21 @@ def _make_run_actor(
     clock: Clock,
     observer: Observer,
     code: UserCode,
-) -> RunActor:
-    """Create the actor of an open run, with the definition that the run was started with."""
-    run = group.machine.runs[run_id]
-    return RunActor(
-        run_id,
-        node=node,
-        incarnation=incarnation,
-        group=group,
-        definition=app.find(run.workflow_type, run.version),
-        steps=steps,
-        clock=clock,
-        observer=observer,
-        side=code,
-        call=calls.caller(run_id),
-    )
+) -> Callable[[RunId], RunActor]:
+    def make(run_id: RunId) -> RunActor:
+        """Create the actor of an open run, with the definition that the run was started with."""
+        run = group.machine.runs[run_id]
+        return RunActor(
+            run_id,
+            node=node,
+            incarnation=incarnation,
+            group=group,
+            definition=app.find(run.workflow_type, run.version),
+            steps=steps,
+            clock=clock,
+            observer=observer,
+            side=code,
+            call=calls.caller(run_id),
+        )
+
+    return make

@@ -85,6 +85,7 @@ class RunActor:
 
     Attributes:
         after_turn: called with this actor after each turn in which the run stays open.
+        on_mail: called when a message arrives in the empty mailbox.
 
     Args:
         run_id: a run that is open in ``group``'s machine.
@@ -117,6 +118,7 @@ class RunActor:
         self.mailbox: Final[Mailbox[RunActorMessage]] = Mailbox(self.name, INSTANCE_MESSAGES_MAX)
         self.diverged = ""
         self.after_turn: Callable[[RunActor], None] = lambda _: None
+        self.on_mail: Callable[[], None] = lambda: None
         self._node: Final = node
         self._incarnation: Final = incarnation
         self._group: Final = group
@@ -153,6 +155,9 @@ class RunActor:
             self._check_steps = True
             if isinstance(message, QueryRequest):
                 message.promise.fail(refusal)
+        else:
+            if self.mailbox.waiting == 1:
+                self.on_mail()
 
     def leave(self) -> None:
         """End the actor: the run has left this group. If it comes back, it gets a new actor."""
@@ -197,19 +202,11 @@ class RunActor:
             return False
         return all(step.state is not StepState.RUNNING for step in run.steps.values())
 
-    async def run(self) -> None:
-        """Follow the run until it is closed. Step bodies run in a nursery of this task."""
-        try:
-            async with trio.open_nursery() as nursery:
-                try:
-                    self.tell(Recheck())
-                    while self.turn(await self.mailbox.drain(), nursery):
-                        pass
-                finally:
-                    self.mailbox.close()  # nothing reads it while the step bodies end
-                nursery.cancel_scope.cancel()
-        finally:
-            self.close()
+    def cancel_steps(self) -> None:
+        """Cancel all step bodies. Their outcomes no longer count."""
+        for _, scope in self._bodies.values():
+            scope.cancel()
+        self._bodies.clear()
 
     def close(self) -> None:
         """Discard the interpreter and fail all waiting queries."""
@@ -376,9 +373,7 @@ class RunActor:
     def _change_ownership(self, run: RunState, owning: bool) -> None:
         """The epoch has changed: discard everything that was executed or decided in the old one."""
         self._ownership = (run.epoch, owning)
-        for _, scope in self._bodies.values():
-            scope.cancel()
-        self._bodies.clear()
+        self.cancel_steps()
         self._results.clear()
         self._proposals.clear()
         self._check_steps = True

@@ -23,7 +23,7 @@ from typing import Final, assert_never
 
 import trio
 
-from flowactor.actors import Promise, RestartLimitExceeded, is_broken_invariant, supervise
+from flowactor.actors import Promise, RestartLimitExceeded, supervise
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.runs.idle_runs import IdleRuns
@@ -34,6 +34,7 @@ from flowactor.cluster.runs.run_actor import (
     RunActor,
     RunActorMessage,
 )
+from flowactor.cluster.runs.turns import Turns
 from flowactor.cluster.runs.variable_watches import VariableActors
 from flowactor.codec.records import encode
 from flowactor.codec.truncation import shortened
@@ -63,7 +64,8 @@ class RunActors:
     """The run actors of one group on this node.
 
     Args:
-        tasks: runs the actors.
+        tasks: supervises actors that have crashed.
+        turns: drives the actors.
         group: the group of the runs.
         make: creates the actor of a run that is open in the group's machine.
         variables: told of changes of stand-alone variables.
@@ -75,6 +77,7 @@ class RunActors:
     def __init__(
         self,
         tasks: Tasks,
+        turns: Turns,
         *,
         node: NodeId,
         group: ExecutionGroup,
@@ -85,6 +88,7 @@ class RunActors:
         calls: NotedCalls | None = None,
     ) -> None:
         self._tasks: Final = tasks
+        self._turns: Final = turns
         self._node: Final = node
         self._group: Final = group
         self._make: Final = make
@@ -293,8 +297,7 @@ class RunActors:
 
     def _start_actor(self, run_id: RunId) -> None:
         if run_id in self._group.machine.runs:  # otherwise the same log entry closed it
-            actor = self._create_actor(run_id)
-            self._tasks.start_soon(self._run_actor, actor, name=actor.name)
+            self._turns.add(self._create_actor(run_id), self._actor_ended)
 
     def _remove(self, run_id: RunId) -> None:
         """Stop the actor of a run that is not open here any more, and wake all waiters."""
@@ -344,15 +347,12 @@ class RunActors:
         actor.after_turn = self._after_turn
         return actor
 
-    async def _run_actor(self, actor: RunActor) -> None:
-        """Run the actor. Restart it at once after its first crash, then supervise it."""
-        try:
-            await self._run_and_remove(actor)
-        except Exception as crash:
-            if is_broken_invariant(crash):
-                raise
+    def _actor_ended(self, actor: RunActor, crash: Exception | None) -> None:
+        """Restart an actor at once after its first crash, then supervise it."""
+        self._discard(actor)
+        if crash is not None:
             self._observer(ActorFailed(actor.name, repr(crash)))
-            await self._supervise(actor.run_id)
+            self._tasks.start_soon(self._supervise, actor.run_id, name=actor.name)
 
     async def _supervise(self, run_id: RunId) -> None:
         async def live() -> None:
@@ -379,9 +379,17 @@ class RunActors:
         return run_id in self._group.machine.runs and not has_actor
 
     async def _run_and_remove(self, actor: RunActor) -> None:
-        try:
-            await actor.run()
-        finally:
-            self._idle.discard(actor)
-            if self._actors.get(actor.run_id) is actor:  # it must not get any more messages
-                del self._actors[actor.run_id]
+        ended: Promise[Exception | None] = Promise()
+
+        def on_end(actor: RunActor, crash: Exception | None) -> None:
+            self._discard(actor)
+            ended.set(crash)
+
+        self._turns.add(actor, on_end)
+        if (crash := await ended.wait()) is not None:
+            raise crash
+
+    def _discard(self, actor: RunActor) -> None:
+        self._idle.discard(actor)
+        if self._actors.get(actor.run_id) is actor:  # it must not get any more messages
+            del self._actors[actor.run_id]

@@ -1,7 +1,7 @@
 """One node process at core depth: its actors, and their turns."""
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 from typing import Any, Final
@@ -20,6 +20,7 @@ from flowactor.cluster.runs.owner_leases import CommonLevel, OwnerLeases
 from flowactor.cluster.runs.run_actor import Recheck, RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.steps import StepRunner
+from flowactor.cluster.runs.turns import OnEnd
 from flowactor.cluster.runs.variable_watches import VariableActors
 from flowactor.cluster.user_code import InlineCode, UserCode
 from flowactor.errors import StorageError, WorldError
@@ -159,8 +160,16 @@ class NodeProcess:
         )
         steps = InlineSteps(default_loop=context.app.loop)
         self.steps: Final = StepRunner(self.group, self._observe, steps, self._calls)
-        self.instances: Final = RunActors(
-            self,
+        self.instances: Final = self._run_actors()
+        self.instances.open_all()
+        self.group.begin()
+        self.group.wake()
+        self._beat()
+
+    def _run_actors(self) -> RunActors:
+        return RunActors(
+            tasks=self,
+            turns=self,
             node=self.node,
             group=self.group,
             make=self._make_instance,
@@ -169,10 +178,6 @@ class NodeProcess:
             calls=self._calls,
             idle=self._idle_runs(),
         )
-        self.instances.open_all()
-        self.group.begin()
-        self.group.wake()
-        self._beat()
 
     def _recover(self, seed: int) -> ExecutionGroup:
         """Restore the group from what earlier processes left on the machine."""
@@ -398,16 +403,12 @@ class NodeProcess:
 
     # -- nursery of the actors --------------------------------------------------------------------
 
-    def start_soon(
-        self,
-        async_fn: Callable[..., Awaitable[object]],  # noqa: ARG002  # actors get turns instead
-        /,
-        *args: Any,
-        name: object = None,  # noqa: ARG002
-    ) -> None:
-        """See ``Tasks``. Instead of running a task, the actor gets turns from now on."""
-        (actor,) = args
-        assert isinstance(actor, RunActor), "variables have no watchers at core depth"
+    def start_soon(self, async_fn: object, /, *_args: Any, name: object = None) -> None:
+        """See ``Tasks``."""
+        raise AssertionError(f"only step bodies are tasks at core depth: {name or async_fn}")
+
+    def add(self, actor: RunActor, on_end: OnEnd) -> None:  # noqa: ARG002
+        """See ``Turns``. A crash of the actor fails the simulation."""
         actor.tell(Recheck())
         self._actors.append(actor)
         self.look_at_runs = True

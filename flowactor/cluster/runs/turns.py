@@ -1,0 +1,118 @@
+"""Gives the run actors of a group their turns, all in one task.
+
+A run has no task of its own. An actor with mail is queued, and one wake-up serves all that are
+queued. An actor still fails alone: an error in its turn or in one of its tasks ends only this one.
+"""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, Protocol
+
+import trio
+
+from flowactor.actors import Mailbox, is_broken_invariant
+from flowactor.cluster.runs.run_actor import Recheck, RunActor
+
+__all__ = ["OnEnd", "RunTurns", "Turns"]
+
+OnEnd = Callable[[RunActor, Exception | None], None]
+"""Called when an actor and all of its tasks have ended, with the error if it has crashed."""
+
+
+class Turns(Protocol):
+    """Drives run actors."""
+
+    def add(self, actor: RunActor, on_end: OnEnd) -> None:
+        """Give the actor a turn soon, and then whenever it has mail, until it ends."""
+
+
+class RunTurns:
+    """The ``Turns`` of a node. Actors take their turns while ``run`` runs."""
+
+    _tasks: trio.Nursery
+
+    def __init__(self) -> None:
+        self._due: Final[Mailbox[_Life]] = Mailbox("runs", 1)  # has each actor once at most
+        self._lives: Final[dict[_Life, None]] = {}
+
+    def add(self, actor: RunActor, on_end: OnEnd) -> None:
+        """See ``Turns``."""
+        life = _Life(actor, on_end)
+        self._lives[life] = None
+        actor.on_mail = partial(self._due.put_always, life)
+        actor.tell(Recheck())
+
+    async def run(self) -> None:
+        """Give turns until cancelled. Raises only for a broken invariant."""
+        try:
+            async with trio.open_nursery() as self._tasks:
+                while True:
+                    self._give_turns(await self._due.drain())
+        finally:
+            for life in self._lives:
+                life.stop()
+
+    def _give_turns(self, due: "list[_Life]") -> None:
+        for life in due:
+            if not life.turn(self._tasks):
+                self._lives.pop(life, None)
+
+
+class _Life:
+    """One actor from its first turn to its end. It is also the ``Tasks`` of that actor."""
+
+    __slots__ = ("_actor", "_crash", "_nursery", "_on_end", "_running")
+
+    _nursery: trio.Nursery
+
+    def __init__(self, actor: RunActor, on_end: OnEnd) -> None:
+        self._actor: Final = actor
+        self._on_end: Final = on_end
+        self._crash: Exception | None = None
+        self._running = 1  # the actor and its tasks
+
+    def turn(self, nursery: trio.Nursery) -> bool:
+        """Let the actor handle its mail. Return False if it has stopped."""
+        actor, self._nursery = self._actor, nursery
+        if actor.mailbox.closed:
+            return False
+        try:
+            if self._crash is None and actor.turn(actor.mailbox.take(), self):
+                return True
+        except Exception as crash:
+            if is_broken_invariant(crash):
+                raise
+            self._crash = crash
+        self.stop()
+        self._one_ended()
+        return False
+
+    def stop(self) -> None:
+        """End the actor and cancel its steps."""
+        self._actor.mailbox.close()
+        self._actor.cancel_steps()
+        self._actor.close()
+
+    def start_soon(
+        self, async_fn: Callable[..., Awaitable[Any]], /, *args: Any, name: object = None
+    ) -> None:
+        """See ``Tasks``."""
+        self._running += 1
+        self._nursery.start_soon(self._run_task, async_fn, args, name=name)
+
+    async def _run_task(
+        self, async_fn: Callable[..., Awaitable[Any]], args: tuple[Any, ...]
+    ) -> None:
+        try:
+            await async_fn(*args)
+        except Exception as crash:
+            if is_broken_invariant(crash):
+                raise
+            self._crash = self._crash or crash
+            self._actor.tell(Recheck())
+        self._one_ended()
+
+    def _one_ended(self) -> None:
+        self._running -= 1
+        if not self._running:
+            self._on_end(self._actor, self._crash)
