@@ -10,9 +10,8 @@ import contextvars
 import enum
 import random
 from collections import deque
-from collections.abc import Callable, Coroutine, Generator
-from types import coroutine
-from typing import Any, Final, Protocol
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
 
 from attrs import frozen
 
@@ -30,6 +29,7 @@ from flowactor.workflow import call_sites, foreign_awaits
 from flowactor.workflow.cancellation import Cancelled, CancelStatus
 from flowactor.workflow.disposal import close_for_good, expect_refusal
 from flowactor.workflow.forgotten_awaits import ForgottenAwaits
+from flowactor.workflow.tasks import Parent, Task, Wait, Yielded, suspend
 
 __all__ = ["Parent", "Rest", "RunInfo", "Scheduler", "Task", "Wait", "Yielded", "suspend"]
 
@@ -53,98 +53,7 @@ class RunInfo:
     started_ns: int
 
 
-class Wait:
-    """The reason why a task is blocked; yielded by its coroutine."""
-
-    __slots__ = ()
-
-    def abort(self) -> bool:
-        """Undo the wait because the task was cancelled. Returns False if the task must keep
-        waiting.
-        """
-        raise NotImplementedError
-
-
-class Yielded(Wait):
-    """The task is already queued: it lets others run, or the activation reached its limit."""
-
-    __slots__ = ()
-
-    def abort(self) -> bool:
-        return False
-
-
 _PAUSE: Final = Yielded()
-
-
-@coroutine
-def suspend(wait: Wait) -> Generator[Wait, Any, Any]:
-    """Return control to the scheduler until it resumes this task."""
-    return (yield wait)
-
-
-class Parent(Protocol):
-    """Receives the outcome of a task: a nursery, or the run."""
-
-    def child_finished(self, task: "Task", value: Any, error: BaseException | None, /) -> None: ...
-
-
-class Task:
-    """A coroutine of the run.
-
-    ``path`` identifies it permanently: the path of the task that spawned it, plus the number of
-    tasks that one had spawned before. It does not depend on the relative speed of branches.
-    """
-
-    __slots__ = (
-        "context",
-        "coroutine",
-        "error",
-        "keys",
-        "parent",
-        "path",
-        "site",
-        "spawned",
-        "status",
-        "value",
-        "wait",
-    )
-
-    def __init__(
-        self,
-        body: Coroutine[Any, Any, Any],
-        path: tuple[int, ...],
-        parent: Parent,
-        status: CancelStatus,
-        context: contextvars.Context,
-        site: str = "",
-    ) -> None:
-        self.coroutine = body
-        self.path = path
-        self.parent = parent
-        self.status = status
-        self.context = context
-        self.site = site
-        self.spawned = 0
-        self.keys: dict[str, int] = {}
-        self.wait: Wait | None = None
-        self.value: Any = None
-        self.error: BaseException | None = None
-        status.tasks[self] = None
-
-    def next_key(self, name: str, kind: str = "") -> StepKey:
-        """The key (path, name, number of earlier uses of the name by this task). ``kind`` separates
-        the counts of timers from those of steps.
-        """
-        count = self.keys.get(kind + name, 0)
-        self.keys[kind + name] = count + 1
-        return (self.path, name, count)
-
-    def enter(self, status: CancelStatus) -> None:
-        """Make ``status`` the innermost one of this task."""
-        del self.status.tasks[self]
-        self.status = status
-        status.tasks[self] = None
 
 
 class Rest(enum.Enum):
