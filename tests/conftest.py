@@ -2,6 +2,7 @@
 
 import gc
 import os
+import signal
 import socket
 import sys
 from pathlib import Path
@@ -14,12 +15,15 @@ from tests.processes.warm import warm_starter
 settings.register_profile(
     "fast",
     max_examples=50,  # .ci/run goes through all properties again with "ci"
+    derandomize=True,  # a commit passes or fails; "nightly" looks for new examples
     deadline=None,  # a shared machine stalls now and then; pytest-timeout bounds the whole test
     print_blob=True,  # a failure prints what reproduces it, on another machine too
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.register_profile("ci", settings.get_profile("fast"), max_examples=200)
-settings.register_profile("nightly", settings.get_profile("fast"), max_examples=10_000)
+settings.register_profile(
+    "nightly", settings.get_profile("fast"), max_examples=10_000, derandomize=False
+)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "fast"))
 
 STARTING_PROCESSES = frozenset({"cli", "docs", "examples", "processes"})
@@ -33,6 +37,9 @@ SHARING = frozenset(
 )
 LASTING_SECONDS = frozenset({"simulation", "testing", "workflow"})
 LONG_SECONDS_MAX = 400
+
+# A shell starts background jobs with Ctrl-C ignored, and processes of tests would inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 gc.disable()  # until all is collected: what that makes stays, and to look for garbage took a fifth
 
