@@ -317,6 +317,12 @@ INSTANCES_WOKEN_PER_TICK: Final = 32
 """Sleeping runs of a group that a node replays per tick after a restart: 10,000 in half a minute,
 with an eighth of a core. Runs that have work are replayed at once.
 """
+WARM_SECONDS: Final = 1.0
+"""A warm standby follows a run that has been open for so long. That is less than an owner's lease,
+so the replay is usually done before the run can change its owner.
+"""
+WARM_SAMPLE_RUNS: Final = 100
+"""Warm standbys follow one of so many runs from its start, to check the code of short runs."""
 IDLE_RUNS_MAX: Final = 20_000
 """Idle runs that a node keeps in memory, unless ``NodeConfig.idle_runs`` says otherwise: 0.3 GiB,
 and the objects of their code. Others are replayed when something happens to them.

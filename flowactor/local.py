@@ -37,7 +37,8 @@ async def local_cluster(
             insecure=True,  # there is no network
             on_event=on_event,
         )
-        nodes.append(Node(app, config, World(transport=MemoryTransport(network, address))))
+        world = World(transport=MemoryTransport(network, address), warm_seconds=0)
+        nodes.append(Node(app, config, world))
     with single_error():
         async with AsyncExitStack() as stack:
             for node in nodes:

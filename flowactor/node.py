@@ -436,6 +436,7 @@ class Node:
             steps=self.steps,
             recorder=self._recorder,
             idle=self._idle,
+            warm_seconds=self._world.warm_seconds,
             code=self._code,
         )
 

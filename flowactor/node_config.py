@@ -26,6 +26,7 @@ from flowactor.limits import (
     OWNER_LEASE_SECONDS,
     STEPS_RUNNING_MAX,
     TICK_SECONDS,
+    WARM_SECONDS,
 )
 from flowactor.observability import Observer, ignore
 from flowactor.ports import Clock, Disk, Entropy, Transport
@@ -152,6 +153,7 @@ class World:
             directory.
         idle_seconds: for simulations: how long a run must be idle before it may leave memory, for
             each activation in its history.
+        warm_seconds: for tests: how long warm standbys leave a new run to its owner.
         code: for simulations: opens the workflow side of the node.
         level: for simulations of an upgrade: the highest group level that this node knows.
     """
@@ -168,6 +170,7 @@ class World:
     mark_seconds: float = MARK_SECONDS
     idle_seconds: float = IDLE_SECONDS_PER_ACTIVATION
     code: OpenCode = open_code
+    warm_seconds: float = WARM_SECONDS
 
 
 def open_world(config: NodeConfig, world: World | None, observe: Observer) -> World:

@@ -31,7 +31,7 @@ from flowactor.simulation.campaign import Campaign, play, run_campaign
 from flowactor.simulation.changes import Change
 from flowactor.simulation.coverage import CHANGING, EXPECTED, RESHAPING
 from flowactor.simulation.faults import KINDS, Wipe
-from flowactor.simulation.generate.limits import draw_idle_runs, draw_late_code
+from flowactor.simulation.generate.limits import draw_idle_runs, draw_late_code, draw_warm_seconds
 from flowactor.simulation.generate.membership import (
     MembershipPlan,
     draw_absences,
@@ -142,6 +142,7 @@ def _draw(
         old=draw_old(Random(f"versions {seed}"), plan.nodes),
         idle_runs=draw_idle_runs(Random(f"idle runs {seed}")),
         late_code=draw_late_code(Random(f"late code {seed}")),
+        warm_seconds=draw_warm_seconds(Random(f"warm standbys {seed}")),
         invariants=INVARIANTS,
         sockets=chance.random() < 0.3,
         deviations=draw_deviations(Random(f"deviations {seed}")),

@@ -219,6 +219,8 @@ class Scenario:
         idle_runs: how many idle runs each node keeps in memory; others are replayed when something
             happens to them. None means as many as in production.
         late_code: the code of workflows answers late, as if it ran in threads of its own.
+        warm_seconds: how long warm standbys leave a new run to its owner. With 0 all nodes run and
+            compare the code of every run.
         invariants: the user's own checks.
         sockets: at node depth, simulate WebSockets byte by byte; False passes whole frames, which
             is faster.
@@ -244,6 +246,7 @@ class Scenario:
     old: tuple[int, ...] = ()
     idle_runs: int | None = None
     late_code: bool = False
+    warm_seconds: float = 0.0
     invariants: tuple[Invariant, ...] = ()
     sockets: bool = True
     deviations: frozenset[int] | None = None

@@ -237,6 +237,7 @@ def _key(scenario: Scenario) -> tuple[str, tuple[Invariant, ...]]:
         scenario.old,
         scenario.idle_runs,
         scenario.late_code,
+        scenario.warm_seconds,
         None if scenario.deviations is None else sorted(scenario.deviations),
     )
     return repr(facts), scenario.invariants
@@ -345,6 +346,7 @@ def _frame(search: _Search) -> None:
     search.keeps(old=())
     search.keeps(idle_runs=None)
     search.keeps(late_code=False)
+    search.keeps(warm_seconds=0.0)
     fewest(search.best.invariants, lambda fewer: search.keeps(invariants=fewer))
     while any(search.keeps(seconds=seconds) for seconds in _shorter(search.best)):
         pass

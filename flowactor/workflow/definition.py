@@ -26,7 +26,7 @@ __all__ = [
 
 C = TypeVar("C", bound=type)
 F = TypeVar("F", bound=Callable[..., Any])
-Standby = Literal["hot", "cold"]
+Standby = Literal["hot", "warm", "cold"]
 
 _DEFINITION: Final = "__flowactor_definition__"
 _HANDLER: Final = "__flowactor_handler__"
@@ -57,7 +57,7 @@ class WorkflowDefinition:
     Attributes:
         name: the workflow type.
         version: a run keeps the version it was started with.
-        standby: ``"hot"``: every voter interprets the run; ``"cold"``: only its owner does.
+        standby: which nodes interpret a run; see ``workflow``.
         run: the signature of the main method, without ``self``.
     """
 
@@ -122,10 +122,10 @@ class WorkflowDefinition:
 def workflow(cls: C, /) -> C: ...
 @overload
 def workflow(
-    *, version: int = 1, name: str | None = None, standby: Standby = "hot"
+    *, version: int = 1, name: str | None = None, standby: Standby = "warm"
 ) -> Callable[[C], C]: ...
 def workflow(
-    cls: Any = None, /, *, version: int = 1, name: str | None = None, standby: Standby = "hot"
+    cls: Any = None, /, *, version: int = 1, name: str | None = None, standby: Standby = "warm"
 ) -> Any:
     """Declare a class as a workflow type.
 
@@ -136,8 +136,10 @@ def workflow(
         cls: the class, when used without parentheses.
         version: 1 or higher. Versions coexist; a run keeps its own.
         name: the workflow type; defaults to the name of the class.
-        standby: ``"cold"`` for code that is expensive to interpret. Only the owner then runs it,
-            and after a failover the new owner must replay it first.
+        standby: when other nodes than the owner run the code and compare its commands. ``"warm"``:
+            once a run has been open for a second, and one run in a hundred from its start.
+            ``"hot"``: always. ``"cold"``: never, for code that is expensive to interpret; after a
+            failover the new owner must replay it first.
 
     Raises:
         ConfigurationError: the class is not a valid workflow; says what to change.
@@ -197,7 +199,7 @@ def single_step(name: str, step: Callable[..., Coroutine[Any, Any, Any]], run: S
             return await step(*args, **options)
 
     SingleStep.__qualname__, SingleStep.__module__ = name, step.__module__
-    definition = WorkflowDefinition(name, 1, SingleStep, "hot", run, {}, {})
+    definition = WorkflowDefinition(name, 1, SingleStep, "warm", run, {}, {})
     setattr(SingleStep.run, _DEFINITION, definition)
     return SingleStep.run
 
@@ -255,8 +257,10 @@ def _define(cls: type, name: str, version: int, standby: Standby) -> WorkflowDef
         raise ConfigurationError(
             f"{name}: version is {version!r}, it must be a whole number from 1 up"
         )
-    if standby not in ("hot", "cold"):
-        raise ConfigurationError(f"{name}: standby is {standby!r}, it must be 'hot' or 'cold'")
+    if standby not in ("hot", "warm", "cold"):
+        raise ConfigurationError(
+            f"{name}: standby is {standby!r}, it must be 'hot', 'warm' or 'cold'"
+        )
     run = getattr(cls, "run", None)
     if not inspect.isfunction(run) or not looks_async(run):
         raise ConfigurationError(f"{name} needs its code as 'async def run(self, ...)'")

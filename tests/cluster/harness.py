@@ -123,6 +123,7 @@ class Cluster:
         pace: TransferRate | None = None,
         level: int = LEVEL,
         idle_runs: Mapping[int, int] | None = None,
+        warm_seconds: float = 0,
     ) -> None:
         self.wires = Wires()
         self.members = {
@@ -141,6 +142,7 @@ class Cluster:
         self._nursery = nursery
         self._lease_seconds = lease_seconds
         self._idle_runs = idle_runs or {}
+        self._warm_seconds = warm_seconds
         self._entropy = SeededEntropy(seed)
 
     # -- looking ----------------------------------------------------------------------------------
@@ -320,6 +322,7 @@ class Cluster:
             compaction=self.compaction,
             pace=lambda: self.pace,
             level=member.level,
+            warm_seconds=self._warm_seconds,
             idle_seconds=0 if self._idle_runs else IDLE_SECONDS_PER_ACTIVATION,
         )
         try:

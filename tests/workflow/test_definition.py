@@ -47,7 +47,7 @@ def test_definitions_know_their_class():
     definition.
     """
     one, two = definition_of(HelloOne.run), definition_of(HelloTwo.run)
-    assert (one.name, one.version, one.standby, one.cls) == ("Hello", 1, "hot", HelloOne)
+    assert (one.name, one.version, one.standby, one.cls) == ("Hello", 1, "warm", HelloOne)
     assert (two.name, two.version, two.standby, two.cls) == ("Hello", 2, "cold", HelloTwo)
     assert definition_of(HelloTwo) is two
     assert list(one.signals) == ["poke"]
@@ -194,7 +194,7 @@ def test_bad_decorations_are_refused():
     with pytest.raises(fa.ConfigurationError, match="version is 0"):
         fa.workflow(version=0)(Lonely)
     with pytest.raises(fa.ConfigurationError, match="standby is 'warm'"):
-        fa.workflow(standby="warm")(Lonely)  # type: ignore[arg-type]
+        fa.workflow(standby="tepid")(Lonely)  # type: ignore[arg-type]
     with pytest.raises(fa.ConfigurationError, match="query slow must be a plain method"):
 
         @fa.query

@@ -18,6 +18,7 @@ from flowactor.cluster.runs.run_queries import RunQueries
 from flowactor.cluster.runs.steps import StepRunner
 from flowactor.cluster.runs.turns import RunTurns
 from flowactor.cluster.runs.variable_watches import VariableActors
+from flowactor.cluster.runs.young_runs import YoungRuns
 from flowactor.cluster.user_code import UserCode
 from flowactor.identity import NodeId, RunId
 from flowactor.machine.notices import Notice
@@ -46,6 +47,7 @@ class GroupRuntime:
         steps: runs step bodies.
         recorder: notes which user code is at work.
         idle: decides which idle runs of the node are dropped.
+        warm_seconds: see ``YoungRuns``.
         code: runs the code of workflows.
     """
 
@@ -66,6 +68,7 @@ class GroupRuntime:
         steps: StepExecutor,
         recorder: FlightRecorder,
         idle: IdleRuns,
+        warm_seconds: float,
         code: UserCode,
     ) -> None:
         group = replica.group
@@ -85,6 +88,7 @@ class GroupRuntime:
             observer=observer,
             calls=calls,
             idle=idle,
+            young=YoungRuns(node, app, clock, warm_seconds),
         )
         self.leases: Final = OwnerLeases(
             group,

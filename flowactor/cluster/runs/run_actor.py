@@ -1,4 +1,4 @@
-"""The actor of one open run on this node, as its owner or as a hot standby.
+"""The actor of one open run on this node, as its owner or as a standby.
 
 On every wake-up it compares three things and brings them in line: how far the run's history is
 committed (the machine), how far this node's interpreter has followed it, and which steps run here.
@@ -268,7 +268,7 @@ class RunActor:
         definition = self._definition
         return (
             definition is not None
-            and (definition.standby == "hot" or run.owner == self._node)
+            and (definition.standby != "cold" or run.owner == self._node)
             and run.parking is not Parking.KILLS
         )
 

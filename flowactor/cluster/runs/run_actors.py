@@ -10,6 +10,9 @@ may have unfinished work.
 A run that has been followed and only waits may be dropped from memory (``idle_runs``). It has no
 actor then, either. It gets a new one as soon as it advances, is queried, or has work for this node.
 
+A new run that another node owns has no actor while it is young (``young_runs``), even if it
+advances. It gets one if it is queried or assigned to this node. Otherwise it sleeps afterwards.
+
 A crash of a run's actor is a bug in flowactor that concerns only this run. From its first crash on,
 the run is supervised and restarted from its committed history. After a few crashes, this node gives
 up on it. If the node owns the run, it parks it, where people can see it; other runs and the node
@@ -36,6 +39,7 @@ from flowactor.cluster.runs.run_actor import (
 )
 from flowactor.cluster.runs.turns import Turns
 from flowactor.cluster.runs.variable_watches import VariableActors
+from flowactor.cluster.runs.young_runs import YoungRuns
 from flowactor.codec.records import encode
 from flowactor.codec.truncation import shortened
 from flowactor.errors import NotFound, Unavailable
@@ -71,6 +75,7 @@ class RunActors:
         variables: told of changes of stand-alone variables.
         observer: called with events of runs.
         idle: decides which idle runs are dropped.
+        young: decides which new runs are not followed yet.
         calls: knows the runs that must not start yet.
     """
 
@@ -85,6 +90,7 @@ class RunActors:
         variables: VariableActors,
         observer: Observer,
         idle: IdleRuns,
+        young: YoungRuns,
         calls: NotedCalls | None = None,
     ) -> None:
         self._tasks: Final = tasks
@@ -96,6 +102,7 @@ class RunActors:
         self._observer: Final = observer
         self._calls: Final = calls or NotedCalls(group.group)
         self._idle: Final = idle
+        self._young: Final = young
         self._actors: Final[dict[RunId, RunActor]] = {}
         # Open runs without an actor: those that sleep until a tick wakes them, those that were
         # dropped while idle, and those whose actor crashed too often, with the reason.
@@ -107,7 +114,7 @@ class RunActors:
 
     def __len__(self) -> int:
         """Return the number of runs that are followed here, including those without an actor."""
-        return len(self._actors) + len(self._sleeping) + len(self._dropped)
+        return len(self._actors) + len(self._sleeping) + len(self._dropped) + len(self._young)
 
     def open_all(self) -> None:
         """Adopt all runs that are open in the state, after a restart."""
@@ -139,8 +146,7 @@ class RunActors:
         for notice in applied:
             match notice:
                 case notices.Advanced():
-                    self._wake(notice.run_id)
-                    self._tell(notice.run_id, notice)
+                    self._advanced(notice)
                 case notices.StepsDue():
                     self._tell(notice.run_id, notice)
                 case notices.VariableChanged():
@@ -149,7 +155,9 @@ class RunActors:
                     self._variables.slots_left(frozenset(notice.slots))
                 case notices.InboxGrew() | notices.RunResumed():
                     self._tell(notice.run_id, Recheck())
-                case notices.RunOpened() | notices.RunArrived():
+                case notices.RunOpened():
+                    self._opened(notice.run_id)
+                case notices.RunArrived():
                     self._start_actor(notice.run_id)
                 case notices.RunLeft():
                     self._remove(notice.run_id)
@@ -176,6 +184,8 @@ class RunActors:
         """Wake some sleeping runs. From time to time also repeat lost proposals, as nothing else
         would wake the actors that wait for them.
         """
+        if self._young:
+            self._sleeping.update(dict.fromkeys(self._young.take_grown()))
         for run_id in list(islice(self._sleeping, INSTANCES_WOKEN_PER_TICK)):
             self._wake(run_id)
         self._ticks += 1
@@ -193,8 +203,8 @@ class RunActors:
 
     @property
     def is_busy(self) -> bool:
-        """True if this needs ticks: for sleeping runs, or proposals that may have been lost."""
-        if self._sleeping or any(map(self._must_park, self._given_up)):
+        """True if this needs ticks: for young or sleeping runs, or proposals that may be lost."""
+        if self._young or self._sleeping or any(map(self._must_park, self._given_up)):
             return True
         return any(actor.awaits_commit for actor in self._actors.values())
 
@@ -283,10 +293,10 @@ class RunActors:
                 self._sleeping[run_id] = None
 
     def _wake(self, run_id: RunId) -> None:
-        """Start the actor of a sleeping or dropped run. It replays the history and finds its work
-        itself.
+        """Start the actor of a young, sleeping or dropped run. It replays the history and finds its
+        work itself.
         """
-        has_no_actor = run_id in self._sleeping or run_id in self._dropped
+        has_no_actor = run_id in self._sleeping or run_id in self._dropped or run_id in self._young
         if has_no_actor and not self._calls.holds_back(run_id):
             self._forget(run_id)
             self._start_actor(run_id)
@@ -294,6 +304,20 @@ class RunActors:
     def _forget(self, run_id: RunId) -> None:
         self._sleeping.pop(run_id, None)
         self._dropped.discard(run_id)
+        self._young.discard(run_id)
+
+    def _opened(self, run_id: RunId) -> None:
+        run = self._group.machine.runs.get(run_id)
+        if run is not None and not self._young.admit(run):
+            self._start_actor(run_id)
+
+    def _advanced(self, notice: notices.Advanced) -> None:
+        run_id = notice.run_id
+        if run_id not in self._actors:
+            if run_id in self._young:
+                return
+            self._wake(run_id)
+        self._tell(run_id, notice)
 
     def _start_actor(self, run_id: RunId) -> None:
         if run_id in self._group.machine.runs:  # otherwise the same log entry closed it
@@ -323,6 +347,8 @@ class RunActors:
         run_id = notice.run_id
         if notice.owner == self._node and self._given_up.pop(run_id, ""):
             self._start_actor(run_id)
+        elif notice.owner == self._node and run_id in self._young:
+            self._wake(run_id)
         self._tell(run_id, notice)
         self._observer(notice)
 

@@ -54,7 +54,7 @@ class CoreCluster(Machines[CoreHost]):
         world: the outside world.
         windows: flow-control limits of all Raft cores.
         level_of: (node, number of the process) -> highest level that its version supports.
-        idle_runs, late_code: see ``Scenario``.
+        idle_runs, late_code, warm_seconds: see ``Scenario``.
     """
 
     def __init__(
@@ -70,6 +70,7 @@ class CoreCluster(Machines[CoreHost]):
         level_of: Callable[[int, int], int],
         idle_runs: int | None,
         late_code: bool,
+        warm_seconds: float,
     ) -> None:
         numbers, vault = range(1, nodes + 1), SnapshotStore()
         compaction = draw_compaction(stream(seed, "compaction"))
@@ -102,6 +103,7 @@ class CoreCluster(Machines[CoreHost]):
             exited=self._exited,
             idle_runs=idle_runs,
             late_code=late_code,
+            warm_seconds=warm_seconds,
         )
 
     def _common_level(self) -> int:

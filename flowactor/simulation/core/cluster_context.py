@@ -36,6 +36,7 @@ class ClusterContext:
         exited: called with a node whose process was ended by a step.
         idle_runs: how many idle runs each node keeps in memory; None means as in production.
         late_code: see ``Scenario``.
+        warm_seconds: see ``Scenario``.
     """
 
     app: App
@@ -52,3 +53,4 @@ class ClusterContext:
     exited: Callable[[int], None]
     idle_runs: int | None
     late_code: bool
+    warm_seconds: float

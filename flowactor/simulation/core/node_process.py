@@ -22,6 +22,7 @@ from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.steps import StepRunner
 from flowactor.cluster.runs.turns import OnEnd
 from flowactor.cluster.runs.variable_watches import VariableActors
+from flowactor.cluster.runs.young_runs import YoungRuns
 from flowactor.cluster.user_code import InlineCode, UserCode
 from flowactor.errors import StorageError, WorldError
 from flowactor.identity import GroupId, NodeId, RunId
@@ -177,6 +178,7 @@ class NodeProcess:
             observer=self._observe,
             calls=self._calls,
             idle=self._idle_runs(),
+            young=YoungRuns(self.node, self._context.app, self._clock, self._context.warm_seconds),
         )
 
     def _recover(self, seed: int) -> ExecutionGroup:

@@ -71,6 +71,7 @@ def _make(
         scenario.level_of,
         scenario.idle_runs,
         scenario.late_code,
+        scenario.warm_seconds,
     )
     clients = CoreClients(cluster, scenario.app, heap, runtime.random, trace)
     # Counts messages, requests, writes and timers, plus everything that actors handled.

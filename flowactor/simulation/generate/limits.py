@@ -5,9 +5,17 @@ from typing import Final
 
 from flowactor.cluster.group.compaction import Compaction
 from flowactor.cluster.group.snapshot_sender import TransferRate
+from flowactor.limits import WARM_SECONDS
 from flowactor.simulation.checks.flow_control import Windows
 
-__all__ = ["draw_compaction", "draw_idle_runs", "draw_late_code", "draw_pace", "draw_windows"]
+__all__ = [
+    "draw_compaction",
+    "draw_idle_runs",
+    "draw_late_code",
+    "draw_pace",
+    "draw_warm_seconds",
+    "draw_windows",
+]
 
 CHUNK_BYTES: Final = 500
 
@@ -34,6 +42,13 @@ def draw_idle_runs(chance: Random) -> int | None:
 def draw_late_code(chance: Random) -> bool:
     """In half of the runs the code of workflows answers late, as it does in production."""
     return chance.random() < 1 / 2
+
+
+def draw_warm_seconds(chance: Random) -> float:
+    """In some runs standbys begin late: as in production, or so late that young runs change their
+    owner.
+    """
+    return chance.choice((1, 1, 5)) * WARM_SECONDS if chance.random() < 1 / 3 else 0.0
 
 
 def draw_pace(chance: Random, chunk_bytes: int = CHUNK_BYTES) -> TransferRate:

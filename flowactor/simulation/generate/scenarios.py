@@ -52,7 +52,7 @@ from flowactor.simulation.generate.leader_churn import (
     draw_leader_churn,
     draw_traffic,
 )
-from flowactor.simulation.generate.limits import draw_idle_runs, draw_late_code
+from flowactor.simulation.generate.limits import draw_idle_runs, draw_late_code, draw_warm_seconds
 from flowactor.simulation.scenario import Act, Invariant, Scenario
 from flowactor.workflow import App
 
@@ -132,6 +132,7 @@ def draw_scenario(
         old=draw_old(Random(f"versions {seed}"), nodes),
         idle_runs=draw_idle_runs(Random(f"idle runs {seed}")),
         late_code=draw_late_code(Random(f"late code {seed}")),
+        warm_seconds=draw_warm_seconds(Random(f"warm standbys {seed}")),
         invariants=invariants,
         sockets=sockets,
         deviations=draw_deviations(Random(f"deviations {seed}")),

@@ -107,7 +107,7 @@ class NodeCluster(Machines[NodeHost]):
         joining: number of machines that join later, each started by a change.
         windows: flow-control limits of all Raft cores.
         level_of: (machine, number of the process) -> highest level that its version supports.
-        idle_runs, late_code: see ``Scenario``.
+        idle_runs, late_code, warm_seconds: see ``Scenario``.
 
     Attributes:
         network: the network between all machines.
@@ -132,6 +132,7 @@ class NodeCluster(Machines[NodeHost]):
         level_of: Callable[[int, int], int] = lambda *_: LEVEL,
         idle_runs: int | None = None,
         late_code: bool = False,
+        warm_seconds: float = 0.0,
     ) -> None:
         count = nodes + joining
         self.network: Final = Network(runtime.time, runtime.random("network"), nodes=count)
@@ -145,6 +146,7 @@ class NodeCluster(Machines[NodeHost]):
         self._app: Final = app
         self._idle_runs: Final = idle_runs
         self._late_code: Final = late_code
+        self._warm_seconds: Final = warm_seconds
         self._world: Final = world
         self._sockets: Final = sockets
         self._nursery: Final = nursery
@@ -365,6 +367,7 @@ class NodeCluster(Machines[NodeHost]):
             raft=self._raft,
             level=self._level_of(number, machine.lives),
             mark_seconds=MARK_SECONDS,
+            warm_seconds=self._warm_seconds,
             idle_seconds=IDLE_SECONDS_PER_ACTIVATION if self._idle_runs is None else 0,
             code=self._open_code(f"code {name}"),
         )

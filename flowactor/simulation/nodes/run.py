@@ -65,6 +65,7 @@ def _make(
         level_of=scenario.level_of,
         idle_runs=scenario.idle_runs,
         late_code=scenario.late_code,
+        warm_seconds=scenario.warm_seconds,
     )
     clients = NodeClients(
         runtime,
