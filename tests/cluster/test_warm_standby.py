@@ -1,5 +1,7 @@
 """A warm standby leaves young runs to their owner."""
 
+from itertools import count
+
 import trio
 
 import flowactor as fa
@@ -20,11 +22,11 @@ class Unsteady:
     """Has another result each time its code runs."""
 
     async def run(self) -> int:
-        OUTSIDE.bump("code")
-        return OUTSIDE.count("code")
+        return next(NUMBERS)
 
 
 APP = fa.App([Collects, Hot, Unsteady])
+NUMBERS = count()
 NEVER = 1e6
 
 

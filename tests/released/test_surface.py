@@ -24,6 +24,11 @@ HERE = Path(__file__).parent
 PROGRAMS = session.PROGRAMS
 MODULES = {"desk", "shop"}
 """Imported by others."""
+WARM_BY_DEFAULT = (
+    "breaks programs: flowactor.workflow has another default for 'standby': 'warm', and it was"
+    " 'hot'"
+)
+"""The one intended difference (decision 0028). Runs have the same histories and results."""
 PLAIN = [
     pytest.param(name, marks=[pytest.mark.long] * (name == "machine"))
     for name in sorted(path.name.removesuffix(".py.txt") for path in PROGRAMS.glob("*.py.txt"))
@@ -60,7 +65,9 @@ def test_python_names_and_signatures():
     old = released("python")
     new = describe.describe(old["modules"])
     new["modules"]["pytest"] = plugin.describe()
-    assert_works(compare.breaks(old, new))
+    found = list(compare.breaks(old, new))
+    found.remove(WARM_BY_DEFAULT)
+    assert_works(found)
 
 
 def test_command_lines():

@@ -193,7 +193,7 @@ def test_bad_decorations_are_refused():
     """Versions, standby modes and handlers are checked by the decorator."""
     with pytest.raises(fa.ConfigurationError, match="version is 0"):
         fa.workflow(version=0)(Lonely)
-    with pytest.raises(fa.ConfigurationError, match="standby is 'warm'"):
+    with pytest.raises(fa.ConfigurationError, match="standby is 'tepid'"):
         fa.workflow(standby="tepid")(Lonely)  # type: ignore[arg-type]
     with pytest.raises(fa.ConfigurationError, match="query slow must be a plain method"):
 
