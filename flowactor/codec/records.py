@@ -13,18 +13,16 @@ its default, so that a record an older version can express keeps its bytes. Othe
 written only once the group has reached that level (``docs/decisions/0018``).
 """
 
-import enum
-import types
-import typing
-from collections.abc import Callable, Sequence
-from operator import attrgetter
-from typing import Any, Final, TypeVar
+from collections.abc import Sequence
+from typing import Any, Final
 
-import attrs
 import cbor2
 
+from flowactor.codec import record_layouts
 from flowactor.codec.cbor import load_one
-from flowactor.errors import InvalidInput, MalformedDataError
+from flowactor.codec.record_code import DECODERS, ENCODERS, MISFITS
+from flowactor.codec.record_layouts import record, since
+from flowactor.errors import MalformedDataError
 
 __all__ = [
     "decode",
@@ -38,230 +36,8 @@ __all__ = [
     "to_plain",
 ]
 
-T = TypeVar("T")
-Convert = Callable[[Any], Any]
-
 _DEPTH_MAX: Final = 64
 """Records nest only a few levels. Anything deeper is an attack on the decoder's stack."""
-
-_PLAIN: Final = frozenset({int, str, bytes, bool, float, types.NoneType})
-
-_SINCE: Final = "flowactor.since"
-
-_CACHE_MAX: Final = 1000
-"""Maximum number of cached values of a class with ``recurs``."""
-_BY_TAG: Final[dict[int, "_Layout"]] = {}
-_BY_CLASS: Final[dict[type, "_Layout"]] = {}
-
-
-@attrs.define
-class _Layout:
-    """How a record class maps to an array. Everything that depends on type hints is computed on
-    first use.
-
-    ``added`` contains the defaults of the trailing fields that are omitted while they have them.
-    ``flat`` contains the types allowed in the array, for each field. ``accepted`` caches the type
-    combinations seen, so that checking a typical record takes one lookup.
-    """
-
-    tag: int
-    cls: type
-    names: tuple[str, ...]
-    required: int
-    added: tuple[Any, ...]
-    get: Callable[[Any], tuple[Any, ...]]
-    cache: dict[tuple[Any, ...], Any] | None = None
-    resolved: bool = False
-    encoders: list[tuple[int, Convert]] = attrs.Factory(list)
-    decoders: list[tuple[int, Convert]] = attrs.Factory(list)
-    flat: list[frozenset[type]] = attrs.Factory(list)
-    accepted: set[tuple[type, ...]] = attrs.Factory(set)
-
-    def resolve(self) -> None:
-        hints = typing.get_type_hints(self.cls)
-        for index, name in enumerate(self.names):
-            shape = _shape(hints[name])
-            self.flat.append(shape.flat)
-            if shape.encode is not None:
-                self.encoders.append((index, shape.encode))
-            if shape.decode is not None:
-                self.decoders.append((index, shape.decode))
-        self.resolved = True
-
-    def accept(self, kinds: tuple[type, ...]) -> None:
-        """Check the types in an array, including its tag.
-
-        Raises:
-            TypeError: there are too few or too many fields, or one has the wrong type.
-        """
-        count = len(kinds) - 1
-        if not self.required <= count <= len(self.names):
-            raise TypeError(f"it has {len(self.names)} fields, {count} are given")
-        for name, allowed, kind in zip(self.names, self.flat, kinds[1:], strict=False):
-            if kind not in allowed:
-                raise TypeError(f"{name}: it cannot be of type {kind.__name__}")
-        self.accepted.add(kinds)
-
-    def convert(self, plain: tuple[Any, ...], converts: list[tuple[int, Convert]]) -> list[Any]:
-        """Return the fields of an array after applying ``converts`` to some of them.
-
-        Raises:
-            TypeError: a value does not match its field.
-        """
-        fields = list(plain[1:])
-        count = len(fields)
-        for index, convert in converts:
-            if index < count:
-                try:
-                    fields[index] = convert(fields[index])
-                except (TypeError, ValueError) as error:
-                    raise TypeError(f"{self.names[index]}: {error}") from error
-        return fields
-
-
-def record(tag: int, *, recurs: bool = False) -> Callable[[type[T]], type[T]]:
-    """Register an attrs class as a record with this tag (a unique positive integer).
-
-    ``recurs`` is for small settings that occur often with the same values: decoded values are
-    cached and shared.
-    """
-
-    def register(cls: type[T]) -> type[T]:
-        fields = attrs.fields(cls)  # type: ignore[arg-type]  # the decorator sits on attrs classes
-        names = tuple(field.name for field in fields)
-        if tag in _BY_TAG and _BY_TAG[tag].cls.__qualname__ != cls.__qualname__:
-            raise AssertionError(
-                f"tag {tag} of {cls.__name__} belongs to {_BY_TAG[tag].cls.__name__}"
-            )
-        required = sum(field.default is attrs.NOTHING for field in fields)
-        cache: dict[tuple[Any, ...], Any] | None = {} if recurs else None
-        layout = _Layout(tag, cls, names, required, _added_defaults(cls), _getter(names), cache)
-        _BY_TAG[tag] = _BY_CLASS[cls] = layout
-        return cls
-
-    return register
-
-
-def since(level: int, default: Any, *, eq: bool = True) -> Any:
-    """A field that was added to a record at this level of a group, after the first release."""
-    return attrs.field(default=default, eq=eq, metadata={_SINCE: level})
-
-
-def _added_defaults(cls: type) -> tuple[Any, ...]:
-    fields = attrs.fields(cls)
-    levels = [field.metadata.get(_SINCE, 1) for field in fields]
-    assert levels == sorted(levels), f"fields of {cls.__name__} may only be appended"
-    return tuple(field.default for field, level in zip(fields, levels, strict=True) if level > 1)
-
-
-def _without_defaults(plain: tuple[Any, ...], added: tuple[Any, ...]) -> tuple[Any, ...]:
-    """The array without trailing added fields that have their defaults."""
-    count = 0
-    for value, default in zip(reversed(plain), reversed(added), strict=False):
-        if value != default:
-            break
-        count += 1
-    return plain[: len(plain) - count]
-
-
-def _getter(names: tuple[str, ...]) -> Callable[[Any], tuple[Any, ...]]:
-    if not names:
-        return lambda _: ()
-    if len(names) == 1:
-        only = attrgetter(names[0])
-        return lambda value: (only(value),)
-    return attrgetter(*names)
-
-
-@attrs.frozen
-class _Shape:
-    """The type of a field: the types allowed in the array, and the conversions if the value itself
-    is not stored. The conversions also check element types, which ``flat`` does not cover.
-    """
-
-    flat: frozenset[type]
-    encode: Convert | None = None
-    decode: Convert | None = None
-
-
-def _shape(hint: Any) -> _Shape:
-    hint = getattr(hint, "__supertype__", hint)
-    origin = typing.get_origin(hint)
-    if hint in _PLAIN:
-        return _Shape(frozenset({hint}))
-    if origin is tuple:
-        return _tuple_shape(typing.get_args(hint))
-    if origin is typing.Union or isinstance(hint, types.UnionType):
-        return _union_shape(typing.get_args(hint))
-    if isinstance(hint, type) and issubclass(hint, enum.Enum):
-        members = hint
-        return _Shape(
-            frozenset({type(member.value) for member in members}),
-            lambda value: members(value).value,
-            members,
-        )
-    return _union_shape((hint,))
-
-
-def _union_shape(members: tuple[Any, ...]) -> _Shape:
-    records = [member for member in members if member in _BY_CLASS]
-    plain = frozenset(member for member in members if member in _PLAIN)
-    assert len(records) + len(plain) == len(members), f"no field of a record can be {members}"
-    if not records:
-        return _Shape(plain)
-    tags = frozenset(_BY_CLASS[cls].tag for cls in records)
-
-    def encode_member(value: Any) -> Any:
-        if type(value) in plain:
-            return value
-        if type(value) not in records:
-            raise TypeError(f"no {type(value).__name__} belongs here")
-        return to_plain(value)
-
-    def decode_member(value: Any) -> Any:
-        if type(value) is not tuple:
-            return value
-        if not value or value[0] not in tags:
-            raise TypeError(f"no record with the tag {value[:1]!r} belongs here")
-        return from_plain(value)
-
-    return _Shape(plain | {tuple}, encode_member, decode_member)
-
-
-def _tuple_shape(arguments: tuple[Any, ...]) -> _Shape:
-    """Tuples of one element type, or with a fixed number of elements. CBOR arrays are decoded as
-    tuples, so tuples of plain values are only checked.
-    """
-    variadic = arguments[-1] is Ellipsis
-    shapes = [_shape(argument) for argument in (arguments[:1] if variadic else arguments)]
-    # Plain values are checked in the same way in both directions and never converted.
-    plain = all(shape.encode is shape.decode for shape in shapes)
-    assert variadic or plain, "only plain fixed tuples occur"
-    first = shapes[0]
-    encode_item, decode_item = first.encode, first.decode
-    checks = [(shape.flat, shape.decode) for shape in shapes]
-
-    def check_all(value: Any) -> Any:
-        if not first.flat.issuperset(map(type, value)):
-            raise TypeError("an element is of another type")
-        return value if decode_item is None else tuple(map(decode_item, value))
-
-    def check_each(value: Any) -> Any:
-        if len(value) != len(checks):
-            raise TypeError(f"{len(value)} elements instead of {len(checks)}")
-        for item, (flat, decode_each) in zip(value, checks, strict=True):
-            if type(item) not in flat:
-                raise TypeError("an element is of another type")
-            if decode_each is not None:
-                decode_each(item)
-        return value
-
-    check = check_all if variadic else check_each
-    return _Shape(
-        frozenset({tuple}),
-        check if plain or encode_item is None else lambda items: tuple(map(encode_item, items)),
-        check,
-    )
 
 
 def to_plain(value: Any) -> tuple[Any, ...]:
@@ -272,22 +48,13 @@ def to_plain(value: Any) -> tuple[Any, ...]:
         InvalidInput: a field has a value of the wrong type. Such a record could not be decoded, and
             an undecodable log entry would stop every node that applies it.
     """
-    layout = _BY_CLASS.get(type(value))
-    assert layout is not None, f"{type(value).__name__} is no record"
-    if not layout.resolved:
-        layout.resolve()
-    plain = (layout.tag, *layout.get(value))
-    if layout.added:
-        plain = _without_defaults(plain, layout.added)
     try:
-        if layout.encoders:
-            plain = (layout.tag, *layout.convert(plain, layout.encoders))
-        kinds = tuple(map(type, plain))
-        if kinds not in layout.accepted:
-            layout.accept(kinds)
-    except (TypeError, ValueError) as error:
-        raise InvalidInput(f"{layout.cls.__name__}: {error}") from error
-    return plain
+        plain: tuple[Any, ...] = ENCODERS[type(value)](value)
+    except MISFITS:
+        pass
+    else:
+        return plain
+    return record_layouts.to_plain(value)
 
 
 def from_plain(plain: Sequence[Any]) -> Any:
@@ -297,40 +64,12 @@ def from_plain(plain: Sequence[Any]) -> Any:
         MalformedDataError: it is not an array, the tag is unknown, the number of fields is wrong,
             or a field has the wrong type.
     """
-    if type(plain) is not tuple or not plain or type(plain[0]) is not int:
-        raise MalformedDataError(f"not a record: {plain!r:.80}")
-    layout = _BY_TAG.get(plain[0])
-    if layout is None:
-        raise MalformedDataError(
-            f"no record has the tag {plain[0]!r:.40}: the data is damaged, or a newer flowactor has"
-            " written it"
-        )
-    if not layout.resolved:
-        layout.resolve()
-    if layout.cache is not None:
-        return _cached(layout, layout.cache, plain)
-    return _build(layout, plain)
-
-
-def _cached(layout: _Layout, cache: dict[tuple[Any, ...], Any], plain: tuple[Any, ...]) -> Any:
-    value = cache.get(plain)
-    if value is None:
-        if len(cache) >= _CACHE_MAX:
-            cache.clear()
-        value = cache[plain] = _build(layout, plain)
-    return value
-
-
-def _build(layout: _Layout, plain: tuple[Any, ...]) -> Any:
-    kinds = tuple(map(type, plain))
     try:
-        if kinds not in layout.accepted:
-            layout.accept(kinds)
-        if not layout.decoders:
-            return layout.cls(*plain[1:])
-        return layout.cls(*layout.convert(plain, layout.decoders))
-    except (TypeError, ValueError) as error:
-        raise MalformedDataError(f"{layout.cls.__name__}: {error}") from error
+        if type(plain) is tuple and type(plain[0]) is int:
+            return DECODERS[plain[0]](plain)
+    except MISFITS:
+        pass
+    return record_layouts.from_plain(plain)
 
 
 def encode(value: Any) -> bytes:

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowactor
-from flowactor.codec import records
+from flowactor.codec import record_layouts, records
 from flowactor.errors import InvalidInput, MalformedDataError
 from flowactor.machine.commands import ArmTimer, RetryRule, ScheduleStep, SetVariable
 from flowactor.machine.entries import ClientOperation
@@ -45,7 +45,7 @@ def all_layouts() -> list[Any]:
     for module in pkgutil.walk_packages(flowactor.__path__, "flowactor."):
         if not module.name.endswith("__main__"):
             importlib.import_module(module.name)
-    return [layout for _, layout in sorted(records._BY_TAG.items())]
+    return [layout for _, layout in sorted(record_layouts.BY_TAG.items())]
 
 
 def test_every_record_of_flowactor_has_a_layout():

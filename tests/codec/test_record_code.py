@@ -1,0 +1,98 @@
+"""The generated codec does what its reference does, for every record class of flowactor."""
+
+import enum
+import typing
+from random import Random
+from typing import Any
+
+import attrs
+
+from flowactor.codec import record_layouts as reference
+from flowactor.codec.record_code import DECODERS, ENCODERS, MISFITS
+from tests.codec.test_records import all_layouts
+
+SAMPLES = {
+    int: (0, 1, -7, 2**70),
+    str: ("", "é"),
+    bytes: (b"", b"\x01"),
+    bool: (False, True),
+    float: (0.0, 1.0),
+    type(None): (None,),
+}
+STRANGERS = (*(value for values in SAMPLES.values() for value in values), (), (51, 1), ((),), [1])
+ROUNDS = 30
+
+
+def draw(chance: Random, hint: Any, depth: int = 0) -> Any:
+    hint = getattr(hint, "__supertype__", hint)
+    parts = typing.get_args(hint)
+    if hint in SAMPLES:
+        return chance.choice(SAMPLES[hint])
+    if typing.get_origin(hint) is tuple:
+        if parts[-1] is Ellipsis:
+            parts = parts[:1] * chance.randrange(3 if depth < 3 else 1)
+        return tuple(draw(chance, part, depth) for part in parts)
+    if parts:
+        return draw(chance, chance.choice(parts), depth)
+    if issubclass(hint, enum.Enum):
+        return chance.choice(list(hint))
+    layout = reference.BY_CLASS[hint]
+    given = {
+        field.alias: draw(chance, kind, depth + 1)
+        for field, kind in zip(attrs.fields(hint), layout.hints(), strict=True)
+        if field.default is attrs.NOTHING or chance.random() < 0.5
+    }
+    return hint(**given)
+
+
+def records_of_all_classes(chance: Random) -> list[Any]:
+    return [draw(chance, layout.cls) for layout in all_layouts() for _ in range(ROUNDS)]
+
+
+def damaged(chance: Random, plain: Any) -> Any:
+    """With one item replaced, dropped or added, at any depth."""
+    if type(plain) is not tuple or not plain or chance.random() < 0.1:
+        return chance.choice(STRANGERS)
+    index = chance.randrange(len(plain))
+    changed = (*plain[:index], damaged(chance, plain[index]), *plain[index + 1 :])
+    return chance.choice((changed, changed, plain[:index], (*plain, chance.choice(STRANGERS))))
+
+
+def test_valid_records_are_converted_alike():
+    """The generated functions need no help from the reference for a valid record."""
+    for value in records_of_all_classes(Random(1)):
+        plain = ENCODERS[type(value)](value)
+        assert repr(plain) == repr(reference.to_plain(value))
+        assert repr(DECODERS[plain[0]](plain)) == repr(reference.from_plain(plain))
+
+
+def test_no_damaged_array_gets_past_the_generated_decoder():
+    """It accepts only what the reference accepts, with the same result."""
+    chance, refused = Random(2), 0
+    for value in records_of_all_classes(chance):
+        tag, *fields = reference.to_plain(value)
+        rest = damaged(chance, tuple(fields))
+        plain = (tag, *rest) if type(rest) is tuple else (tag, rest)
+        try:
+            decoded = DECODERS[tag](plain)
+        except MISFITS:
+            refused += 1
+        else:
+            assert repr(decoded) == repr(reference.from_plain(plain))
+    assert refused > 1000
+
+
+def test_no_wrong_field_gets_past_the_generated_encoder():
+    """The same for records with a field of another type."""
+    chance, refused = Random(3), 0
+    for value in records_of_all_classes(chance):
+        if names := reference.BY_CLASS[type(value)].names:
+            name = chance.choice(names)
+            object.__setattr__(value, name, damaged(chance, getattr(value, name)))
+        try:
+            plain = ENCODERS[type(value)](value)
+        except MISFITS:
+            refused += 1
+        else:
+            assert repr(plain) == repr(reference.to_plain(value))
+    assert refused > 1000
