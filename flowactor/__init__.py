@@ -7,7 +7,7 @@ minority of machines. ``README.md`` is where to begin.
 
 import flowactor.startup  # noqa: F401
 from flowactor import flows, sync, web
-from flowactor.client import Client, Cluster, ClusterVariable, WorkflowHandle, connect
+from flowactor.client import Client, Cluster, ClusterVariable, Selection, WorkflowHandle, connect
 from flowactor.errors import (
     AlreadyClosed,
     AlreadyExists,
@@ -125,6 +125,7 @@ __all__ = [
     "RetryPolicy",
     "RunError",
     "RunStatus",
+    "Selection",
     "Semaphore",
     "SessionExpired",
     "Step",

@@ -347,6 +347,15 @@ ENDLESS_NS: Final = REQUEST_NUMBER_MAX
 PAGE_ITEMS_MAX: Final = 1000
 """Runs or events in one answer. Clients request more page by page."""
 
+COUNTED_RUNS_MAX: Final = 1000
+"""Where a group stops counting the runs of a search, so that a page has a bounded cost."""
+LOG_LINES_KEPT: Final = 10_000
+"""Log lines of runs that a node keeps in memory: about 4 MB, and ten times that at most."""
+LOG_LINE_BYTES_MAX: Final = 4096
+"""The length of one of them, enough for most tracebacks."""
+LOG_LINES_MAX: Final = 200
+"""Log lines in one answer, which then fits a message."""
+
 WEB_FORM_BYTES_MAX: Final = 1024 * 1024
 """The largest form that a page of the dashboard accepts. It may have the arguments of a signal."""
 

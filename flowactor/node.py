@@ -63,7 +63,7 @@ from flowactor.errors import Refused, StorageError, StorageFull, StorageRefused
 from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.limits import LOOK_SECONDS, RESEND_SECONDS, TICK_SECONDS
 from flowactor.metrics import NodeMetrics
-from flowactor.node_config import NodeConfig, World, open_world
+from flowactor.node_config import NodeConfig, World, open_inspector, open_world
 from flowactor.node_identity import identify_node
 from flowactor.observability import EventSink
 from flowactor.observability.events import (
@@ -315,7 +315,7 @@ class Node:
         callbacks.notices = lambda _: controller.topology_changed()
         callbacks.restored = lambda _: controller.topology_changed()
         callbacks.leader = controller.leader_changed
-        router = self._route(controller, links, replicas)
+        router = self._route(controller, links, replicas, closing)
         home = None if has_mock_clock() else Home(nursery)
         self.client = Client(router, entropy=world.entropy, home=home)
         self._topology_changed(disk, controller.topology)
@@ -399,8 +399,13 @@ class Node:
         )
 
     def _route(
-        self, controller: NodeController, links: PeerConnections, replicas: Replicas
+        self,
+        controller: NodeController,
+        links: PeerConnections,
+        replicas: Replicas,
+        closing: ExitStack,
     ) -> Router:
+        release = version("flowactor")
         return Router(
             node=self.node_id,
             topology=lambda: controller.topology,
@@ -410,11 +415,12 @@ class Node:
             overview=ClusterStatus(
                 cluster=self.cluster_id,
                 node=self.node_id,
-                version=version("flowactor"),
+                version=release,
                 nodes=lambda: (self.membership.addresses, self.membership.disks),
                 connected=links.connected,
                 groups=lambda: {key: replica.group for key, replica in replicas.replicas.items()},
             ),
+            inspector=open_inspector(self.node_id, release, self.config, self._world, closing),
             peers=links,
             reach=links.check_reachable,
         )

@@ -2,18 +2,23 @@
 
 import math
 from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from attrs import Factory, evolve, frozen
 
 from flowactor.client.system import SystemEntropy
+from flowactor.cluster.api.inspector import Inspector
 from flowactor.cluster.bootstrap import is_loopback
 from flowactor.cluster.group.compaction import Compaction
 from flowactor.cluster.group.probe import ProbeFactory
 from flowactor.cluster.group.snapshot_sender import TransferRate
+from flowactor.cluster.runs.recent_logs import RecentLogs
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.cluster.user_code import CodeLimits, OpenCode, open_code
 from flowactor.errors import ConfigurationError
+from flowactor.identity import NodeId
 from flowactor.limits import (
     BLOCKED_REPORT_SECONDS,
     CODE_CPU_SECONDS,
@@ -28,13 +33,14 @@ from flowactor.limits import (
     TICK_SECONDS,
     WARM_SECONDS,
 )
+from flowactor.metrics.system import disk_readings
 from flowactor.observability import Observer, ignore
 from flowactor.ports import Clock, Disk, Entropy, Transport
 from flowactor.raft import RaftConfig
 from flowactor.storage import DirectoryDisk
 from flowactor.transport import WebSocketTransport, open_tls
 
-__all__ = ["NodeConfig", "World", "open_world"]
+__all__ = ["NodeConfig", "World", "open_inspector", "open_world"]
 
 
 @frozen(kw_only=True)
@@ -183,3 +189,23 @@ def open_world(config: NodeConfig, world: World | None, observe: Observer) -> Wo
         tls = open_tls(config.tls, accepts_plain=config.tls_optional)
         return evolve(world or World(), transport=WebSocketTransport(observe=observe, tls=tls))
     return world or World(transport=WebSocketTransport(observe=observe))
+
+
+def open_inspector(
+    node: NodeId, version: str, config: NodeConfig, world: World, closing: ExitStack
+) -> Inspector:
+    """What answers questions about this process. A simulated node has no log and no disk sizes."""
+    logs, disk = RecentLogs(node), None
+    if world.disk is DirectoryDisk:
+        closing.enter_context(logs.listening())
+        disk = partial(_disk_bytes, config.data)
+    return Inspector(node, version, world.clock, logs, disk)
+
+
+def _disk_bytes(directory: Path) -> tuple[int, int, int]:
+    readings = dict(disk_readings(directory))
+    data, free, size = (
+        int(readings.get(f"flowactor_{name}_bytes", 0))
+        for name in ("data", "disk_free", "disk_size")
+    )
+    return data, free, size

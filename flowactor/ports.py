@@ -183,13 +183,15 @@ class Table:
     """A table of replicated state. The state machine declares it, a store persists it.
 
     ``key`` and ``columns`` map column names to SQLite types (``INTEGER``, ``TEXT``, ``BLOB``).
-    ``indexes`` lists the column tuples to index.
+    ``indexes`` lists the column tuples to index. For each tuple in ``tallies`` the store keeps the
+    number of rows with equal values in these columns (``storage.table_sql``).
     """
 
     name: str
     key: tuple[tuple[str, str], ...]
     columns: tuple[tuple[str, str], ...]
     indexes: tuple[tuple[str, ...], ...] = ()
+    tallies: tuple[tuple[str, ...], ...] = ()
 
 
 @attrs.frozen

@@ -14,6 +14,7 @@ from flowactor.client.cluster_variable import ClusterVariable
 from flowactor.client.connect import connect
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.handle import WorkflowHandle
+from flowactor.client.selection import Selection
 from flowactor.client.versions import Versioned
 
 __all__ = [
@@ -22,6 +23,7 @@ __all__ = [
     "Cluster",
     "ClusterVariable",
     "ExportedHistory",
+    "Selection",
     "Versioned",
     "WorkflowHandle",
     "connect",

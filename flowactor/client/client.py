@@ -1,6 +1,7 @@
 """``Client``: starts workflows, finds runs, and follows events."""
 
 from collections.abc import Callable, Coroutine, Iterable
+from datetime import datetime
 from typing import Any, TypeVar, TypeVarTuple, overload
 
 from flowactor.bridge import Home
@@ -8,11 +9,14 @@ from flowactor.client import typed_calls
 from flowactor.client.channel import Channel
 from flowactor.client.cluster import Cluster
 from flowactor.client.cluster_variable import ClusterVariable
+from flowactor.client.criteria import Statuses, Types, moment_ns, status_names, type_names
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.request_sender import RequestSender, expect
+from flowactor.client.selection import Selection
 from flowactor.client.streams import EventStream
 from flowactor.client.system import SystemEntropy
 from flowactor.cluster.protocol.requests import Answer, EventPlace, ListRuns, RunPage, StartJson
+from flowactor.cluster.protocol.selection import Criteria
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.errors import InvalidInput
 from flowactor.identity import NodeId, RunId
@@ -184,6 +188,31 @@ class Client:
         values.
         """
         return WorkflowHandle(self._sender, id, run_id or "", result_type or Any)
+
+    def select(
+        self,
+        *,
+        type: Types = None,  # noqa: A002 - the name in the public API
+        status: Statuses = None,
+        failing: bool = False,
+        id_prefix: str = "",
+        started_since: datetime | None = None,
+        started_before: datetime | None = None,
+    ) -> Selection:
+        """The runs that are all of this, to count them or to go through them. Sends no request.
+
+        ``type`` and ``status`` are one or several. ``failing`` selects open runs with a step that
+        has failed and is tried again.
+        """
+        criteria = Criteria(
+            type_names(type),
+            status_names(status),
+            failing,
+            id_prefix,
+            moment_ns("started_since", started_since),
+            moment_ns("started_before", started_before),
+        )
+        return Selection(self._sender, criteria)
 
     async def list(
         self,

@@ -8,6 +8,7 @@ from flowactor.client.exports import ExportedHistory
 from flowactor.client.request_sender import RequestSender, expect
 from flowactor.client.results import outcome, wait_for_end
 from flowactor.client.streams import RunEventStream
+from flowactor.cluster.protocol.inspection import ReadLogs, RunLogs
 from flowactor.cluster.protocol.requests import (
     DescribeRun,
     Ended,
@@ -187,6 +188,13 @@ class WorkflowHandle(Generic[R]):
             raise InvalidInput(f"limit must be at least 1, not {limit}")
         body = GetHistory(self.id, self.run_id, 0, limit, newest=True)
         return expect(await self._sender.read(body), EventPage).events
+
+    async def logs(self) -> RunLogs:
+        """The newest lines that the run has written with ``fa.logger``, as far as running nodes
+        still have them in memory.
+        """
+        run_id = self.run_id or (await self.describe()).run_id
+        return expect(await self._sender.read(ReadLogs(self.id, run_id)), RunLogs)
 
     async def export(self) -> ExportedHistory:
         """Export the history of an open or closed run, for a replay elsewhere

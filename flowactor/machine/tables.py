@@ -22,9 +22,9 @@ from flowactor.machine.state import (
 from flowactor.ports import Table
 
 __all__ = [
-    "FAILING",
     "LISTED",
     "META_KEY",
+    "RUN_COLUMNS",
     "TABLES",
     "attach",
     "event_values",
@@ -48,10 +48,6 @@ LISTED: Final = """(
 """An SQL condition for rows of ``runs`` that may be shown: their slot is neither being imported nor
 being deleted.
 """
-FAILING: Final = """EXISTS (
-    SELECT 1 FROM steps WHERE steps.run_id = runs.run_id AND steps.failure IS NOT NULL
-)"""
-"""An SQL condition for rows of ``runs`` with a step that has failed and is tried again."""
 
 RUN_COLUMNS: Final = (
     ("workflow_id", "TEXT"),
@@ -123,7 +119,13 @@ TABLES: Final[tuple[Table, ...]] = (
     ),
     Table("workflows", (("slot", "INTEGER"), ("workflow_id", "TEXT")), (("run_id", "TEXT"),)),
     Table("open_runs", (("slot", "INTEGER"), ("run_id", "TEXT")), (("workflow_id", "TEXT"),)),
-    Table("runs", (("run_id", "TEXT"),), RUN_COLUMNS, (("started_ns",), ("status", "started_ns"))),
+    Table(
+        "runs",
+        (("run_id", "TEXT"),),
+        RUN_COLUMNS,
+        indexes=(("type", "status", "started_ns"), ("type", "status", "workflow_id")),
+        tallies=(("type", "status"), ("slot", "type", "status")),
+    ),
     Table(
         "inbox", (("run_id", "TEXT"), ("number", "INTEGER")), (("kind", "TEXT"), ("event", "BLOB"))
     ),

@@ -29,6 +29,7 @@ The event loop never blocks on storage: blocking calls run in a ``Worker``. ``fa
 errors of SQLite to ``StorageError``. ``docs/design/storage.md`` has the guarantees and the reasons.
 """
 
+from flowactor.storage.background_reads import Select
 from flowactor.storage.directory import DirectoryDisk
 from flowactor.storage.file_names import remove_leftovers, state_file
 from flowactor.storage.identity_file import (
@@ -70,6 +71,7 @@ __all__ = [
     "Mark",
     "Marks",
     "MarksFile",
+    "Select",
     "SnapshotFile",
     "StateFiles",
     "StateStore",

@@ -19,7 +19,7 @@ class StateFiles:
     """The ``StateStore`` of a group. It is replaced when a ``LogWrite.snapshot`` replaces the log.
 
     Args:
-        disk, group, tables, worker, on_failure: as for ``StateStore``.
+        disk, group, tables, worker, on_failure, read_worker: as for ``StateStore``.
         generation: ``LogStore.generation`` of the group.
 
     Raises: like ``StateStore``.
@@ -34,11 +34,13 @@ class StateFiles:
         *,
         on_failure: Callable[[StorageError], None],
         generation: int = 0,
+        read_worker: Worker | None = None,
     ) -> None:
         self._disk: Final = disk
         self._group: Final = group
         self._tables: Final = tables
         self._worker: Final = worker
+        self._read_worker: Final = read_worker
         self._on_failure: Final = on_failure
         self._generation = generation
         self._current = self._open()
@@ -53,6 +55,7 @@ class StateFiles:
             self._worker,
             on_failure=self._on_failure,
             generation=self._generation,
+            read_worker=self._read_worker,
         )
 
     @property

@@ -7,8 +7,9 @@ loses can be restored from the log, and a row that changes often is written once
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain, count
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import apsw
 
@@ -17,11 +18,13 @@ from flowactor.errors import (
     StorageError,
     StorageFull,
     StoragePoisoned,
+    Unavailable,
     WorldError,
 )
 from flowactor.identity import GroupId
 from flowactor.ports import Disk, RowWrite, Table, Worker
 from flowactor.storage.background_jobs import Slices, ask
+from flowactor.storage.background_reads import Select, read_consistently
 from flowactor.storage.faults import KEEP, translated
 from flowactor.storage.file_names import copy_file, remove_database, state_file
 from flowactor.storage.open_database import open_database, transaction
@@ -39,6 +42,7 @@ BUSY_MILLISECONDS: Final = 5000
 """How long to wait for another process that reads the file with a SQLite tool."""
 
 _APPLIED_INDEX: Final = "CREATE TABLE applied_index (idx INTEGER NOT NULL) STRICT"
+T = TypeVar("T")
 _Row = tuple[Any, ...]
 _Overlay = dict[str, dict[_Row, _Row | None]]
 """table -> key -> values, or None for a deleted row."""
@@ -66,6 +70,7 @@ class StateStore:
             (``StorageFull``). In the second case the rows stay in memory, and every later ``flush``
             tries again.
         generation: ``LogStore.generation`` of the group.
+        read_worker: runs the jobs of ``read``, so that they delay no write. Close it first.
 
     Raises:
         StorageRefused: a table has other columns than declared.
@@ -82,6 +87,7 @@ class StateStore:
         *,
         on_failure: Callable[[StorageError], None],
         generation: int = 0,
+        read_worker: Worker | None = None,
     ) -> None:
         name = self._name = state_file(group, generation)
         self._disk: Final = disk
@@ -89,6 +95,8 @@ class StateStore:
         self._copy_names: Final = (copy_file(group, generation, number) for number in count(1))
         self._copying: Slices[SnapshotFile] | None = None
         self._worker: Final = worker
+        self._read_worker: Final = read_worker or worker
+        self._background: apsw.Connection | None = None
         self._on_failure: Final = on_failure
         self._sql: Final[Mapping[str, TableSql]] = {table.name: TableSql(table) for table in tables}
         self._writer: Final[apsw.Connection] = open_database(disk, name)
@@ -172,6 +180,21 @@ class StateStore:
             rows: list[Any] = self._reader.execute(sql, parameters).fetchall()
             return rows
 
+    def read(self, job: Callable[[Select], T], done: Callable[[T | BaseException], None]) -> None:
+        """Run ``job`` on the flushed rows outside the event loop, then call ``done`` on the event
+        loop with its result or its error.
+        """
+        if self._discarded:
+            done(Unavailable(f"{self._where} is no longer in use: ask again"))
+            return
+        worker, connection = self._worker, self._writer
+        if not self._disk.exclusive():
+            if self._background is None:
+                self._background = self._disk.connect(self._name, readonly=True)
+                self._background.set_busy_timeout(BUSY_MILLISECONDS)
+            worker, connection = self._read_worker, self._background
+        worker.submit(partial(read_consistently, connection, self._where, job), done)
+
     # -- writing ----------------------------------------------------------------------------------
 
     def write(self, rows: Sequence[RowWrite], applied_index: int) -> None:
@@ -234,6 +257,8 @@ class StateStore:
         except StorageFull as error:
             self._failed(error)
         finally:
+            if self._background is not None:
+                self._background.close()
             self._reader.close()
             self._writer.close()
 
@@ -280,7 +305,11 @@ class StateStore:
             copying.cancel()
         if self._reader is not self._writer:
             self._reader.close()
-        ask(self._worker, lambda: self._delete(copying), done)
+        delete = partial(ask, self._worker, lambda: self._delete(copying), done)
+        if self._background is None:
+            delete()
+        else:
+            ask(self._read_worker, self._background.close, lambda _: delete())
 
     # -- on the event loop ------------------------------------------------------------------------
 

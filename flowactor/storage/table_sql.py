@@ -53,7 +53,7 @@ class TableSql:
 
 
 def create(connection: apsw.Connection, table: Table, where: str) -> None:
-    """Create ``table`` and its indexes if they are missing.
+    """Create ``table`` with its indexes and tallies if they are missing.
 
     Raises:
         StorageRefused: the table exists with other columns.
@@ -77,11 +77,59 @@ def create(connection: apsw.Connection, table: Table, where: str) -> None:
         f"CREATE TABLE IF NOT EXISTS {_name(table.name)}"
         f" ({', '.join(columns)}, PRIMARY KEY ({key})) WITHOUT ROWID, STRICT"
     )
-    for index in table.indexes:
+    _create_indexes(connection, table)
+    for tally in table.tallies:
+        _create_tally(connection, table, tally)
+
+
+def _create_indexes(connection: apsw.Connection, table: Table) -> None:
+    """Drop those of other versions, which would slow each write. A version creates its own."""
+    wanted = {"_".join((table.name, "by", *index)): index for index in table.indexes}
+    found: list[Any] = connection.execute(
+        "SELECT name FROM pragma_index_list(?)", (table.name,)
+    ).fetchall()
+    for (name,) in found:
+        if name.startswith(f"{table.name}_by_") and name not in wanted:
+            connection.execute(f"DROP INDEX {_name(name)}")
+    for name, index in wanted.items():
         connection.execute(
-            f"CREATE INDEX IF NOT EXISTS {_name('_'.join((table.name, 'by', *index)))}"
+            f"CREATE INDEX IF NOT EXISTS {_name(name)}"
             f" ON {_name(table.name)} ({', '.join(map(_name, index))})"
         )
+
+
+def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str, ...]) -> None:
+    """Create ``TABLE_per_COLUMNS``, which has these columns and ``count``.
+
+    Triggers keep it right. They are part of the file, so they also work while an older flowactor
+    writes to it. Rows are replaced, never updated, and replacing fires no trigger for deletions.
+    """
+    name = "_".join((table.name, "per", *columns))
+    if connection.table_exists("main", name):
+        return
+    tally, rows, kinds = _name(name), _name(table.name), dict(table.key + table.columns)
+    listed, new, old = (
+        ", ".join(row + _name(column) for column in columns) for row in ("", "NEW.", "OLD.")
+    )
+    same_key = " AND ".join(f"{_name(key)} = NEW.{_name(key)}" for key, _ in table.key)
+    replaced = f"SELECT {listed} FROM {rows} WHERE {same_key}"
+
+    def one_less(values: str) -> str:
+        return f"""
+            DELETE FROM {tally} WHERE ({listed}) = ({values}) AND count = 1;
+            UPDATE {tally} SET count = count - 1 WHERE ({listed}) = ({values});"""
+
+    declared = ", ".join(f"{_name(column)} {kinds[column]}" for column in columns)
+    connection.execute(f"""
+        CREATE TABLE {tally} ({declared}, count INTEGER, PRIMARY KEY ({listed}))
+            WITHOUT ROWID, STRICT;
+        INSERT INTO {tally} SELECT {listed}, count(*) FROM {rows} NOT INDEXED GROUP BY {listed};
+        CREATE TRIGGER {_name(name + "_put")} BEFORE INSERT ON {rows}
+        WHEN ({new}) IS NOT ({replaced}) BEGIN {one_less(replaced)}
+            INSERT INTO {tally} VALUES ({new}, 1) ON CONFLICT DO UPDATE SET count = count + 1;
+        END;
+        CREATE TRIGGER {_name(name + "_delete")} AFTER DELETE ON {rows} BEGIN {one_less(old)}
+        END""")
 
 
 def _listed(columns: list[tuple[Any, ...]]) -> str:

@@ -10,6 +10,7 @@ from flowactor.sync.cluster_variable import ClusterVariable
 from flowactor.sync.connecting import Connection, connect
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.node import Node
+from flowactor.sync.selection import Selection
 
 __all__ = [
     "Client",
@@ -17,6 +18,7 @@ __all__ = [
     "ClusterVariable",
     "Connection",
     "Node",
+    "Selection",
     "WorkflowHandle",
     "connect",
 ]

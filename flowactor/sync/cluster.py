@@ -8,6 +8,7 @@ from typing import Literal
 
 from flowactor.client.request_sender import expect
 from flowactor.client.slot_moves import move_slots
+from flowactor.cluster.protocol.inspection import DescribeHosts, Hosts, HostView
 from flowactor.cluster.protocol.requests import DescribeCluster, TransferLead
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.identity import GroupId, NodeId, Slot
@@ -47,6 +48,10 @@ class Cluster:
 
     def __init__(self, sender: BlockingSender) -> None:
         self._sender = sender
+
+    def hosts(self) -> tuple[HostView, ...]:
+        """The version, clock and disk of each node that answers within a second."""
+        return expect(self._sender.read(DescribeHosts()), Hosts).hosts
 
     def view(self, *, everywhere: bool = False) -> ClusterView:
         """The cluster as the contacted node sees it. With ``everywhere``, that node also asks the

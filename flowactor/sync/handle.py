@@ -10,6 +10,7 @@ from flowactor.client import typed_calls
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.request_sender import expect
 from flowactor.client.results import outcome, wait_for_end
+from flowactor.cluster.protocol.inspection import ReadLogs, RunLogs
 from flowactor.cluster.protocol.requests import (
     DescribeRun,
     Ended,
@@ -191,6 +192,13 @@ class WorkflowHandle(Generic[R]):
             raise InvalidInput(f"limit must be at least 1, not {limit}")
         body = GetHistory(self.id, self.run_id, 0, limit, newest=True)
         return expect(self._sender.read(body), EventPage).events
+
+    def logs(self) -> RunLogs:
+        """The newest lines that the run has written with ``fa.logger``, as far as running nodes
+        still have them in memory.
+        """
+        run_id = self.run_id or (self.describe()).run_id
+        return expect(self._sender.read(ReadLogs(self.id, run_id)), RunLogs)
 
     def export(self) -> ExportedHistory:
         """Export the history of an open or closed run, for a replay elsewhere

@@ -78,3 +78,16 @@ async def test_new_replica_explains_a_timeout(tmp_path, autojump_clock):
         asked = Request(1, 5000, SessionId(""), 0, 0, ListRuns("", "", 0, 1), group=2)
         refused = await router.request(asked)
         assert "as its replica is new and has received nothing yet" in refused.message
+
+
+async def test_hosts_show_wrong_clocks_and_leave_out_silent_nodes(tmp_path, autojump_clock):
+    """A node that does not answer delays the others' answers by a second at most."""
+    async with cluster(tmp_path, APP) as c:
+        run = await c.client(1).start(Sleeps.run)
+        c.members[2].clock.ahead_seconds = 7
+        c.members[3].clock.ahead_seconds = -3
+        hosts = await c.client(1).cluster.hosts()
+        assert [round(host.ahead_ns / 1e9) for host in hosts] == [0, 7, -3]
+        c.isolate(3)
+        assert [host.node for host in await c.client(1).cluster.hosts()] == [1, 2]
+        assert (await run.logs()).silent == (3,)

@@ -10,6 +10,7 @@ from typing import Any, Final
 import attrs
 from attrs import evolve
 
+from flowactor.cluster.protocol.inspection import DescribeHosts
 from flowactor.cluster.protocol.requests import (
     Answer,
     Body,
@@ -19,6 +20,7 @@ from flowactor.cluster.protocol.requests import (
     Request,
     RunView,
 )
+from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.cluster.runs.group_service import rejection_of
 from flowactor.errors import Forbidden, InvalidInput
@@ -30,7 +32,7 @@ from flowactor.security import Account, Role
 
 __all__ = ["Access"]
 
-_OF_NO_TYPE: Final = (OpenSession, DescribeCluster)
+_OF_NO_TYPE: Final = (OpenSession, DescribeCluster, DescribeHosts)
 """Requests that concern no workflow type, and that every account may send."""
 
 
@@ -80,6 +82,11 @@ class Access:
         what, types = _name_of(body), self._account.types
         if isinstance(body, _OF_NO_TYPE):
             return request
+        if isinstance(body, SelectRuns):
+            for name in body.criteria.types:
+                self._account.check(body.needs, what, name)
+            criteria = evolve(body.criteria, types=body.criteria.types or types)
+            return evolve(request, body=evolve(body, criteria=criteria))
         if isinstance(body, ListRuns) and not body.workflow_type:
             if len(types) > 1:
                 raise Forbidden(

@@ -15,9 +15,13 @@ from attrs import evolve
 from flowactor.actors import Promise
 from flowactor.cluster.api.cluster_status import ClusterStatus
 from flowactor.cluster.api.event_feed import EventFeed
+from flowactor.cluster.api.inspector import Inspector
+from flowactor.cluster.api.run_lists import list_everywhere, select_everywhere
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.cluster.protocol import requests, validation
+from flowactor.cluster.protocol.inspection import Inspection
 from flowactor.cluster.protocol.requests import Answer, Request
+from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.views import ReplicasView
 from flowactor.cluster.runs.group_service import (
     HOPS_MAX,
@@ -36,8 +40,8 @@ from flowactor.errors import (
     SessionExpired,
     Unavailable,
 )
-from flowactor.identity import GroupId, NodeId, RunId, SessionId, slot_of
-from flowactor.limits import LOOK_SECONDS, PAGE_ITEMS_MAX
+from flowactor.identity import GroupId, NodeId, SessionId, slot_of
+from flowactor.limits import LOOK_SECONDS
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
@@ -80,6 +84,7 @@ class Router:
         management: ManagementGroup,
         services: Callable[[], Mapping[GroupId, GroupService]],
         overview: ClusterStatus,
+        inspector: Inspector,
         peers: Peers,
         reach: Callable[[str], Awaitable[None]],
     ) -> None:
@@ -90,6 +95,7 @@ class Router:
         self._management: Final = management
         self._services: Final = services
         self._overview: Final = overview
+        self._inspector: Final = inspector
         self._peers: Final = peers
         self._event_feed: Final = EventFeed(self._groups, self._ask)
 
@@ -114,6 +120,9 @@ class Router:
             return await self._describe(body)
         if isinstance(body, requests.DescribeReplicas):
             return self._overview.replicas()
+        if isinstance(body, Inspection):
+            nodes = [n.id for n in self._topology().nodes_in_order() if not n.state.is_gone]
+            return await self._inspector.answer(request, body, nodes, self._peers)
         if isinstance(body, requests.TransferLead):
             return await self._transfer(request, body)
         if isinstance(body, ManagementBody):
@@ -123,7 +132,9 @@ class Router:
         with trio.fail_after(request.timeout_ms / 1000):
             await self._founded.wait()
             if isinstance(body, requests.ListRuns) and not request.group:
-                return await self._list(request, body)
+                return await list_everywhere(request, body, self._groups(), self._ask)
+            if isinstance(body, SelectRuns) and not request.group:
+                return await select_everywhere(request, body, self._groups(), self._ask)
             if isinstance(body, requests.FollowEvents) and not request.group:
                 return await self._event_feed.follow(request, body)
             if _names_only_a_run(body) and not request.group:
@@ -163,28 +174,6 @@ class Router:
             await trio.sleep(LOOK_SECONDS)
             known = self._group_of(request)
             group = known if known != group or not moved.group or moved.under_way else moved.group
-
-    async def _list(self, request: Request, body: requests.ListRuns) -> Answer:
-        """Return a page of the runs of all groups, newest first."""
-        groups = self._groups()
-        if len(groups) == 1:
-            return await self._ask(request, groups[0])
-        wanted, total = body.offset + body.limit, 0
-        found: dict[RunId, requests.RunView] = {}
-        for group in groups:
-            offset, is_last = 0, False
-            while not is_last:
-                limit = min(PAGE_ITEMS_MAX, wanted - offset)
-                page = evolve(body, offset=offset, limit=limit)
-                answer = await self._ask(evolve(request, group=group, body=page), group)
-                if not isinstance(answer, requests.RunPage):
-                    return answer
-                found.update((run.run_id, run) for run in answer.runs)
-                offset += len(answer.runs)
-                is_last = len(answer.runs) < limit or offset >= wanted
-                total += answer.total * is_last
-        runs = sorted(found.values(), key=lambda run: (-run.started_ns, run.run_id))
-        return requests.RunPage(tuple(runs[body.offset : wanted]), total)
 
     def _groups(self) -> list[GroupId]:
         return sorted(self._topology().groups) or [FIRST_GROUP]

@@ -187,6 +187,7 @@ class Replicas:
         self._store: Final = LogStore.open(disk)
         self.writer: Final = LogWriter(self._store, log_worker, context.clock, context.on_failure)
         self._state_worker: Final[Worker] = disk.worker(f"node {context.node} state")
+        self._read_worker: Final[Worker] = disk.worker(f"node {context.node} lists")
         self._replicas: Final[dict[GroupId, Replica]] = {}
         self._opening: Final[set[GroupId]] = set()
         self._left: Final[set[GroupId]] = set()  # has voted there: no founder again
@@ -286,6 +287,7 @@ class Replicas:
             self._state_worker,
             on_failure=context.on_failure,
             generation=generation,
+            read_worker=self._read_worker,
         )
         cache_bytes_max = context.compaction.cache_bytes_max
         restored = self._store.recover(group, states.current.applied_index, cache_bytes_max)
@@ -389,6 +391,7 @@ class Replicas:
             for replica in self._replicas.values():
                 closing.callback(replica.states.close)
             closing.callback(self._state_worker.close)
+            closing.callback(self._read_worker.close)
             for replica in self._replicas.values():
                 closing.callback(replica.states.stop)
 

@@ -12,6 +12,8 @@ from typing import get_args
 
 from attrs import frozen
 
+from flowactor.cluster.protocol.inspection import Hosts, Inspection, RunLogs
+from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
 from flowactor.codec.records import record, since
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
@@ -53,6 +55,7 @@ __all__ = [
     "Response",
     "RunPage",
     "RunView",
+    "SelectedRuns",
     "SessionOpened",
     "SignalJson",
     "StartJson",
@@ -299,6 +302,8 @@ Read = (
     | GetResult
     | DescribeRun
     | ListRuns
+    | SelectRuns
+    | Inspection
     | GetHistory
     | FollowEvents
     | ReadVariable
@@ -415,6 +420,22 @@ class RunPage:
     total: int
 
 
+@record(653)
+@frozen
+class SelectedRuns:
+    """A page of ``runs`` with their failing steps, and the ``counts`` of all that match, as (type,
+    status, number). Unless ``is_exact``, there are more.
+    """
+
+    runs: tuple[RunView, ...]
+    counts: tuple[tuple[str, str, int], ...]
+    is_exact: bool
+
+    @property
+    def total(self) -> int:
+        return sum(count for _, _, count in self.counts)
+
+
 @record(235)
 @frozen
 class EventView:
@@ -521,6 +542,9 @@ Answer = (
     | Ended
     | RunView
     | RunPage
+    | SelectedRuns
+    | RunLogs
+    | Hosts
     | EventPage
     | FollowedEvents
     | VariableView

@@ -28,6 +28,7 @@ from flowactor.cluster.protocol.requests import (
     StartJson,
     VariableView,
 )
+from flowactor.cluster.protocol.selection import Criteria, ListPlace
 from flowactor.codec.payloads import at_level
 from flowactor.codec.records import encode
 from flowactor.errors import (
@@ -144,6 +145,8 @@ def _check(name: str, value: Any, kind: type) -> None:
             cls: type = type(item)
             for inner, inner_kind in _fields(cls):
                 _check(f"{name}: {inner}", getattr(item, inner), inner_kind)
+    elif isinstance(value, Criteria | ListPlace):
+        _check(name, (value,), tuple)
     elif isinstance(value, int):
         least = 0 if name.endswith("_ms") else -1
         if not least <= value <= REQUEST_NUMBER_MAX:

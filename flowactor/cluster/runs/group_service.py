@@ -15,6 +15,7 @@ from attrs import evolve
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.cluster.protocol import requests, validation
 from flowactor.cluster.protocol.requests import Answer, Request
+from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.runs.owner_leases import OwnerLeases
 from flowactor.cluster.runs.replay_history import history_rows, source_of
 from flowactor.cluster.runs.run_actors import RunActors
@@ -231,6 +232,9 @@ class GroupService:
                 variable = await self._variables.watch(body.name, body.version, body.wait_ms / 1000)
                 self._check_here(body.name)
                 return _variable_view(body.name, variable)
+            case SelectRuns():
+                await self._barrier(request)
+                return await self._queries.select(body)
             case requests.DescribeMove():
                 return requests.MoveProgress(self.group.machine.copied(body.move))
             case requests.FollowEvents():

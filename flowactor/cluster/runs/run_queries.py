@@ -5,11 +5,13 @@ all that was acknowledged before the request. Following events needs no polling:
 all events sleeps until the next flush.
 """
 
+from functools import partial
 from typing import Final
 
 import trio
 from attrs import evolve
 
+from flowactor.actors import Promise
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol.requests import (
     EventPage,
@@ -24,7 +26,10 @@ from flowactor.cluster.protocol.requests import (
     PayloadAnswer,
     RunPage,
     RunView,
+    SelectedRuns,
 )
+from flowactor.cluster.protocol.selection import Criteria, SelectRuns
+from flowactor.cluster.runs.listing import check_selection, select_runs
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.views import (
     HistoryRow,
@@ -33,12 +38,10 @@ from flowactor.cluster.runs.views import (
     failing_steps,
     run_view,
 )
-from flowactor.errors import InvalidInput, NotFound
+from flowactor.errors import InvalidInput, NotFound, StorageError
 from flowactor.identity import RunId
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
-from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunSummary
-from flowactor.machine.tables import FAILING, LISTED
 from flowactor.storage import StateFiles
 
 __all__ = ["RunQueries"]
@@ -84,6 +87,7 @@ class RunQueries:
         self._group: Final = group
         self._run_actors: Final = run_actors
         self._states: Final = states
+        self._turn: Final = trio.Semaphore(1)
 
     def run(self, summary: RunSummary) -> RunView:
         """Return the view of a run, with its pending steps and timers."""
@@ -108,30 +112,49 @@ class RunQueries:
         Raises:
             InvalidInput: unknown status, or a limit or offset out of range.
         """
-        known = [status.value for status in RunStatus]
-        if asked.status and asked.status not in known:
-            raise InvalidInput(f"no status {asked.status!r}; there are: {', '.join(known)}")
         if not 0 < asked.limit <= PAGE_ITEMS_MAX or asked.offset < 0:
             raise InvalidInput(f"limit must be 1 to {PAGE_ITEMS_MAX}, offset 0 or more")
-        await self._flushed()
-        where = f"WHERE (?1 = '' OR status = ?1) AND (?2 = '' OR type = ?2) AND {LISTED}"
-        if asked.failing:
-            where += f" AND {FAILING}"
-        choice = (asked.status, asked.workflow_type)
-        select = self._states.current.select
-        ((total,),) = select(f"SELECT count(*) FROM runs {where}", choice)  # noqa: S608  # no outside text
-        rows = select(
-            f"SELECT run_id FROM runs {where} ORDER BY started_ns DESC, run_id LIMIT ?3 OFFSET ?4",  # noqa: S608
-            (*choice, asked.limit, asked.offset),
+        criteria = Criteria(
+            (asked.workflow_type,) if asked.workflow_type else (),
+            (asked.status,) if asked.status else (),
+            asked.failing,
         )
-        summaries = [self._group.machine.find("", RunId(run_id)) for (run_id,) in rows]
-        views = [run_view(summary) for summary in summaries if summary]
-        if asked.failing:
-            views = [
-                evolve(view, steps=failing_steps(self._group.machine.runs.get(view.run_id)))
-                for view in views
-            ]
-        return RunPage(tuple(views), total)
+        found = await self._find(
+            SelectRuns(criteria, asked.limit, REQUEST_NUMBER_MAX), asked.offset
+        )
+        return RunPage(self._with_steps(found.runs) if asked.failing else found.runs, found.total)
+
+    async def select(self, asked: SelectRuns) -> SelectedRuns:
+        """Return the runs behind a place. Raises like ``list_runs``."""
+        found = await self._find(asked)
+        return evolve(found, runs=self._with_steps(found.runs))
+
+    async def _find(self, asked: SelectRuns, offset: int = 0) -> SelectedRuns:
+        check_selection(asked)
+        await self._flushed()
+        promise = Promise[SelectedRuns | BaseException]()
+        # A request that gives up while it waits for its turn leaves no work behind.
+        await self._turn.acquire()
+
+        def done(outcome: SelectedRuns | BaseException) -> None:
+            self._turn.release()
+            promise.set(outcome)
+
+        try:
+            self._states.current.read(partial(select_runs, asked, offset), done)
+        except StorageError as error:
+            done(error)
+        found = await promise.wait()
+        if isinstance(found, BaseException):
+            raise found
+        return found
+
+    def _with_steps(self, runs: tuple[RunView, ...]) -> tuple[RunView, ...]:
+        live = self._group.machine.runs
+        return tuple(
+            evolve(run, steps=steps) if (steps := failing_steps(live.get(run.run_id))) else run
+            for run in runs
+        )
 
     async def history(self, summary: RunSummary, asked: GetHistory) -> EventPage:
         """Return events of one run: those after the requested place, or the newest. Waits for the

@@ -1,0 +1,105 @@
+"""Collects what each node knows by itself: the log lines of runs, its clock and its disk."""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final
+
+import trio
+from attrs import evolve
+
+from flowactor.cluster.protocol.inspection import Hosts, HostView, Inspection, ReadLogs, RunLogs
+from flowactor.cluster.protocol.requests import Answer, Request
+from flowactor.cluster.runs.group_service import Peers
+from flowactor.cluster.runs.recent_logs import RecentLogs
+from flowactor.errors import FlowactorError
+from flowactor.identity import NodeId
+from flowactor.limits import LOG_LINES_MAX
+from flowactor.ports import Clock
+
+__all__ = ["Inspector"]
+
+_ANSWER_SECONDS: Final = 1.0
+"""A frozen node must not delay the answer for long: the caller may be looking for that node."""
+
+
+class Inspector:
+    """Answers the requests of ``protocol.inspection``.
+
+    Args:
+        version: that of flowactor.
+        disk: returns the bytes of the data directory, those free on its disk, and all of them. It
+            blocks. None: there is no real disk.
+    """
+
+    def __init__(
+        self,
+        node: NodeId,
+        version: str,
+        clock: Clock,
+        logs: RecentLogs,
+        disk: Callable[[], tuple[int, int, int]] | None,
+    ) -> None:
+        self._node: Final = node
+        self._version: Final = version
+        self._clock: Final = clock
+        self._logs: Final = logs
+        self._disk: Final = disk
+
+    async def answer(
+        self, request: Request, body: Inspection, nodes: Iterable[NodeId], peers: Peers
+    ) -> Answer:
+        """Join the answers of this node and, if the request wants that, of all ``nodes``."""
+        answers: dict[NodeId, Answer] = {}
+        asked = sorted({self._node, *(nodes if body.everywhere else ())})
+        onward = evolve(request, body=evolve(body, everywhere=False))
+
+        async def ask(node: NodeId) -> None:
+            with suppress(FlowactorError):
+                sent_ns = self._clock.now_ns()
+                answer = await (
+                    self._own(body) if node == self._node else peers.relay(node, onward)
+                )
+                answers[node] = _compared(answer, sent_ns, self._clock.now_ns())
+
+        with trio.move_on_after(_ANSWER_SECONDS):
+            async with trio.open_nursery() as nursery:
+                for node in asked:
+                    nursery.start_soon(ask, node)
+        found = [(node, answers.get(node)) for node in asked]
+        if isinstance(body, ReadLogs):
+            return _joined_logs(found)
+        return Hosts(tuple(h for _, each in found if isinstance(each, Hosts) for h in each.hosts))
+
+    async def _own(self, body: Inspection) -> Answer:
+        if isinstance(body, ReadLogs):
+            return RunLogs(self._logs.of(body.run_id))
+        sizes = (0, 0, 0)
+        if self._disk is not None:
+            sizes = await trio.to_thread.run_sync(self._disk, abandon_on_cancel=True)
+        return Hosts((HostView(self._node, self._version, self._clock.now_ns(), *sizes),))
+
+
+def _compared(answer: Answer, sent_ns: int, received_ns: int) -> Answer:
+    """A clock that agrees with ours shows a time between the question and the answer."""
+    if not isinstance(answer, Hosts):
+        return answer
+    return Hosts(
+        tuple(
+            evolve(host, ahead_ns=host.wall_ns - min(max(host.wall_ns, sent_ns), received_ns))
+            for host in answer.hosts
+        )
+    )
+
+
+def _joined_logs(answers: list[tuple[NodeId, Answer | None]]) -> RunLogs:
+    """Nodes that share a process have the same lines, which are shown once."""
+    lines = {
+        (line.stamp_ns, line.step, line.text): line
+        for _, answer in answers
+        if isinstance(answer, RunLogs)
+        for line in answer.lines
+    }
+    return RunLogs(
+        tuple(sorted(lines.values(), key=lambda line: line.stamp_ns)[-LOG_LINES_MAX:]),
+        tuple(node for node, answer in answers if not isinstance(answer, RunLogs)),
+    )

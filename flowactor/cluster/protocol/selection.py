@@ -1,0 +1,72 @@
+"""Which runs a list, a count or an action is about."""
+
+from typing import Protocol
+
+from attrs import frozen
+
+from flowactor.codec.records import record
+from flowactor.security import Role
+
+__all__ = ["Criteria", "ListPlace", "Placed", "SelectRuns"]
+
+
+class Placed(Protocol):
+    """What decides the place of a run in a list."""
+
+    @property
+    def started_ns(self) -> int: ...
+    @property
+    def workflow_id(self) -> str: ...
+    @property
+    def run_id(self) -> str: ...
+
+
+@record(650)
+@frozen
+class Criteria:
+    """Runs that are all of this. An empty field matches every run.
+
+    Attributes:
+        failing: open runs with a step that has failed and is tried again.
+        id_prefix: the beginning of the workflow id.
+        started_since_ns, started_before_ns: log time; the first is included, the second is not.
+    """
+
+    types: tuple[str, ...] = ()
+    statuses: tuple[str, ...] = ()
+    failing: bool = False
+    id_prefix: str = ""
+    started_since_ns: int = 0
+    started_before_ns: int = 0
+
+    def order(self, run: Placed) -> tuple[str, int, str]:
+        """The sort key of a list: newest first, but a search by id is in the order of ids."""
+        return run.workflow_id if self.id_prefix else "", -run.started_ns, run.run_id
+
+
+@record(651)
+@frozen
+class ListPlace:
+    """The place of a run in a list. It stays valid whatever happens to this run or others."""
+
+    started_ns: int
+    workflow_id: str
+    run_id: str
+
+
+@record(652)
+@frozen
+class SelectRuns:
+    """At most ``limit`` runs behind the place ``after``, and the number of all that match.
+
+    Numbers by type and status are kept up to date, and cost nothing. Runs that match other criteria
+    must be counted: a group stops at ``count_max`` of them.
+    """
+
+    needs = Role.READER
+    level = 4
+
+    criteria: Criteria
+    limit: int
+    count_max: int
+    after: ListPlace | None = None

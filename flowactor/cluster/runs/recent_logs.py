@@ -1,0 +1,58 @@
+"""The newest lines that runs have written with ``fa.logger`` in this process."""
+
+import logging
+import traceback
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from flowactor.cluster.protocol.inspection import LogLine
+from flowactor.codec.truncation import shortened
+from flowactor.identity import NodeId
+from flowactor.limits import LOG_LINE_BYTES_MAX, LOG_LINES_KEPT, LOG_LINES_MAX, NANOSECONDS
+from flowactor.workflow import logger, run_context
+
+__all__ = ["RecentLogs"]
+
+
+class RecentLogs:
+    """A ring of texts in memory. It needs no lock, which interrupted workflow code could keep."""
+
+    def __init__(self, node: NodeId) -> None:
+        self._node: Final = node
+        self._lines: Final[deque[tuple[str, LogLine]]] = deque(maxlen=LOG_LINES_KEPT)
+
+    @contextmanager
+    def listening(self) -> Iterator[None]:
+        """Keep lines during the block. A filter, unlike a handler, leaves their output as it is."""
+        logger.logger.addFilter(self._keep)
+        try:
+            yield
+        finally:
+            logger.logger.removeFilter(self._keep)
+
+    def of(self, run_id: str) -> tuple[LogLine, ...]:
+        """The newest lines of a run, oldest first."""
+        return tuple(line for run, line in self._lines.copy() if run == run_id)[-LOG_LINES_MAX:]
+
+    def _keep(self, record: logging.LogRecord) -> bool:
+        if context := run_context():
+            with suppress(Exception):  # handlers report a message that cannot be formatted
+                line = LogLine(
+                    int(record.created * NANOSECONDS),
+                    self._node,
+                    record.levelname.lower(),
+                    context.get("step", ""),
+                    context.get("attempt", 0),
+                    _text_of(record),
+                )
+                self._lines.append((context["run_id"], line))
+        return True
+
+
+def _text_of(record: logging.LogRecord) -> str:
+    text = record.getMessage()
+    if record.exc_info:
+        text += "\n" + "".join(traceback.format_exception(*record.exc_info)).rstrip()
+    return shortened(text.encode(errors="backslashreplace").decode(), LOG_LINE_BYTES_MAX)

@@ -1,0 +1,195 @@
+"""Lists and counts of runs: right for every criterion, at a cost that the past does not raise."""
+
+import threading
+from collections import Counter
+from contextlib import closing, contextmanager
+from datetime import UTC, datetime
+from functools import partial
+from random import Random
+
+import pytest
+import trio
+from attrs import evolve
+
+import flowactor as fa
+from flowactor.cluster.protocol.selection import Criteria, ListPlace, SelectRuns
+from flowactor.cluster.runs import run_queries
+from flowactor.cluster.runs.listing import select_runs
+from flowactor.machine.state import RunState
+from flowactor.machine.tables import TABLES, run_values
+from flowactor.ports import RowWrite
+from flowactor.storage import DirectoryDisk, InlineWorker, StateStore
+from tests.cluster.harness import cluster
+
+OLDER_TABLES = [evolve(table, indexes=(), tallies=()) for table in TABLES]
+LETTERS = "ab%_é\U0010ffff"
+
+
+@fa.workflow
+class Sleeps:
+    async def run(self) -> None:
+        await fa.sleep_forever()
+
+
+APP = fa.App([Sleeps])
+
+
+@contextmanager
+def opened(folder, tables=TABLES):
+    with (
+        closing(DirectoryDisk(folder)) as disk,
+        closing(StateStore(disk, 1, tables, InlineWorker(), on_failure=pytest.fail)) as store,
+    ):
+        yield store
+
+
+def write(store, rows):
+    store.write(rows, store.applied_index + 1)
+    store.flush()
+
+
+def row_of(run):
+    return RowWrite("runs", (run.run_id,), run_values(run))
+
+
+def ask(store, criteria, limit, after=None, count_max=100):
+    found = []
+    place = after and ListPlace(after.started_ns, after.workflow_id, after.run_id)
+    store.read(partial(select_runs, SelectRuns(criteria, limit, count_max, place), 0), found.append)
+    if isinstance(found[0], BaseException):
+        raise found[0]
+    return found[0]
+
+
+def change_runs(store, runs, random):
+    """Start, replace and delete runs, with many equal ids and times."""
+    rows = []
+    for _ in range(60):
+        run_id, name = f"{random.randrange(90):02}", "".join(random.choices(LETTERS, k=2))
+        run = RunState(name, run_id, random.choice("AB"), 1, b"", random.randrange(1, 9), 0)
+        runs[run_id] = evolve(runs.get(run_id, run), status=random.choice(list(fa.RunStatus)[:3]))
+        rows.append(row_of(runs[run_id]))
+        if random.random() < 0.2:
+            del runs[run_id]
+            rows.append(RowWrite("runs", (run_id,), None))
+    write(store, rows)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_pages_and_counts_agree_with_a_plain_filter(tmp_path, seed):
+    """Also if slots are hidden, and if a version without tallies wrote the file now and then."""
+    random, runs = Random(seed), {}
+    for tables in (OLDER_TABLES, TABLES, OLDER_TABLES, TABLES):
+        with opened(tmp_path, tables) as store:
+            change_runs(store, runs, random)
+    with opened(tmp_path) as store:
+        upper = ("served", "leaving", "arriving", "away")[seed]
+        write(store, [RowWrite("slots", (0,), (699, "served", 0, 0))])
+        write(store, [RowWrite("slots", (700,), (1023, upper, 0, 0))])
+        for _ in range(60):
+            c = Criteria(
+                random.choice([(), ("A",), ("A", "B")]),
+                random.choice([(), ("running",), ("running", "completed")]),
+                id_prefix="".join(random.choices(LETTERS, k=random.randrange(3))),
+                started_since_ns=random.choice([0, 3]),
+                started_before_ns=random.choice([0, 7]),
+            )
+            wanted = [
+                run
+                for run in sorted(runs.values(), key=c.order)
+                if (seed < 2 or run.slot < 700)
+                and run.workflow_type in (c.types or "AB")
+                and (not c.statuses or run.status.value in c.statuses)
+                and run.workflow_id.startswith(c.id_prefix)
+                and c.started_since_ns <= run.started_ns < (c.started_before_ns or 99)
+            ]
+            page = None
+            for start in range(0, len(wanted) + 1, 3):
+                page = ask(store, c, 3, page and page.runs[-1])
+                assert [r.run_id for r in page.runs] == [r.run_id for r in wanted[start:][:3]]
+            counts = Counter((run.workflow_type, run.status.value) for run in wanted)
+            assert {(name, status): n for name, status, n in page.counts} == counts
+            assert page.is_exact
+
+
+def instructions(folder, count):
+    """What SQLite executes for first and late pages of each kind, with so many closed runs."""
+    done = fa.RunStatus.COMPLETED
+    runs = [RunState(f"r{n:05}", f"{n}", "AB"[n % 2], 1, b"", n, 0, 0, done) for n in range(count)]
+    with opened(folder) as store:
+        write(store, [RowWrite("slots", (0,), (1023, "served", 0, 0)), *map(row_of, runs)])
+        assert ask(store, Criteria(), 0).total == count
+        searched = ask(store, Criteria(id_prefix="r"), 0)
+        assert (searched.total, searched.is_exact) == (100, False)
+        executed = []
+        store._background.set_progress_handler(lambda: bool(executed.append(1)), 1)
+        for criteria in (
+            Criteria(),
+            Criteria(types=("A",)),
+            Criteria(statuses=("failed",)),
+            Criteria(failing=True),
+            Criteria(id_prefix="r"),
+            Criteria(id_prefix="r0001", statuses=("completed",)),
+            Criteria(started_since_ns=5, started_before_ns=count - 2),
+        ):
+            for after in (None, runs[count // 2]):
+                executed.clear()
+                ask(store, criteria, 20, after)
+                yield len(executed)
+
+
+def test_a_page_costs_the_same_with_ten_times_the_runs(tmp_path):
+    """The cost is counted in instructions of SQLite."""
+    few = list(instructions(tmp_path / "few", 400))
+    assert min(few) > 0
+    assert list(instructions(tmp_path / "many", 4000)) == few
+
+
+async def test_the_node_works_while_a_list_is_read(tmp_path, monkeypatch):
+    """A list that takes long delays neither commits nor flushes, and sees one state."""
+    entered, release = threading.Event(), threading.Event()
+
+    def slowly(*arguments):
+        entered.set()
+        assert release.wait(30)
+        return select_runs(*arguments)
+
+    async def count():
+        assert await node.client.select().count() == 1
+
+    monkeypatch.setattr(run_queries, "select_runs", slowly)
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    async with fa.Node(APP, config) as node, trio.open_nursery() as nursery:
+        await node.client.start(Sleeps.run)
+        nursery.start_soon(count)
+        await trio.to_thread.run_sync(entered.wait, 30)
+        assert await (await node.client.start(Sleeps.run)).history()
+        release.set()
+
+
+async def test_a_selection_spans_groups_and_keeps_its_place(tmp_path, autojump_clock):
+    """Runs that moved count once. A loop that ends its runs misses none of them."""
+    async with cluster(tmp_path, APP) as c:
+        for number in range(110):
+            await c.client(1).start(Sleeps.run, id=f"run {number:03}")
+        for _ in range(2):
+            await c.join(APP)
+        topology = c.node(1).steward.topology
+        await c.until(lambda: {1, 2} == {*topology.slots} and not topology.moves)
+        client = c.client(5)
+        running = client.select(type=Sleeps, status="running")
+        assert await running.count() == 110
+        found = [run.workflow_id async for run in client.select(id_prefix="run 10")]
+        assert found == [f"run {number}" for number in range(100, 110)]
+        async for run in running:
+            assert await client.get_handle(run.workflow_id).terminate()
+        assert (await client.select().page(0)).counts == (("Sleeps", "terminated", 110),)
+        assert await client.select(started_before=datetime(1960, 1, 1, tzinfo=UTC)).count() == 0
+        for wrong, text in (
+            ({"status": "odd"}, "there are: running"),
+            ({"type": []}, "type is empty"),
+            ({"id_prefix": "x" * 9999}, "id_prefix has 9999 bytes"),
+            ({"started_since": 5}, "time zone"),
+        ):
+            with pytest.raises(fa.InvalidInput, match=text):
+                await client.select(**wrong).count()
