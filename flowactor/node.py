@@ -63,9 +63,8 @@ from flowactor.errors import Refused, StorageError, StorageFull, StorageRefused
 from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.limits import LOOK_SECONDS, RESEND_SECONDS, TICK_SECONDS
 from flowactor.metrics import NodeMetrics
-from flowactor.node_config import NodeConfig, World, open_inspector, open_world
+from flowactor.node_config import NodeConfig, World, open_inspector, open_sink, open_world
 from flowactor.node_identity import identify_node
-from flowactor.observability import EventSink
 from flowactor.observability.events import (
     NodeStarted,
     NodeStopped,
@@ -114,9 +113,7 @@ class Node:
         self.app: Final = app
         self.config: Final = config
         self.metrics: Final = NodeMetrics(world.clock if world else SystemClock(), config.data)
-        self._observe: Final = EventSink(
-            config.on_event, is_simulated=world is not None, count=self.metrics.observe
-        )
+        self._observe: Final = open_sink(config, world, self.metrics.observe)
         self._world: Final = open_world(config, world, self._observe)
         self._tokens: Final = None if config.tokens is None else TokenFile(config.tokens)
         self._embedded: Final = embedded
@@ -443,6 +440,7 @@ class Node:
             recorder=self._recorder,
             idle=self._idle,
             warm_seconds=self._world.warm_seconds,
+            spans=self._observe.spans,
             code=self._code,
         )
 

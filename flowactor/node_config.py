@@ -34,13 +34,13 @@ from flowactor.limits import (
     WARM_SECONDS,
 )
 from flowactor.metrics.system import disk_readings
-from flowactor.observability import Observer, ignore
+from flowactor.observability import EventSink, Observer, ignore
 from flowactor.ports import Clock, Disk, Entropy, Transport
 from flowactor.raft import RaftConfig
 from flowactor.storage import DirectoryDisk
 from flowactor.transport import WebSocketTransport, open_tls
 
-__all__ = ["NodeConfig", "World", "open_inspector", "open_world"]
+__all__ = ["NodeConfig", "World", "open_inspector", "open_sink", "open_world"]
 
 
 @frozen(kw_only=True)
@@ -177,6 +177,14 @@ class World:
     idle_seconds: float = IDLE_SECONDS_PER_ACTIVATION
     code: OpenCode = open_code
     warm_seconds: float = WARM_SECONDS
+
+
+def open_sink(config: NodeConfig, world: World | None, count: Observer) -> EventSink:
+    """Where the events and spans of a node go. Spans have random ids, so a seeded node has none."""
+    has_spans = world is None or isinstance(world.entropy, SystemEntropy)
+    return EventSink(
+        config.on_event, is_simulated=world is not None, count=count, has_spans=has_spans
+    )
 
 
 def open_world(config: NodeConfig, world: World | None, observe: Observer) -> World:

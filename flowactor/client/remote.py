@@ -21,7 +21,7 @@ import trio
 
 from flowactor.actors.promise import Promise
 from flowactor.client.channel import Channel
-from flowactor.cluster.protocol.requests import Answer, Body, Request, Response
+from flowactor.cluster.protocol.requests import Answer, Request, Response
 from flowactor.cluster.protocol.validation import check_level
 from flowactor.codec import records
 from flowactor.errors import (
@@ -56,7 +56,7 @@ class _Pending:
     nodes that may have received it.
     """
 
-    body: Body
+    request: Request
     data: bytes
     answer: Promise[Answer]
     link: "_Link | None" = None
@@ -133,13 +133,14 @@ class RemoteChannel(Channel):
         if self._closed:
             raise CallerError("this client is closed: its connect() block has ended")
         number = self._number = self._number + 1
-        data = records.encode(attrs.evolve(request, number=number))
+        request = attrs.evolve(request, number=number)
+        data = records.encode(request)
         if len(data) > OPERATION_BYTES_MAX:
             raise InvalidInput(
                 f"{type(request.body).__name__}: {len(data)} bytes, "
                 f"a message carries {OPERATION_BYTES_MAX}"
             )
-        pending = self._pending[number] = _Pending(request.body, data, Promise())
+        pending = self._pending[number] = _Pending(request, data, Promise())
         if self._link is not None:
             self._carry(self._link, pending)
         try:
@@ -270,8 +271,11 @@ class RemoteChannel(Channel):
 
     def _carry(self, link: _Link, pending: _Pending) -> None:
         """Send a request, unless the node's version does not support it."""
+        level = self._levels.get(link.address, LEVEL)
+        if (readable := pending.request.for_level(level)) is not pending.request:
+            pending.data = records.encode(readable)
         try:
-            check_level(pending.body, self._levels.get(link.address, LEVEL), link.address)
+            check_level(pending.request.body, level, link.address)
         except Refused as refused:
             refused.outcome_unknown = pending.sent > 0
             pending.answer.fail(refused)

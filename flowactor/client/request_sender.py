@@ -13,6 +13,7 @@ import trio
 
 from flowactor.bridge import Home
 from flowactor.client.channel import Channel
+from flowactor.client.request_spans import request_span
 from flowactor.client.session import ClientSession
 from flowactor.cluster.protocol.requests import Answer, Mutation, Read, Request, SessionOpened
 from flowactor.errors import (
@@ -108,9 +109,11 @@ class RequestSender:
             Unavailable, DeadlineExceeded: no answer in time.
             FlowactorError: the node refused the request.
         """
-        return await self.run(RequestSender._read, body, wait_seconds)
+        with request_span(body, self.entropy):
+            return await self.run(RequestSender.send_read, body, wait_seconds)
 
-    async def _read(self, body: Read, wait_seconds: float) -> Answer:
+    async def send_read(self, body: Read, wait_seconds: float) -> Answer:
+        """The part of ``read`` that runs in the event loop of the channel."""
         deadline = trio.current_time() + self._timeout + wait_seconds
         attempt_ms = self._attempt_ms + math.ceil(wait_seconds * 1000)
         try:
@@ -131,9 +134,11 @@ class RequestSender:
                 been applied.
             FlowactorError: the change was refused and not applied.
         """
-        return await self.run(RequestSender._change, body)
+        with request_span(body, self.entropy) as trace:
+            return await self.run(RequestSender.send_change, body, trace)
 
-    async def _change(self, body: Mutation) -> Answer:
+    async def send_change(self, body: Mutation, trace: str) -> Answer:
+        """The part of ``change`` that runs in the event loop of the channel."""
         deadline = trio.current_time() + self._timeout
         if isinstance(body, ManagementBody):
             return await self._change_in(self._management_session(), body, deadline)
@@ -142,7 +147,7 @@ class RequestSender:
             try:
                 if session is None or self._is_stale(session):
                     session = await self._open_session(deadline)
-                return await self._change_in(session, body, deadline)
+                return await self._change_in(session, body, deadline, trace)
             except SessionExpired as error:
                 if self._session is session:
                     self._session = None
@@ -152,7 +157,9 @@ class RequestSender:
                 if error.outcome_unknown or trio.current_time() >= deadline:
                     raise
 
-    async def _change_in(self, session: ClientSession, body: Mutation, deadline: float) -> Answer:
+    async def _change_in(
+        self, session: ClientSession, body: Mutation, deadline: float, trace: str = ""
+    ) -> Answer:
         session.used_at = trio.current_time()
         sequence = await session.begin()
         request = Request(
@@ -163,6 +170,7 @@ class RequestSender:
             session.acknowledged,
             body,
             opened_ns=session.opened_ns,
+            trace=trace,
         )
         try:
             return await self._send_until_answered(request, deadline)

@@ -43,6 +43,7 @@ class Opened:
     version: int
     owner: NodeId
     deadline_ns: int
+    trace: str = records.since(4, default="")
 
 
 @record(71)

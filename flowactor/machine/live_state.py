@@ -8,6 +8,7 @@ The values are read from the state when ``take_writes`` is called.
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
+from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, Slot, StepKey, TimerKey, slot_of
 from flowactor.machine import tables
 from flowactor.machine.events import Failure, RunEvent, SignalReceived, TimerFired
@@ -157,6 +158,17 @@ class LiveState:
         values = self._rows.get("runs", (run_id,))
         return None if values is None else tables.summary_from_values(run_id, values)
 
+    def trace_of(self, run_id: RunId) -> str:
+        """The context of the span that started a run, open or closed; empty if there was none."""
+        run = self.open.get(run_id) or self._closed.get(run_id)
+        if run is not None and run.trace is not None:
+            return run.trace
+        first = self._rows.get("history", (run_id, 1))
+        trace: str = "" if first is None else records.decode(first[-1]).trace
+        if run is not None:
+            run.trace = trace
+        return trace
+
     def run_variables(self, run_id: RunId) -> Mapping[str, bytes]:
         """The replicated variables of a run, open or closed."""
         run = self.open.get(run_id) or self._closed.get(run_id) or self.frozen.get(run_id)
@@ -173,7 +185,15 @@ class LiveState:
         if run.owner:
             self.nodes[run.owner].owned += 1
         self._schedule_due(run)
-        fact = Opened(run.workflow_id, run.workflow_type, run.version, run.owner, run.deadline_ns)
+        run.trace = run.trace or ""
+        fact = Opened(
+            run.workflow_id,
+            run.workflow_type,
+            run.version,
+            run.owner,
+            run.deadline_ns,
+            trace=run.trace,
+        )
         self.record(run, fact)
         self.notices.append(RunOpened(run.run_id))
 

@@ -261,6 +261,10 @@ class Machine:
             return None
         return found.summary() if isinstance(found, RunState) else found
 
+    def trace_of(self, run_id: RunId) -> str:
+        """See ``LiveState.trace_of``."""
+        return self._live.trace_of(run_id)
+
     def reply_to(self, session: SessionId, sequence: int) -> Reply | None:
         """The reply to a client's request, if this group still remembers it."""
         return self._sessions.reply_to(session, sequence)

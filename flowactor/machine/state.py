@@ -108,6 +108,8 @@ class RunState:
     steps: dict[StepKey, PendingStep] = Factory(dict)
     timers: dict[TimerKey, int] = Factory(dict)
     variables: dict[str, bytes] = Factory(dict)
+    trace: str | None = field(default=None, eq=False)
+    """Caches ``Opened.trace``. Read it with ``LiveState.trace_of``."""
     slot: Slot = field(init=False)
 
     @slot.default

@@ -10,6 +10,7 @@ import select
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from flowactor.limits import OUTPUT_FLUSH_SECONDS
@@ -45,6 +46,7 @@ from flowactor.observability.events import (
     describe,
     ignore,
 )
+from flowactor.observability.tracing import SpanRecorder
 
 __all__ = ["EVENT_LEVELS", "EventLog", "EventSink", "event_text", "level_of"]
 
@@ -98,13 +100,22 @@ class EventSink:
 
     Attributes:
         call: calls a function with an event, at once or later, where ``on_event`` may run.
+        spans: records spans; None without ``has_spans``.
     """
 
-    def __init__(self, on_event: Observer, *, is_simulated: bool, count: Observer = ignore) -> None:
+    def __init__(
+        self,
+        on_event: Observer,
+        *,
+        is_simulated: bool,
+        count: Observer = ignore,
+        has_spans: bool = False,
+    ) -> None:
         self.on_event: Observer = on_event
         self.call: Callable[[Observer, ObservedEvent], object] = _call
         self._count: Final = count
         self._log: Final = None if is_simulated else EventLog()
+        self.spans: Final = SpanRecorder() if has_spans else None
         self._apart: Final = BackgroundQueue("flowactor events", self._tell, _warn_unheard)
 
     def call_apart(self) -> None:
@@ -130,6 +141,8 @@ class EventSink:
         self._apart.close()
         if self._log is not None:
             self._log.close()
+        if self.spans is not None:
+            self.spans.close()
 
 
 def _call(function: Observer, event: ObservedEvent) -> None:
@@ -137,37 +150,43 @@ def _call(function: Observer, event: ObservedEvent) -> None:
 
 
 def _warn_unheard(count: int) -> None:
-    _log(_record(logging.WARNING, f"on_event missed {count} events: it is too slow"))
+    _log(_record(_LOGGER, logging.WARNING, f"on_event missed {count} events: it is too slow"))
 
 
 class EventLog:
-    """Logs events, each with the record's attribute ``event``."""
+    """Logs events, each with the record's attribute ``event``. The audit log has its own queue, so
+    that a flood of other events cannot displace its records.
+    """
 
     def __init__(self) -> None:
-        self._records: Final = BackgroundQueue("flowactor log", _log, _warn_unlogged)
+        self._queues: Final = {
+            logger: BackgroundQueue(f"{logger.name} log", _log, partial(_warn_unlogged, logger))
+            for logger in (_LOGGER, _AUDIT_LOGGER)
+        }
 
     def __call__(self, event: ObservedEvent) -> None:
         """Log the event if the logger is enabled for its level. Never blocks."""
-        level = level_of(event)
-        if _logger_of(event).isEnabledFor(level):
-            self._records.put(_record(level, event_text(event), event))
+        level, logger = level_of(event), _logger_of(event)
+        if logger.isEnabledFor(level):
+            self._queues[logger].put(_record(logger, level, event_text(event), event))
 
     def close(self) -> None:
         """See ``BackgroundQueue.close``."""
-        self._records.close()
-
-
-def _warn_unlogged(count: int) -> None:
-    text = f"{count} events were not logged: the handlers of logging are too slow"
-    _log(_record(logging.WARNING, text))
+        for queue in self._queues.values():
+            queue.close()
 
 
 def _log(record: logging.LogRecord) -> None:
-    logger = _logger_of(getattr(record, "event", None))
+    logger = logging.getLogger(record.name)
     if logger.hasHandlers():
         logger.handle(record)
     elif record.levelno >= logging.WARNING and logging.lastResort is not None:
         _print(record.getMessage())
+
+
+def _warn_unlogged(logger: logging.Logger, count: int) -> None:
+    text = f"{count} events were not logged: the handlers of logging are too slow"
+    _log(_record(logger, logging.WARNING, text))
 
 
 def _print(text: str) -> None:
@@ -188,8 +207,10 @@ def _print(text: str) -> None:
             os.write(descriptor, data[start : start + select.PIPE_BUF])
 
 
-def _record(level: int, text: str, event: ObservedEvent | None = None) -> logging.LogRecord:
-    extra, logger = {"event": event}, _logger_of(event)
+def _record(
+    logger: logging.Logger, level: int, text: str, event: ObservedEvent | None = None
+) -> logging.LogRecord:
+    extra = {"event": event}
     return logger.makeRecord(logger.name, level, "flowactor", 0, text, (), None, extra=extra)
 
 

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import Concatenate, Final, ParamSpec, TypeVar
 
 from flowactor.client.request_sender import RequestSender
+from flowactor.client.request_spans import request_span
 from flowactor.client.system import SystemEntropy
 from flowactor.cluster.protocol.requests import Answer, Mutation, Read
 from flowactor.ports import Entropy
@@ -37,8 +38,10 @@ class BlockingSender:
 
     def read(self, body: Read, *, wait_seconds: float = 0.0) -> Answer:
         """See ``RequestSender``."""
-        return self.run(RequestSender.read, body, wait_seconds=wait_seconds)
+        with request_span(body, self.entropy):
+            return self.run(RequestSender.send_read, body, wait_seconds)
 
     def change(self, body: Mutation) -> Answer:
         """See ``RequestSender``."""
-        return self.run(RequestSender.change, body)
+        with request_span(body, self.entropy) as trace:
+            return self.run(RequestSender.send_change, body, trace)

@@ -119,7 +119,8 @@ class StepInfo:
     same for all attempts of this step on any node, and differs from that of every other step.
 
     ``non_retryable`` and ``level`` decide how its error is recorded (``encode_failure``), and
-    ``stopped_at`` is where the body was when its time was up.
+    ``stopped_at`` is where the body was when its time was up. The body runs inside of
+    ``around()``, which opens its span.
     """
 
     workflow_id: str
@@ -130,6 +131,9 @@ class StepInfo:
     non_retryable: tuple[str, ...] = field(default=(), repr=False, eq=False)
     level: int = field(default=1, repr=False, eq=False)
     stopped_at: list[Frame] = field(factory=list, repr=False, eq=False)
+    around: Callable[[], contextlib.AbstractContextManager[object]] | None = field(
+        default=None, repr=False, eq=False
+    )
 
     @property
     def name(self) -> str:
@@ -167,6 +171,10 @@ def step_context(info: StepInfo) -> Iterator[None]:
     """Make ``step_info()`` return ``info`` inside the block. For the code that executes steps."""
     token = _STEP_INFO.set(info)
     try:
-        yield
+        if info.around is None:
+            yield
+        else:
+            with info.around():
+                yield
     finally:
         _STEP_INFO.reset(token)

@@ -119,6 +119,7 @@ class Cluster:
         lease_seconds: float = OWNER_LEASE_SECONDS,
         disk: Callable[[Path], Disk] = InlineDisk,
         seed: int = 1,
+        entropy: Entropy | None = None,
         compaction: Compaction | None = None,
         pace: TransferRate | None = None,
         level: int = LEVEL,
@@ -143,7 +144,7 @@ class Cluster:
         self._lease_seconds = lease_seconds
         self._idle_runs = idle_runs or {}
         self._warm_seconds = warm_seconds
-        self._entropy = SeededEntropy(seed)
+        self._entropy = entropy or SeededEntropy(seed)
 
     # -- looking ----------------------------------------------------------------------------------
 

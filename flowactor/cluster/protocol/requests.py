@@ -10,7 +10,7 @@ JSON, which the node validates and converts.
 
 from typing import get_args
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.cluster.protocol.inspection import Hosts, Inspection, RunLogs
 from flowactor.cluster.protocol.selection import SelectRuns
@@ -22,6 +22,7 @@ from flowactor.machine.migration_operations import CopyProgress
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Done, Rejected, RunStatus, Started, Written
 from flowactor.machine.requests import ClientRequest
+from flowactor.machine.traces import TRACES
 from flowactor.placement.operations import ManagementBody
 from flowactor.placement.replies import Admitted, Created
 from flowactor.security import Role
@@ -72,6 +73,7 @@ class StartJson:
     """``arguments`` is a JSON text: an array of all arguments, or the value of a single one."""
 
     needs = Role.OPERATOR
+    span = "start {0.workflow_type}"
 
     workflow_id: str
     run_id: RunId
@@ -85,6 +87,7 @@ class StartJson:
 @frozen
 class SignalJson:
     needs = Role.OPERATOR
+    span = "signal {0.name}"
 
     workflow_id: str
     run_id: str
@@ -96,6 +99,7 @@ class SignalJson:
 @frozen
 class Query:
     needs = Role.READER
+    span = "query {0.name}"
 
     workflow_id: str
     run_id: str
@@ -107,6 +111,7 @@ class Query:
 @frozen
 class QueryJson:
     needs = Role.READER
+    span = "query {0.name}"
 
     workflow_id: str
     run_id: str
@@ -335,6 +340,7 @@ class Request:
         opened_ns: the log time at which the session was opened, for groups that see it for the
             first time.
         group: the group to ask; 0: the group that serves the id in ``body``.
+        trace: the context of the caller's span (``machine.traces``).
     """
 
     number: int
@@ -346,6 +352,11 @@ class Request:
     hops: int = 0
     opened_ns: int = 0
     group: int = 0
+    trace: str = since(TRACES, default="")
+
+    def for_level(self, level: int) -> "Request":
+        """The request for a node that knows ``level``: without a trace that it could not decode."""
+        return evolve(self, trace="") if self.trace and level < TRACES else self
 
 
 @record(230)

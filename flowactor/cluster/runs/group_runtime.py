@@ -15,6 +15,7 @@ from flowactor.cluster.runs.owner_leases import CommonLevel, OwnerLeases
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_queries import RunQueries
+from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.steps import StepRunner
 from flowactor.cluster.runs.turns import RunTurns
 from flowactor.cluster.runs.variable_watches import VariableActors
@@ -24,6 +25,7 @@ from flowactor.identity import NodeId, RunId
 from flowactor.machine.notices import Notice
 from flowactor.machine.state import VariableState
 from flowactor.observability.events import Observer
+from flowactor.observability.tracing import SpanRecorder
 from flowactor.ports import Clock
 from flowactor.steps import StepExecutor
 from flowactor.workflow import App
@@ -49,6 +51,7 @@ class GroupRuntime:
         idle: decides which idle runs of the node are dropped.
         warm_seconds: see ``YoungRuns``.
         code: runs the code of workflows.
+        spans: records the spans of runs.
     """
 
     def __init__(
@@ -70,13 +73,15 @@ class GroupRuntime:
         idle: IdleRuns,
         warm_seconds: float,
         code: UserCode,
+        spans: SpanRecorder | None = None,
     ) -> None:
         group = replica.group
         calls = NotedCalls(group.group, recorder)
         self.group: Final = group
         self.incarnation: Final = incarnation
         self.variables: Final = VariableActors(replica, self._variable)
-        runner = StepRunner(group, observer, steps, calls)
+        self._spans: Final = RunSpans(group, node, incarnation, clock, spans)
+        runner = StepRunner(group, observer, steps, calls, self._spans)
         make = _actor_factory(group, app, node, incarnation, runner, calls, clock, observer, code)
         self.run_actors: Final = RunActors(
             replica,
@@ -111,6 +116,7 @@ class GroupRuntime:
             queries=RunQueries(group=group, run_actors=self.run_actors, states=replica.states),
             leases=self.leases,
             peers=peers,
+            spans=self._spans,
             code=code,
         )
         self._begin(replica.callbacks)
@@ -130,6 +136,7 @@ class GroupRuntime:
 
     def _notify(self, applied: Sequence[Notice]) -> None:
         self.leases.applied()
+        self._spans.notify(applied)
         self.run_actors.notify(applied)
 
     def _tick(self) -> None:

@@ -20,6 +20,7 @@ from flowactor.cluster.runs.owner_leases import OwnerLeases
 from flowactor.cluster.runs.replay_history import history_rows, source_of
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_queries import RunQueries
+from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.variable_watches import VariableActors
 from flowactor.cluster.user_code import UserCode, has_plain_types, query_history
 from flowactor.codec.payloads import at_level
@@ -175,6 +176,7 @@ class GroupService:
         queries: RunQueries,
         leases: OwnerLeases,
         peers: Peers,
+        spans: RunSpans,
         code: UserCode,
     ) -> None:
         self._node: Final = node
@@ -185,6 +187,7 @@ class GroupService:
         self._queries: Final = queries
         self._leases: Final = leases
         self._peers: Final = peers
+        self._spans: Final = spans
         self._code: Final = code
 
     async def answer(self, request: Request) -> Answer:
@@ -282,7 +285,7 @@ class GroupService:
     # -- changes ----------------------------------------------------------------------------------
 
     async def _change(self, request: Request, body: ClientRequest) -> Answer:
-        body = at_level(body, self.group.machine.level)
+        body = at_level(self._spans.with_trace(body, request), self.group.machine.level)
         operation = ClientOperation(request.session, request.sequence, request.acknowledged, body)
         seconds = request.timeout_ms / 1000
         reply = await self._submit(operation, seconds)

@@ -4,11 +4,13 @@ A body runs on the owner, after the activation that scheduled it is committed. I
 elsewhere (at least once); its outcome is recorded once.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.noted_calls import NotedCalls
+from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.trials import Trial
 from flowactor.errors import StepTimedOut
 from flowactor.identity import GroupId, StepKey, describe_key
@@ -42,6 +44,7 @@ class StepRunner:
         observer: called when bodies start and finish.
         executor: runs the bodies, and has the slots of the node.
         calls: notes which bodies are at work.
+        spans: gives each attempt a span.
     """
 
     def __init__(
@@ -50,9 +53,11 @@ class StepRunner:
         observer: Observer,
         executor: StepExecutor | None = None,
         calls: NotedCalls | None = None,
+        spans: RunSpans | None = None,
     ) -> None:
         self._group: Final = group
         self._observer: Final = observer
+        self._spans: Final = spans
         self._executor: Final = executor or InlineSteps()
         self._slots: Final = self._executor.slots
         self._calls: Final = calls or NotedCalls(GroupId(0))
@@ -113,7 +118,7 @@ class StepRunner:
             taken.release()
 
         try:
-            outcome = await self._executor.run(call, info, seconds, ended)
+            outcome = await self._runner(run)(call, info, seconds, ended)
             if outcome is None:
                 text = (
                     f"step {pending.command.name} exceeded {kind} of {seconds:g} s"
@@ -130,6 +135,11 @@ class StepRunner:
                 taken.abandon()
                 self._observer(StepAbandoned(run.run_id, name, attempt))
         return outcome
+
+    def _runner(self, run: RunState) -> Callable[..., Awaitable[bytes | Failure | None]]:
+        if self._spans is None or not self._spans.is_on:
+            return self._executor.run
+        return partial(self._spans.run_step, self._executor, run)
 
     def _report(self, run: RunState, pending: PendingStep, attempt: int, failure: Failure) -> None:
         if pending.attempt != attempt:

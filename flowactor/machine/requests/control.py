@@ -37,6 +37,7 @@ class _Control(ABC):
     otherwise: ClassVar[str] = "nothing to change"
     level: ClassVar[int] = 1
     needs: ClassVar[Role] = Role.OPERATOR
+    span: ClassVar[str] = "{0.command}"
 
     workflow_id: str
     run_id: str

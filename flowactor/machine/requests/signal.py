@@ -20,6 +20,7 @@ class SignalRun:
     """
 
     needs = Role.OPERATOR
+    span = "signal {0.name}"
 
     workflow_id: str
     run_id: str

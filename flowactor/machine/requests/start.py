@@ -5,7 +5,7 @@ from hashlib import blake2b
 from attrs import frozen
 
 from flowactor.codec.payload_forms import first_form
-from flowactor.codec.records import record
+from flowactor.codec.records import record, since
 from flowactor.identity import NodeId, RunId
 from flowactor.machine.events import RunStarted
 from flowactor.machine.level import EXACT_VALUES
@@ -31,6 +31,7 @@ class StartRun:
     """
 
     needs = Role.OPERATOR
+    span = "start {0.workflow_type}"
 
     workflow_id: str
     run_id: RunId
@@ -39,6 +40,7 @@ class StartRun:
     arguments: bytes
     origin: NodeId
     timeout_ns: int = 0
+    trace: str = since(4, default="")
 
     def apply(self, state: MachineState) -> Reply:
         """Open the run. Idempotent by workflow id: a repeated start with the same type and input
@@ -95,6 +97,7 @@ class StartRun:
             started_ns=live.clock_ns,
             now_ns=live.clock_ns,
             owner=owner,
+            trace=self.trace,
         )
         if self.timeout_ns:
             run.deadline_ns = min(live.clock_ns + self.timeout_ns, INTEGER_MAX)

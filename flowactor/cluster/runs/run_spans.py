@@ -1,0 +1,158 @@
+"""Describes the spans of runs and steps.
+
+Spans come from step bodies and from the applied log, never from workflow code. So neither a replay
+nor a standby makes any.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from attrs import evolve
+
+from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.protocol.requests import Request
+from flowactor.identity import NodeId
+from flowactor.machine.events import Failure
+from flowactor.machine.notices import Notice, RunClosed
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.state import RunState, RunSummary
+from flowactor.machine.traces import TRACES, TraceContext
+from flowactor.observability.spans import CANCELLED, Attributes, EndedSpan, SpanError, SpanPlan
+from flowactor.observability.tracing import SpanRecorder, below, body_span, is_tracing
+from flowactor.ports import Clock
+from flowactor.steps import Outcome, StepExecutor
+from flowactor.workflow import StepCall, StepInfo, error_texts
+
+__all__ = ["RunSpans"]
+
+B = TypeVar("B")
+
+_ENDED_BY_FORCE: Final = (RunStatus.TERMINATED, RunStatus.TIMED_OUT)
+
+
+class RunSpans:
+    """The spans of one group on this node.
+
+    Args:
+        incarnation: of this replica, as announced to the group.
+        recorder: None if the node makes no spans, as in a simulation.
+    """
+
+    def __init__(
+        self,
+        group: ExecutionGroup,
+        node: NodeId,
+        incarnation: str,
+        clock: Clock,
+        recorder: SpanRecorder | None,
+    ) -> None:
+        self._group: Final = group
+        self._node: Final = node
+        self._incarnation: Final = incarnation
+        self._clock: Final = clock
+        self._recorder: Final = recorder
+
+    @property
+    def is_on(self) -> bool:
+        """True if this node makes spans."""
+        return self._recorder is not None and is_tracing()
+
+    def with_trace(self, body: B, request: Request) -> B:
+        """Copy the caller's trace to an operation that has a field ``trace``. Without one, a node
+        that makes spans begins a trace, so that the children of the run share it.
+        """
+        operation: Any = body
+        if not hasattr(operation, "trace"):
+            return body
+        context = TraceContext.parse(request.trace)
+        if context is None and self.is_on:
+            context = TraceContext.root(f"{request.session}:{request.sequence}")
+        trace = "" if context is None or self._group.machine.level < TRACES else str(context)
+        return body if trace == operation.trace else evolve(operation, trace=trace)
+
+    async def run_step(
+        self,
+        executor: StepExecutor,
+        run: RunState,
+        call: StepCall,
+        info: StepInfo,
+        seconds: float | None,
+        ended: Callable[[], None],
+    ) -> Outcome | None:
+        """``StepExecutor.run`` with a span. The body's thread creates it. A worker process may be
+        killed or have no provider, so this node records the span for it.
+        """
+        attributes = {
+            **_identity(run),
+            "flowactor.step": info.name,
+            "flowactor.step.attempt": info.attempt,
+            "flowactor.node": self._node,
+        }
+        key = f"{info.idempotency_key}:{info.attempt}"
+        plan = SpanPlan(f"step {call.name}", key, self._plan(run), attributes)
+        if not call.in_process:
+            around = partial(body_span, plan, info.stopped_at)
+            return await executor.run(call, evolve(info, around=around), seconds, ended)
+        info = evolve(info, around=partial(below, plan))
+        start_ns, outcome = self._clock.now_ns(), None
+        try:
+            outcome = await executor.run(call, info, seconds, ended)
+        finally:
+            error = CANCELLED if outcome is None else _error_of(outcome)
+            self._record(EndedSpan(plan, start_ns, self._clock.now_ns(), {}, error))
+        return outcome
+
+    def notify(self, applied: Sequence[Notice]) -> None:
+        """Record the spans of the runs that a log entry has closed."""
+        if not self.is_on:
+            return
+        for notice in applied:
+            if isinstance(notice, RunClosed):
+                run = self._group.machine.find("", notice.run_id)
+                if run is not None and self._reports(run):
+                    self._record(self._ended(run))
+
+    def _reports(self, run: RunSummary) -> bool:
+        """True on the owner, or on the leader if there is none. Entries that are applied again
+        after a restart come before the announcement of this incarnation.
+        """
+        known = self._group.machine.nodes.get(self._node)
+        if known is None or known.incarnation != self._incarnation:
+            return False
+        return run.owner == self._node if run.owner else self._group.is_leader
+
+    def _plan(self, run: RunState | RunSummary) -> SpanPlan:
+        caller = TraceContext.parse(self._group.machine.trace_of(run.run_id))
+        parent = caller or TraceContext.root(run.run_id)
+        return SpanPlan(f"run {run.workflow_type}", run.run_id, parent, _identity(run))
+
+    def _ended(self, run: RunSummary) -> EndedSpan:
+        attributes: Attributes = {
+            "flowactor.run.status": run.status.value,
+            "flowactor.run.epoch": run.epoch,
+            "flowactor.node": self._node,
+        }
+        error = _error_of(run.failure)
+        if run.status in _ENDED_BY_FORCE:
+            error = SpanError(run.status.value, run.reason)
+        return EndedSpan(self._plan(run), run.started_ns, run.closed_ns, attributes, error)
+
+    def _record(self, span: EndedSpan) -> None:
+        assert self._recorder is not None
+        self._recorder.put(span)
+
+
+def _identity(run: RunState | RunSummary) -> Attributes:
+    return {
+        "flowactor.workflow.id": run.workflow_id,
+        "flowactor.workflow.type": run.workflow_type,
+        "flowactor.workflow.version": run.version,
+        "flowactor.run.id": run.run_id,
+    }
+
+
+def _error_of(outcome: Outcome | None) -> SpanError | None:
+    if not isinstance(outcome, Failure):
+        return None
+    return SpanError(outcome.error_type, outcome.message, "\n".join(error_texts(outcome)))

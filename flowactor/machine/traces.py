@@ -1,0 +1,68 @@
+"""The place of a run in a distributed trace.
+
+A run stores the context of the span that started it, as text. The id of its own span is derived
+from its run id, so every node knows it without another log entry.
+"""
+
+import re
+from hashlib import blake2b
+from typing import Final, Self
+
+from attrs import evolve, frozen
+
+__all__ = ["TRACES", "TraceContext", "child_trace"]
+
+TRACES: Final = 4
+"""From this level on, requests and runs carry the trace of their caller."""
+
+_STATE_MAX: Final = 512
+"""W3C Trace Context asks to pass on this many characters of ``tracestate``."""
+_TEXT: Final = re.compile(r"00-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})?(?: ([ -~]*))?")
+
+
+@frozen
+class TraceContext:
+    """Names a span. Its text is a W3C ``traceparent``, then perhaps a space and ``tracestate``.
+
+    Attributes:
+        span_id: 0 if the trace has no span yet.
+        flags: None if no caller has decided whether the trace is sampled.
+    """
+
+    trace_id: int
+    span_id: int = 0
+    flags: int | None = None
+    state: str = ""
+
+    @classmethod
+    def parse(cls, text: str) -> Self | None:
+        """Return None for an empty or invalid text: a trace never makes a request fail."""
+        found = _TEXT.fullmatch(text)
+        if found is None or not int(found[1], 16):
+            return None
+        flags = int(found[3], 16) if found[3] else None
+        return cls(int(found[1], 16), int(found[2], 16), flags, found[4] or "")
+
+    @classmethod
+    def root(cls, name: str) -> Self:
+        """A new trace, which is the same on every node for the same ``name``."""
+        return cls(_derived_id(name, 16))
+
+    def child(self, name: str) -> Self:
+        """A span below this one, which is the same on every node for the same ``name``."""
+        return evolve(self, span_id=_derived_id(name, 8))
+
+    def __str__(self) -> str:
+        flags = "" if self.flags is None else f"{self.flags:02x}"
+        state = f" {self.state}" if 0 < len(self.state) <= _STATE_MAX else ""
+        return f"00-{self.trace_id:032x}-{self.span_id:016x}-{flags}{state}"
+
+
+def child_trace(trace: str, run_id: str) -> str:
+    """The trace for a run that is started by the run ``run_id``, which has ``trace``."""
+    context = TraceContext.parse(trace)
+    return "" if context is None else str(context.child(run_id))
+
+
+def _derived_id(name: str, size: int) -> int:
+    return int.from_bytes(blake2b(name.encode(), digest_size=size).digest()) or 1

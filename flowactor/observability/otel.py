@@ -1,0 +1,181 @@
+"""Creates spans with OpenTelemetry. Only ``tracing`` imports this, and only if there is a provider.
+
+An error of the program's sampler or processor is logged. It never fails a request or a step.
+"""
+
+import logging
+import traceback
+from collections.abc import Iterator, Sized
+from contextlib import AbstractContextManager, contextmanager
+from copy import copy
+from functools import lru_cache
+from importlib.metadata import version
+from typing import Any
+
+from attrs import frozen
+from opentelemetry import trace
+from opentelemetry.context import Context
+
+from flowactor.machine.traces import TraceContext
+from flowactor.observability.spans import CANCELLED, Attributes, EndedSpan, SpanError, SpanPlan
+
+__all__ = ["below", "body_span", "client_span", "record"]
+
+
+@contextmanager
+def client_span(name: str, attributes: Attributes) -> Iterator[str]:
+    """See ``tracing.client_span``."""
+    span: trace.Span = trace.INVALID_SPAN
+    with _logged_errors():
+        span = _tracer().start_span(name, kind=trace.SpanKind.CLIENT, attributes=attributes)
+    own = span.get_span_context()
+    context = TraceContext(own.trace_id, own.span_id, own.trace_flags, own.trace_state.to_header())
+    with _ending(span):
+        yield str(context) if own.is_valid else ""
+
+
+@contextmanager
+def body_span(plan: SpanPlan, stopped_at: Sized) -> Iterator[None]:
+    """See ``tracing.body_span``."""
+    span: trace.Span = trace.INVALID_SPAN
+    with _logged_errors():
+        span = _tracer().start_span(plan.name, _context(plan.parent), attributes=plan.attributes)
+    with _ending(span), _current(span):
+        yield
+        if len(stopped_at):
+            _fail(span, CANCELLED)
+
+
+def below(plan: SpanPlan) -> AbstractContextManager[object]:
+    """See ``tracing.below``."""
+    return _current(trace.get_current_span(_context(plan)))
+
+
+def record(ended: EndedSpan) -> None:
+    """Create and end a span, with the id that its children have named as their parent."""
+    plan = ended.plan
+    with _logged_errors():
+        tracer: Any = _tracer()
+        if _takes_ids(tracer):
+            tracer = copy(tracer)
+            tracer.id_generator = _FixedIds(_ids(plan))
+        attributes = {**plan.attributes, **ended.attributes}
+        span = tracer.start_span(
+            plan.name, _context(plan.parent), _kind(plan), attributes, start_time=ended.start_ns
+        )
+        if ended.error is not None:
+            _fail(span, ended.error, ended.end_ns)
+        span.end(ended.end_ns)
+
+
+def _tracer() -> trace.Tracer:
+    return _tracer_of(trace.get_tracer_provider())
+
+
+@lru_cache(maxsize=1)
+def _tracer_of(provider: trace.TracerProvider) -> trace.Tracer:
+    return provider.get_tracer("flowactor", version("flowactor"))
+
+
+def _takes_ids(tracer: trace.Tracer) -> bool:
+    """True for tracers of the SDK. The API alone has no way to choose the id of a span."""
+    return hasattr(tracer, "id_generator") and hasattr(tracer, "sampler")
+
+
+@frozen
+class _FixedIds:
+    """An ``IdGenerator`` for one span."""
+
+    ids: TraceContext
+
+    def generate_trace_id(self) -> int:
+        return self.ids.trace_id
+
+    def generate_span_id(self) -> int:
+        return self.ids.span_id
+
+    def is_trace_id_random(self) -> bool:
+        return False
+
+
+def _ids(span: SpanPlan | TraceContext) -> TraceContext:
+    return span if isinstance(span, TraceContext) else _ids(span.parent).child(span.key)
+
+
+def _kind(plan: SpanPlan) -> trace.SpanKind:
+    is_run = isinstance(plan.parent, TraceContext)
+    return trace.SpanKind.CONSUMER if is_run else trace.SpanKind.INTERNAL
+
+
+def _context(span: SpanPlan | TraceContext) -> Context:
+    """The context for the children of a span that does not exist in this process, or not yet."""
+    ids, tracer = _ids(span), _tracer()
+    if isinstance(span, SpanPlan):
+        parent = _context(span.parent)
+        if not _takes_ids(tracer):
+            return parent
+        flags = _sampled(tracer, parent, ids.trace_id, span.name, _kind(span), span.attributes)
+    elif span.flags is not None:
+        flags = span.flags
+    elif span.span_id and _takes_ids(tracer):
+        flags = _sampled(tracer, Context(), ids.trace_id, "run")
+    else:
+        return Context()
+    context = trace.SpanContext(
+        ids.trace_id,
+        ids.span_id,
+        is_remote=isinstance(span, TraceContext),
+        trace_flags=trace.TraceFlags(flags),
+        trace_state=trace.TraceState.from_header([ids.state]),
+    )
+    return trace.set_span_in_context(trace.NonRecordingSpan(context), Context())
+
+
+def _sampled(tracer: Any, *span: object) -> int:
+    """The flags that the sampler will give a span when it is recorded."""
+    return int(tracer.sampler.should_sample(*span).decision.is_sampled())
+
+
+def _current(span: trace.Span) -> AbstractContextManager[object]:
+    return trace.use_span(span, record_exception=False, set_status_on_exception=False)
+
+
+@contextmanager
+def _ending(span: trace.Span) -> Iterator[None]:
+    try:
+        yield
+    except BaseException as error:
+        with _logged_errors():
+            _fail(span, _error_of(error))
+        raise
+    finally:
+        with _logged_errors():
+            span.end()
+
+
+def _error_of(error: BaseException) -> SpanError:
+    if not isinstance(error, Exception):
+        return CANCELLED
+    kind = f"{type(error).__module__}.{type(error).__qualname__}"
+    return SpanError(kind, str(error), "".join(traceback.format_exception(error)))
+
+
+def _fail(span: trace.Span, error: SpanError, at_ns: int | None = None) -> None:
+    kind = error.kind.removeprefix("builtins.")
+    span.set_status(trace.StatusCode.ERROR, error.message)
+    span.set_attribute("error.type", kind)
+    if error.traceback:
+        details = {
+            "exception.type": kind,
+            "exception.message": error.message,
+            "exception.stacktrace": error.traceback,
+        }
+        span.add_event("exception", details, at_ns)
+
+
+@contextmanager
+def _logged_errors() -> Iterator[None]:
+    try:
+        yield
+    except Exception:
+        logging.getLogger("flowactor").exception("OpenTelemetry failed on a span")

@@ -1,0 +1,61 @@
+"""Workflows whose steps make spans of their own."""
+
+import trio
+from opentelemetry import trace
+
+import flowactor as fa
+
+ONCE = fa.RetryPolicy(maximum_attempts=1)
+
+
+@fa.step(retry=fa.RetryPolicy(initial_interval=0.01))
+async def charge() -> None:
+    if fa.step_info().attempt == 1:
+        raise ValueError("the card reader is busy")
+    with trace.get_tracer("shop").start_as_current_span("POST /pay"):
+        pass
+
+
+@fa.step
+def ship() -> None:
+    trace.get_current_span().set_attribute("parcels", 2)
+
+
+@fa.step(process=True)
+def compute() -> None:
+    pass
+
+
+@fa.step(retry=ONCE, start_to_close=1)
+async def hang() -> None:
+    await trio.sleep_forever()
+
+
+@fa.workflow
+class Order:
+    def __init__(self) -> None:
+        self.is_packed = False
+
+    async def run(self) -> None:
+        await charge()
+        await fa.wait_condition(lambda: self.is_packed)
+        await ship()
+
+    @fa.signal
+    def packed(self) -> None:
+        self.is_packed = True
+
+
+@fa.workflow
+class Report:
+    async def run(self) -> None:
+        await compute()
+
+
+@fa.workflow
+class Stuck:
+    async def run(self) -> None:
+        await hang()
+
+
+WORKFLOWS = [Order, Report, Stuck]
