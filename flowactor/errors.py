@@ -10,6 +10,7 @@
     |   |-- AlreadyExists          the id belongs to a run with another type or input
     |   |-- NotFound               no such run, variable, query or signal
     |   |-- AlreadyClosed          the run has ended and accepts no signals
+    |   |-- UpdateFailed           an update was refused or has failed; the cause says why
     |   |-- VersionMismatch        compare-and-set: the variable has changed since it was read
     |   |-- ConfigurationError     a setting, an address or a data directory that cannot work
     |   |-- Forbidden              the caller's role lacks the right; the message names it
@@ -85,6 +86,7 @@ __all__ = [
     "Unavailable",
     "UnencodableValue",
     "UnknownWorkflowType",
+    "UpdateFailed",
     "VersionMismatch",
     "WorkflowCancelled",
     "WorkflowFailed",
@@ -134,6 +136,19 @@ class NotFound(CallerError):
 
 class AlreadyClosed(CallerError):
     """The run has ended and accepts no more requests."""
+
+
+class UpdateFailed(CallerError):
+    """An update has no result, and will never get one. ``__cause__`` is the error of its validator
+    or handler, or ``AlreadyClosed`` if the run ended first.
+
+    Attributes:
+        refused: the handler was not called. Otherwise it may have changed a workflow's state.
+    """
+
+    def __init__(self, message: str, refused: bool = False) -> None:
+        super().__init__(message)
+        self.refused = refused
 
 
 class VersionMismatch(CallerError):

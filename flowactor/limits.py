@@ -283,6 +283,8 @@ SESSION_REPLIES_MAX: Final = 4096
 """Concurrent requests of one session whose replies are kept for retries."""
 INBOX_ITEMS_MAX: Final = 10_000
 """Unread signals of one run."""
+UPDATES_PENDING_MAX: Final = 10_000
+"""Updates of one run that have no answer yet. Each may be a task of its code."""
 ENDS_REFUSED_MAX: Final = 3
 """How often in a row the end of a run may be refused because a signal arrived first. After that,
 new signals are rejected until the run has ended or goes on.

@@ -15,9 +15,11 @@ from flowactor.client.connect import connect
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.selection import Selection
+from flowactor.client.typed_calls import Call, call
 from flowactor.client.versions import Versioned
 
 __all__ = [
+    "Call",
     "Channel",
     "Client",
     "Cluster",
@@ -26,5 +28,6 @@ __all__ = [
     "Selection",
     "Versioned",
     "WorkflowHandle",
+    "call",
     "connect",
 ]

@@ -15,14 +15,17 @@ from flowactor.client.request_sender import RequestSender, expect
 from flowactor.client.selection import Selection
 from flowactor.client.streams import EventStream
 from flowactor.client.system import SystemEntropy
+from flowactor.cluster.protocol.calls import SettlePromiseJson
 from flowactor.cluster.protocol.requests import Answer, EventPlace, ListRuns, RunPage, StartJson
 from flowactor.cluster.protocol.selection import Criteria
 from flowactor.cluster.protocol.views import ClusterView
+from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
 from flowactor.identity import NodeId, RunId
 from flowactor.limits import ENDLESS_NS, NANOSECONDS, REQUEST_TIMEOUT_SECONDS
-from flowactor.machine.replies import RunStatus, Started
-from flowactor.machine.requests import StartRun
+from flowactor.machine.promises import parse_token
+from flowactor.machine.replies import Done, RunStatus, Started
+from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
 from flowactor.workflow import Span, span_seconds
@@ -230,6 +233,32 @@ class Client:
         wanted = "" if status is None else typed_calls.status_name(status)
         body = ListRuns(wanted, name, offset, limit, failing)
         return expect(await self._sender.read(body), RunPage)
+
+    async def resolve(self, token: str, value: object = None) -> bool:
+        """Answer the promise with this token. Returns False if it was answered before: the first
+        answer counts.
+
+        Raises:
+            InvalidInput: the value does not have the promise's type. The promise stays open.
+            NotFound: there is no such promise.
+            AlreadyClosed: its run has ended without an answer.
+        """
+        workflow_id, key = parse_token(token)
+        payload = payloads.encode_payload(value, None, "value of the promise")
+        body = SettlePromise(workflow_id, "", key, payload)
+        return expect(await self._sender.change(body), Done).changed
+
+    async def resolve_json(self, token: str, value_json: str) -> bool:
+        """Like ``resolve``, with the value as JSON. The node converts it to the promise's type."""
+        workflow_id, key = parse_token(token)
+        body = SettlePromiseJson(workflow_id, "", key, value_json)
+        return expect(await self._sender.change(body), Done).changed
+
+    async def reject(self, token: str, error: Exception) -> bool:
+        """Like ``resolve``, with an error that is raised where the run waits."""
+        workflow_id, key = parse_token(token)
+        body = SettlePromise(workflow_id, "", key, failure=typed_calls.rejection(error))
+        return expect(await self._sender.change(body), Done).changed
 
     def variable(self, name: str, type: type[T]) -> ClusterVariable[T]:  # noqa: A002
         """A replicated variable of the cluster. Sends no request."""

@@ -3,11 +3,13 @@
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 
-from flowactor.client import typed_calls
+from flowactor.client import typed_calls, updates
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.request_sender import RequestSender, expect
 from flowactor.client.results import outcome, wait_for_end
 from flowactor.client.streams import RunEventStream
+from flowactor.client.typed_calls import Call
+from flowactor.cluster.protocol.calls import GetUpdate, UpdateRunJson
 from flowactor.cluster.protocol.inspection import ReadLogs, RunLogs
 from flowactor.cluster.protocol.requests import (
     DescribeRun,
@@ -38,6 +40,7 @@ from flowactor.machine.requests import (
     RunControl,
     SignalRun,
     TerminateRun,
+    UpdateRun,
 )
 from flowactor.workflow import HandlerKind, Span, span_seconds
 
@@ -87,15 +90,19 @@ class WorkflowHandle(Generic[R]):
 
     @overload
     async def signal(
-        self, signal: Callable[[Any, *Ts], Coroutine[Any, Any, None] | None], /, *args: *Ts
+        self,
+        signal: Callable[[Any, *Ts], Coroutine[Any, Any, None] | None],
+        /,
+        *args: *Ts,
+        start: Call | None = None,
     ) -> None: ...
     @overload
-    async def signal(self, signal: str, /, *args: object) -> None: ...
+    async def signal(self, signal: str, /, *args: object, start: Call | None = None) -> None: ...
     async def signal(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
-        self, signal: Callable[..., Any] | str, /, *args: Any
+        self, signal: Callable[..., Any] | str, /, *args: Any, start: Call | None = None
     ) -> None:
         """Send a signal, given as ``ProcessOrder.add_note`` or by name. Returns when it is
-        recorded.
+        recorded. If the workflow id has no run, ``start`` starts one in the same operation.
 
         Raises:
             InvalidInput: an argument has the wrong type; the message contains its path.
@@ -103,7 +110,94 @@ class WorkflowHandle(Generic[R]):
             AlreadyClosed: the run has ended.
         """
         call = typed_calls.handler_call(HandlerKind.SIGNAL, signal, args)
-        await self._sender.change(SignalRun(self.id, self.run_id, call.name, call.arguments))
+        first = typed_calls.start_of(start, self.id, self._sender.entropy)
+        await self._sender.change(SignalRun(self.id, self.run_id, call.name, call.arguments, first))
+
+    @overload
+    async def update(
+        self,
+        update: Callable[[Any, *Ts], Coroutine[Any, Any, T]],
+        /,
+        *args: *Ts,
+        id: str | None = None,
+        start: Call | None = None,
+        timeout: Span | None = None,
+    ) -> T: ...
+    @overload
+    async def update(
+        self,
+        update: Callable[[Any, *Ts], T],
+        /,
+        *args: *Ts,
+        id: str | None = None,
+        start: Call | None = None,
+        timeout: Span | None = None,
+    ) -> T: ...
+    @overload
+    async def update(
+        self,
+        update: str,
+        /,
+        *args: object,
+        id: str | None = None,
+        start: Call | None = None,
+        timeout: Span | None = None,
+    ) -> Any: ...
+    async def update(  # type: ignore[misc]  # as for signal
+        self,
+        update: Callable[..., Any] | str,
+        /,
+        *args: Any,
+        id: str | None = None,  # noqa: A002 - the name in the public API
+        start: Call | None = None,
+        timeout: Span | None = None,
+    ) -> Any:
+        """Call an update, given as ``ProcessOrder.add_item`` or by name, and wait for its result.
+
+        Calls with the same ``id`` take effect once and get the same answer, also after the run has
+        ended. If the workflow id has no run, ``start`` starts one in the same operation.
+
+        Raises:
+            UpdateFailed: the validator or the handler raised the ``__cause__``, or the run ended
+                before the handler.
+            InvalidInput, NotFound, AlreadyClosed: as for ``signal``.
+            DeadlineExceeded: no answer within ``timeout`` seconds. The update goes on.
+        """
+        call = typed_calls.handler_call(HandlerKind.UPDATE, update, args)
+        entropy = self._sender.entropy
+        chosen, first = (
+            updates.update_id(id, entropy),
+            typed_calls.start_of(start, self.id, entropy),
+        )
+        body = UpdateRun(self.id, self.run_id, chosen, call.name, call.arguments, first)
+        answer = await self._sender.run(updates.send_update, body, span_seconds(timeout))
+        return updates.value_of(answer, call.result_type)
+
+    async def update_json(
+        self,
+        name: str,
+        arguments_json: str,
+        *,
+        id: str | None = None,  # noqa: A002 - as for update
+        timeout: Span | None = None,
+    ) -> Any:
+        """Like ``update``, with arguments and result as JSON values."""
+        chosen = updates.update_id(id, self._sender.entropy)
+        body = UpdateRunJson(self.id, self.run_id, chosen, name, arguments_json)
+        answer = await self._sender.run(updates.send_update, body, span_seconds(timeout))
+        return updates.json_of(answer)
+
+    async def update_result(
+        self,
+        id: str,  # noqa: A002 - as for update
+        result_type: type[T],
+        timeout: Span | None = None,
+    ) -> T:
+        """Wait for the result of an update that any client has sent. Raises like ``update``."""
+        body = GetUpdate(self.id, self.run_id, id, 0)
+        answer = await self._sender.run(updates.wait_for_update, body, span_seconds(timeout))
+        result: T = updates.value_of(answer, result_type)
+        return result
 
     @overload
     async def query(self, query: Callable[[Any, *Ts], T], /, *args: *Ts) -> T: ...

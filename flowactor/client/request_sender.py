@@ -22,16 +22,18 @@ from flowactor.errors import (
     MalformedDataError,
     SessionExpired,
     Unavailable,
+    UpdateFailed,
     by_code,
 )
 from flowactor.identity import SessionId
 from flowactor.limits import REQUEST_TIMEOUT_SECONDS, SESSION_EXPIRY_SECONDS
+from flowactor.machine.events import Failure
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
 
-__all__ = ["RequestSender", "expect"]
+__all__ = ["RequestSender", "ValidatorRefused", "expect"]
 
 A = TypeVar("A")
 P = ParamSpec("P")
@@ -47,6 +49,14 @@ SESSION_IDLE_SECONDS_MAX: Final = SESSION_EXPIRY_SECONDS / 2
 """A session is replaced after this idle time, before it can expire in the cluster."""
 
 NO_SESSION: Final = SessionId("")
+
+
+class ValidatorRefused(UpdateFailed):
+    """An update was refused before it entered the log. ``client.updates`` handles this."""
+
+    def __init__(self, message: str, cause: Failure) -> None:
+        super().__init__(message, refused=True)
+        self.cause = cause
 
 
 class RequestSender:
@@ -232,6 +242,8 @@ class RequestSender:
 
 def _error_of(answer: Rejected) -> FlowactorError:
     error = by_code(answer.code, answer.message)
+    if answer.cause is not None:
+        error = ValidatorRefused(answer.message, answer.cause)
     error.outcome_unknown = answer.outcome_unknown
     return error
 

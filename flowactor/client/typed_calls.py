@@ -4,17 +4,33 @@ Arguments are encoded with the type hints of the function. A wrong argument is t
 before anything is sent, with the path of the field.
 """
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVarTuple, overload
 
 from attrs import frozen
 
 from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
+from flowactor.identity import NodeId, RunId
+from flowactor.machine.events import Failure
+from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import RunStatus
-from flowactor.workflow import HandlerKind, definition_of, handler_of
+from flowactor.machine.requests import StartRun
+from flowactor.ports import Entropy
+from flowactor.workflow import HandlerKind, definition_of, encode_failure, handler_of
 
-__all__ = ["Call", "handler_call", "status_name", "workflow_call", "workflow_name"]
+__all__ = [
+    "Call",
+    "call",
+    "handler_call",
+    "rejection",
+    "start_of",
+    "status_name",
+    "workflow_call",
+    "workflow_name",
+]
+
+Ts = TypeVarTuple("Ts")
 
 
 @frozen
@@ -25,6 +41,33 @@ class Call:
     arguments: bytes
     result_type: Any
     version: int = 0
+
+
+@overload
+def call(workflow: Callable[[Any, *Ts], Coroutine[Any, Any, Any]], /, *args: *Ts) -> Call: ...
+@overload
+def call(workflow: type[object] | str, /, *args: object) -> Call: ...
+def call(workflow: Any, /, *args: Any) -> Call:  # type: ignore[misc]  # mypy compares *Ts with *Any
+    """A workflow with its arguments, to be started later: ``fa.call(ProcessOrder.run, order)``.
+
+    Raises:
+        InvalidInput: it is not a workflow, or does not accept the arguments.
+    """
+    return workflow_call(workflow, args)
+
+
+def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | None:
+    """The request for the option ``start``.
+
+    Raises:
+        InvalidInput: it was not made by ``call``.
+    """
+    if given is None:
+        return None
+    if not isinstance(given, Call):
+        raise InvalidInput(f"start is {given!r:.80}: write start=fa.call(Workflow.run, arguments)")
+    run_id = RunId(entropy.token_hex(16))
+    return StartRun(workflow_id, run_id, given.name, given.version, given.arguments, NodeId(0))
 
 
 def workflow_call(workflow: Callable[..., Any] | type | str, args: tuple[Any, ...]) -> Call:
@@ -52,6 +95,19 @@ def handler_call(
         return _untyped(handler, args, f"arguments of {kind.value} {handler}")
     found = handler_of(handler, kind)
     return Call(found.name, found.signature.encode(args, {}), found.signature.returns)
+
+
+def rejection(error: object) -> Failure:
+    """Encode the error with which a promise is rejected.
+
+    Raises:
+        InvalidInput: it is not an exception.
+    """
+    if not isinstance(error, Exception):
+        raise InvalidInput(
+            f"reject takes an exception, such as ValueError('no'), not {error!r:.80}"
+        )
+    return encode_failure(error, level=UPDATES)
 
 
 def status_name(status: object) -> str:

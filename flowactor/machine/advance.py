@@ -16,11 +16,13 @@ import attrs
 
 from flowactor.identity import StepKey, TimerKey, describe_key
 from flowactor.machine.commands import (
+    AnswerUpdate,
     ArmTimer,
     CancelStep,
     CancelTimer,
     Command,
     CompleteRun,
+    CreatePromise,
     FailRun,
     RunEndedCancelled,
     ScheduleStep,
@@ -161,6 +163,10 @@ def _perform(live: LiveState, run: RunState, command: Command) -> None:
             live.disarm(run, key)
         case CancelStep(key):
             live.drop_step(run, key)
+        case AnswerUpdate():
+            live.updates.answer(run, command)
+        case CreatePromise():
+            live.promises.create(run.run_id, command, live.clock_ns)
         case CompleteRun(result):
             live.close_run(run, RunStatus.COMPLETED, result=result)
         case FailRun(failure):

@@ -11,11 +11,13 @@ from flowactor.identity import StepKey, TimerKey
 from flowactor.machine.events import Failure
 
 __all__ = [
+    "AnswerUpdate",
     "ArmTimer",
     "CancelStep",
     "CancelTimer",
     "Command",
     "CompleteRun",
+    "CreatePromise",
     "FailRun",
     "RetryRule",
     "RunEndedCancelled",
@@ -93,6 +95,31 @@ class SetVariable:
     site: str = field(default="", eq=False)
 
 
+@record(551)
+@frozen
+class AnswerUpdate:
+    """The outcome of an update: the payload ``result``, or ``failure``. If it is ``refused``, the
+    handler was not called.
+    """
+
+    id: str
+    result: bytes = b""
+    failure: Failure | None = None
+    refused: bool = False
+    name: str = ""
+    site: str = field(default="", eq=False)
+
+
+@record(561)
+@frozen
+class CreatePromise:
+    """``key`` is the secret part of the promise's token. ``expects`` names the type, for people."""
+
+    key: str
+    expects: str = field(default="", eq=False)
+    site: str = field(default="", eq=False)
+
+
 @record(26)
 @frozen
 class CompleteRun:
@@ -122,6 +149,8 @@ Command = (
     | ArmTimer
     | CancelTimer
     | SetVariable
+    | AnswerUpdate
+    | CreatePromise
     | CompleteRun
     | FailRun
     | RunEndedCancelled

@@ -9,12 +9,14 @@ __all__ = [
     "CancelRequested",
     "Failure",
     "Frame",
+    "PromiseSettled",
     "RunEvent",
     "RunStarted",
     "SignalReceived",
     "StepCompleted",
     "StepEnded",
     "TimerFired",
+    "UpdateReceived",
 ]
 
 
@@ -102,10 +104,39 @@ class SignalReceived:
     arguments: bytes
 
 
+@record(550)
+@frozen
+class UpdateReceived:
+    """``arguments`` is the payload of the handler's argument tuple."""
+
+    id: str
+    name: str
+    arguments: bytes
+
+
+@record(560)
+@frozen
+class PromiseSettled:
+    """A promise was resolved with the payload ``value``, or rejected with ``failure``."""
+
+    key: str
+    value: bytes = b""
+    failure: Failure | None = None
+
+
 @record(15)
 @frozen
 class CancelRequested:
     reason: str
 
 
-RunEvent = RunStarted | StepCompleted | StepEnded | TimerFired | SignalReceived | CancelRequested
+RunEvent = (
+    RunStarted
+    | StepCompleted
+    | StepEnded
+    | TimerFired
+    | SignalReceived
+    | UpdateReceived
+    | PromiseSettled
+    | CancelRequested
+)

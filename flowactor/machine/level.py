@@ -30,6 +30,7 @@ __all__ = [
     "SIGNALS_BEFORE_THE_END",
     "SUSPECTS",
     "TRACEBACKS",
+    "UPDATES",
     "Level",
     "RaiseLevel",
 ]
@@ -78,6 +79,9 @@ MOVES_AFTER_A_SPLIT: Final = 3
 refused as ``Overloaded``, so that clients try again, and slots may be on their way to the group.
 Before, both are mistakes of the caller.
 """
+
+UPDATES: Final = 4
+"""From this level on there are updates, promises, streams and heartbeats of steps."""
 
 SETS_IN_ORDER: Final = 3
 """In runs that start at this level or a later one, workflow code iterates over sets in a fixed

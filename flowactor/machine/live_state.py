@@ -24,10 +24,13 @@ from flowactor.machine.notices import (
     RunOpened,
     StepsDue,
 )
+from flowactor.machine.promises import Promises
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.run_records import RunRecords
 from flowactor.machine.slots import Slots, SlotState
 from flowactor.machine.state import PendingStep, RegisteredNode, RunState, RunSummary, StepState
 from flowactor.machine.timers import DueKind, DueQueue
+from flowactor.machine.updates import Updates
 from flowactor.ports import RowReader, RowWrite
 
 __all__ = ["INTEGER_MAX", "LiveState", "waiting_signals"]
@@ -55,6 +58,9 @@ class LiveState:
         """
         self.nodes: dict[NodeId, RegisteredNode] = {}
         self.due = DueQueue()
+        self.records = RunRecords(rows, journal)
+        self.updates = Updates(self.records)
+        self.promises = Promises(self.records)
         self.notices: list[Notice] = []
         self._grew: dict[RunId, None] = {}
         self._steps_due: dict[RunId, list[StepKey]] = {}
@@ -92,7 +98,14 @@ class LiveState:
             else:
                 self.frozen[run_id] = run
         # Rows of these tables exist for open runs only.
-        for table in ("inbox", "steps", "timers", "refused_ends", "suspicion"):
+        for table in (
+            "inbox",
+            "steps",
+            "timers",
+            "refused_ends",
+            "suspicion",
+            *self.records.resident,
+        ):
             for row in rows.scan(table):
                 self._attach(table, row)
         for run in (*self.open.values(), *self.frozen.values()):
@@ -105,7 +118,11 @@ class LiveState:
 
     def _attach(self, table: str, row: tuple[Any, ...]) -> None:
         run = self.open.get(row[0]) or self.frozen.get(row[0])
-        if run is not None:  # otherwise its slot is away
+        if run is None:
+            return  # its slot is away
+        if table in self.records.resident:
+            self.records.resident[table].load(*row)
+        else:
             tables.attach(run, table, row)
 
     def _schedule_due(self, run: RunState) -> None:
@@ -231,6 +248,8 @@ class LiveState:
             self.drop_step(run, step)
         for timer in list(run.timers):
             self.disarm(run, timer)
+        self.updates.close(run)
+        self.records.close(run.run_id)
         del self.open[run.run_id]
         self._closed[run.run_id] = run
         self.notices.append(RunClosed(run.run_id, status))
@@ -276,13 +295,14 @@ class LiveState:
             run = self._rows.get("runs", (run_id,))
             assert run is not None, f"open run {run_id} has no row"
             self.frozen[run_id] = tables.run_from_values(run_id, run)
-        elif table in ("inbox", "steps", "timers", "run_variables"):
+        elif table in ("inbox", "steps", "timers", "run_variables", *self.records.resident):
             self._attach(table, (*key, *values))
 
     def drop_frozen(self, slots: Collection[Slot]) -> None:
         """Remove the frozen runs of these slots from memory. Their rows must have been taken."""
         for run in [run for run in self.frozen.values() if run.slot in slots]:
             del self.frozen[run.run_id]
+            self.records.unload(run.run_id)
 
     def record(
         self, run: RunState, fact: HistoryRecord, ordinals: int = 1, kept: bytes | None = None
@@ -447,6 +467,7 @@ class LiveState:
         for run_id, name in self._changed_variables:
             value = self._any_run(run_id).variables[name]
             yield RowWrite("run_variables", (run_id, name), (value,))
+        yield from self.records.take_writes()
         self._forget()
 
     def _any_run(self, run_id: RunId) -> RunState:
@@ -497,6 +518,7 @@ class LiveState:
             # At level 1 there are none, so digests equal those of the first release.
             *([run.refused_ends] if run.refused_ends else []),
             *([("suspicion", run.suspicion)] if run.suspicion else []),
+            *self.records.digestible(run.run_id),
         ]
 
 

@@ -106,6 +106,10 @@ class Machine:
         self._changed = False
         self.runs: Mapping[RunId, RunState] = MappingProxyType(self._live.open)
         """Open runs, read-only."""
+        self.updates = self._live.updates
+        """The updates of runs, read-only."""
+        self.promises = self._live.promises
+        """The promises of runs, read-only."""
         self.nodes: Mapping[NodeId, RegisteredNode] = MappingProxyType(self._live.nodes)
         """The announcement of each node, read-only."""
         self.moves: Mapping[int, SlotMigration] = self._migrations.moves

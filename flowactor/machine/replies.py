@@ -4,8 +4,9 @@ import enum
 
 from attrs import frozen
 
-from flowactor.codec.records import record
+from flowactor.codec.records import record, since
 from flowactor.identity import GroupId, RunId
+from flowactor.machine.events import Failure
 
 __all__ = ["Done", "Ending", "Moved", "Rejected", "Reply", "RunStatus", "Started", "Written"]
 
@@ -61,11 +62,13 @@ class Rejected:
     ``code`` is the name of a class in ``flowactor.errors``. ``outcome_unknown`` means that the
     request may have been applied, or may still be. The machine stores its replies, so its own
     messages are replicated state: changing one makes the digests of old and new nodes differ.
+    ``cause`` is the error of a validator.
     """
 
     code: str
     message: str
     outcome_unknown: bool = False
+    cause: Failure | None = since(4, default=None)  # noqa: RUF009  # a field
 
 
 @record(80)

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from flowactor.identity import RunId, Slot
-from flowactor.machine.tables import TABLES, history_length
+from flowactor.machine.tables import RESIDENT_RECORDS, STORED_RECORDS, TABLES, history_length
 from flowactor.ports import RowReader, RowWrite
 
 __all__ = ["Place", "copies", "deletions"]
@@ -26,6 +26,8 @@ _RUN: Final = 0
 _VARIABLE: Final = 1
 _HEAD_FIRST: Final = 0
 _INBOX, _STEPS, _TIMERS, _VARIABLES, _HISTORY = range(1, 6)
+_RECORD: Final = 5.5
+"""Between two parts, as places are stored, and those of older levels keep their numbers."""
 _HEAD_LAST: Final = 6
 
 _SCANNED: Final = (
@@ -35,7 +37,10 @@ _SCANNED: Final = (
     (_VARIABLES, "run_variables"),
 )
 
-_MOVED: Final = {"runs", "history"} | {table for _, table in _SCANNED}
+_RECORDS: Final = sorted((*RESIDENT_RECORDS, *STORED_RECORDS))
+"""Their rows follow the history, by table and key."""
+
+_MOVED: Final = {"runs", "history", *_RECORDS} | {table for _, table in _SCANNED}
 _RESET: Final = {"refused_ends", "suspicion"}
 """Tables without rows for frozen runs."""
 
@@ -85,7 +90,7 @@ def _walk(
 
 def _run(
     rows: RowReader, slot: Slot, workflow_id: str, run_id: RunId, begun: _Key, head: int
-) -> Iterator[tuple[int, Any, str, _Key, _Values]]:
+) -> Iterator[tuple[float, Any, str, _Key, _Values]]:
     """The rows of one run as (part, tail, table, key, values). Contains at least all rows from
     ``begun`` on.
     """
@@ -103,5 +108,9 @@ def _run(
         if begun[:1] <= (_HISTORY,):
             for number in range(first, history_length(run) + 1):
                 yield _HISTORY, number, "history", (run_id, number), None
+    for table in _RECORDS:
+        if is_open or table in STORED_RECORDS:
+            for _, key, *values in rows.scan(table, (run_id,)):
+                yield _RECORD, (table, key), table, (run_id, key), tuple(values)
     if head == _HEAD_LAST:
         yield from heads

@@ -24,7 +24,9 @@ from flowactor.ports import Table
 __all__ = [
     "LISTED",
     "META_KEY",
+    "RESIDENT_RECORDS",
     "RUN_COLUMNS",
+    "STORED_RECORDS",
     "TABLES",
     "attach",
     "event_values",
@@ -72,6 +74,10 @@ RUN_COLUMNS: Final = (
     ("floor_ns", "INTEGER"),
     ("slot", "INTEGER"),
 )
+
+RESIDENT_RECORDS: Final = ("updates", "promises")
+STORED_RECORDS: Final = ("update_answers", "settled_promises")
+"""The tables of ``run_records``."""
 
 TABLES: Final[tuple[Table, ...]] = (
     Table(
@@ -144,6 +150,10 @@ TABLES: Final[tuple[Table, ...]] = (
     ),
     Table("refused_ends", (("run_id", "TEXT"),), (("count", "INTEGER"),)),  # since level 2
     Table("suspicion", (("run_id", "TEXT"),), (("count", "INTEGER"),)),  # since level 2
+    *(
+        Table(name, (("run_id", "TEXT"), ("name", "TEXT")), (("record", "BLOB"),))
+        for name in (*RESIDENT_RECORDS, *STORED_RECORDS)
+    ),
     Table("timers", (("run_id", "TEXT"), ("timer", "BLOB")), (("due_ns", "INTEGER"),)),
     Table("run_variables", (("run_id", "TEXT"), ("name", "TEXT")), (("value", "BLOB"),)),
     Table(

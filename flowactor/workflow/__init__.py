@@ -58,6 +58,7 @@ from flowactor.workflow.interpreter import Activation, Interpreter
 from flowactor.workflow.locks import Lock, Semaphore
 from flowactor.workflow.logs import is_repeated, logger, run_context
 from flowactor.workflow.nursery import Nursery, gather, open_nursery, race
+from flowactor.workflow.promises import Promise, promise
 from flowactor.workflow.replay import Activated, Divergence, activations, find_divergence, replay
 from flowactor.workflow.resources import Lifespan, Resources, resources
 from flowactor.workflow.scheduler import RunInfo
@@ -81,6 +82,7 @@ from flowactor.workflow.step_calls import (
     step_info_of,
 )
 from flowactor.workflow.steps import PlainStep, RetryPolicy, Step, compute, step
+from flowactor.workflow.updates import Update, result_of, update
 from flowactor.workflow.variables import Variable, variable
 
 __all__ = [
@@ -100,6 +102,7 @@ __all__ = [
     "Mismatch",
     "Nursery",
     "PlainStep",
+    "Promise",
     "Resources",
     "RetryPolicy",
     "RunInfo",
@@ -109,6 +112,7 @@ __all__ = [
     "Step",
     "StepCall",
     "StepInfo",
+    "Update",
     "Variable",
     "WorkflowDefinition",
     "activations",
@@ -134,11 +138,13 @@ __all__ = [
     "now",
     "open_nursery",
     "outcome_at_level",
+    "promise",
     "query",
     "race",
     "random",
     "replay",
     "resources",
+    "result_of",
     "run_context",
     "signal",
     "sleep",
@@ -151,6 +157,7 @@ __all__ = [
     "step_info_of",
     "summary",
     "time_ns",
+    "update",
     "uuid4",
     "variable",
     "wait_condition",

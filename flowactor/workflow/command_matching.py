@@ -12,17 +12,20 @@ from flowactor.codec.payload_forms import first_form
 from flowactor.errors import EndlessLoop, ForeignAwait, InvalidInput, WorkflowMisuse
 from flowactor.identity import describe_key
 from flowactor.machine.commands import (
+    AnswerUpdate,
     ArmTimer,
     CancelStep,
     CancelTimer,
     Command,
     CompleteRun,
+    CreatePromise,
     FailRun,
     RunEndedCancelled,
     ScheduleStep,
     SetVariable,
 )
 from flowactor.machine.events import Failure
+from flowactor.workflow.failures import summary
 
 __all__ = ["Mismatch", "compare"]
 
@@ -114,6 +117,9 @@ def _compared_fields(command: Command) -> tuple[Any, ...]:
             return (SetVariable, command.name, command.value)
         case CompleteRun():
             return (CompleteRun, command.result)
+        case AnswerUpdate(failure=failure):
+            error = "" if failure is None else failure.error_type
+            return (AnswerUpdate, command.id, command.result, error, command.refused)
         case _:
             return (command,)
 
@@ -144,6 +150,11 @@ def _text(command: Command) -> str:
             return f"complete with {_shown(command.result)}"
         case FailRun():
             return f"fail with {command.failure.error_type}: {command.failure.message:.200}"
+        case AnswerUpdate(failure=failure):
+            outcome = _shown(command.result) if failure is None else f"{summary(failure):.200}"
+            return f"answer update {command.name} ({command.id}) with {outcome}"
+        case CreatePromise():
+            return f"create promise {command.key:.8} of {command.expects}"
         case RunEndedCancelled():
             return f"end cancelled ({command.reason:.200})"
 

@@ -16,6 +16,7 @@ __all__ = [
     "HandlerDefinition",
     "HandlerKind",
     "WorkflowDefinition",
+    "declare_handler",
     "definition_of",
     "handler_of",
     "query",
@@ -28,6 +29,8 @@ C = TypeVar("C", bound=type)
 F = TypeVar("F", bound=Callable[..., Any])
 Standby = Literal["hot", "warm", "cold"]
 
+_Handlers = dict[str, "HandlerDefinition"]
+
 _DEFINITION: Final = "__flowactor_definition__"
 _HANDLER: Final = "__flowactor_handler__"
 
@@ -35,12 +38,16 @@ _HANDLER: Final = "__flowactor_handler__"
 class HandlerKind(enum.Enum):
     SIGNAL = "signal"
     QUERY = "query"
+    UPDATE = "update"
 
 
 @frozen(eq=False)
 class HandlerDefinition:
-    """A method that handles a signal or a query. Signal handlers may be sync or async; queries are
-    sync.
+    """A method that handles a signal, a query or an update. Only queries must be plain methods.
+
+    Attributes:
+        validators: of an update: at most one, which is added after the definition.
+        is_awaited: the run ends only after this update's handler has.
     """
 
     kind: HandlerKind
@@ -48,6 +55,8 @@ class HandlerDefinition:
     function: Callable[..., Any]
     signature: Signature
     is_async: bool
+    validators: list[Callable[..., Any]] = field(factory=list)
+    is_awaited: bool = False
 
 
 @frozen(eq=False)
@@ -68,6 +77,7 @@ class WorkflowDefinition:
     run: Signature
     signals: Mapping[str, HandlerDefinition] = field(repr=False)
     queries: Mapping[str, HandlerDefinition] = field(repr=False)
+    updates: Mapping[str, HandlerDefinition] = field(repr=False, factory=dict)
 
     def signal_named(self, name: str) -> HandlerDefinition:
         """The signal handler of this name.
@@ -85,6 +95,14 @@ class WorkflowDefinition:
         """
         return self._named(self.queries, "query", name)
 
+    def update_named(self, name: str) -> HandlerDefinition:
+        """The update handler of this name.
+
+        Raises:
+            NotFound: lists the existing updates.
+        """
+        return self._named(self.updates, "update", name)
+
     def resolve(self) -> None:
         """Resolve the type hints of all methods.
 
@@ -94,6 +112,7 @@ class WorkflowDefinition:
         for signature in (
             self.run,
             *(h.signature for h in (*self.signals.values(), *self.queries.values())),
+            *(handler.signature for handler in self.updates.values()),
         ):
             signature.resolve()
 
@@ -177,18 +196,29 @@ def query(function: Any = None, /, *, name: str | None = None) -> Any:
 
 def _handler_decorator(kind: HandlerKind, function: Any, name: str | None) -> Any:
     def decorate(function: F) -> F:
-        called = checked_name(name or function.__name__, kind.value, ConfigurationError)
-        is_async = looks_async(function)
-        if kind is HandlerKind.QUERY and is_async:
-            raise ConfigurationError(
-                f"query {called} must be a plain method: it may look, not wait"
-            )
-        _check_method(function, f"{kind.value} {called}")
-        signature = Signature(function, f"arguments of {kind.value} {called}", skip_self=True)
-        setattr(function, _HANDLER, HandlerDefinition(kind, called, function, signature, is_async))
+        declare_handler(kind, function, name)
         return function
 
     return decorate if function is None else decorate(function)
+
+
+def declare_handler(
+    kind: HandlerKind, function: Any, name: str | None, *, is_awaited: bool = False
+) -> HandlerDefinition:
+    """Mark a method as a handler.
+
+    Raises:
+        ConfigurationError: it cannot be one.
+    """
+    called = checked_name(name or function.__name__, kind.value, ConfigurationError)
+    is_async = looks_async(function)
+    if kind is HandlerKind.QUERY and is_async:
+        raise ConfigurationError(f"query {called} must be a plain method: it may look, not wait")
+    _check_method(function, f"{kind.value} {called}")
+    signature = Signature(function, f"arguments of {kind.value} {called}", skip_self=True)
+    handler = HandlerDefinition(kind, called, function, signature, is_async, is_awaited=is_awaited)
+    setattr(function, _HANDLER, handler)
+    return handler
 
 
 def single_step(name: str, step: Callable[..., Coroutine[Any, Any, Any]], run: Signature) -> Any:
@@ -272,8 +302,7 @@ def _define(cls: type, name: str, version: int, standby: Standby) -> WorkflowDef
         run = _copy_of(run)
         cls.run = run  # type: ignore[attr-defined]
     signature = Signature(run, f"arguments of {name}", skip_self=True)
-    signals, queries = _handlers(cls, name)
-    definition = WorkflowDefinition(name, version, cls, standby, signature, signals, queries)
+    definition = WorkflowDefinition(name, version, cls, standby, signature, *_handlers(cls, name))
     setattr(run, _DEFINITION, definition)
     return definition
 
@@ -310,9 +339,7 @@ def _check_init(cls: type, name: str) -> None:
             )
 
 
-def _handlers(
-    cls: type, name: str
-) -> tuple[dict[str, HandlerDefinition], dict[str, HandlerDefinition]]:
+def _handlers(cls: type, name: str) -> tuple[_Handlers, _Handlers, _Handlers]:
     found: dict[HandlerKind, dict[str, HandlerDefinition]] = {kind: {} for kind in HandlerKind}
     attributes = dict.fromkeys(
         attribute for base in reversed(cls.__mro__) for attribute in vars(base)
@@ -331,4 +358,4 @@ def _handlers(
         if any(handler.name in handlers for handlers in found.values()):
             raise ConfigurationError(f"{name} has two handlers named {handler.name!r}")
         found[handler.kind][handler.name] = handler
-    return found[HandlerKind.SIGNAL], found[HandlerKind.QUERY]
+    return found[HandlerKind.SIGNAL], found[HandlerKind.QUERY], found[HandlerKind.UPDATE]

@@ -15,6 +15,7 @@ from flowactor.codec import payloads
 from flowactor.errors import InvalidInput, NotFound, QueryFailed
 from flowactor.identity import StepKey, describe_key
 from flowactor.machine.commands import (
+    AnswerUpdate,
     Command,
     CompleteRun,
     FailRun,
@@ -25,14 +26,16 @@ from flowactor.machine.commands import (
 from flowactor.machine.events import (
     CancelRequested,
     Failure,
+    PromiseSettled,
     RunEvent,
     RunStarted,
     SignalReceived,
     StepCompleted,
     StepEnded,
     TimerFired,
+    UpdateReceived,
 )
-from flowactor.machine.level import EVENTS_REACH_BUSY_CODE
+from flowactor.machine.level import EVENTS_REACH_BUSY_CODE, UPDATES
 from flowactor.workflow import call_sites, foreign_awaits, nondeterminism
 from flowactor.workflow.call_notices import calls_noticed
 from flowactor.workflow.cancellation import Cancelled
@@ -41,8 +44,11 @@ from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.endless_loops import turns_allowed
 from flowactor.workflow.failures import encode_failure
 from flowactor.workflow.logs import logger
+from flowactor.workflow.prechecks import PRECHECK, precheck
+from flowactor.workflow.promises import settle_promise
 from flowactor.workflow.read_only import read_only_view
 from flowactor.workflow.run_tasks import RunTasks
+from flowactor.workflow.run_updates import Refusals, RunUpdates, refusals_in
 from flowactor.workflow.scheduler import Rest, RunInfo, Scheduler
 from flowactor.workflow.steps import AwaitedStep, StepCall
 
@@ -74,7 +80,8 @@ class _Work:
 
     Attributes:
         events: those that the code has not received yet.
-        last_turn, loop_turns: see ``Interpreter.activate``.
+        last_turn, loop_turns, recorded: see ``Interpreter.activate``.
+        refusals: those in ``recorded``, once an update needs them.
         turns: how many have begun.
         rest: why the code does not run at the moment.
     """
@@ -82,8 +89,10 @@ class _Work:
     events: Iterator[RunEvent]
     last_turn: int | None
     loop_turns: int | None
+    recorded: Sequence[Command] | None
     turns: int = 0
     rest: Rest = Rest.IDLE
+    refusals: Refusals | None = None
 
 
 class Interpreter:
@@ -124,6 +133,7 @@ class Interpreter:
         self._scheduler: Final = Scheduler(info)
         self._root: Final = RunTasks(self._scheduler)
         self._instance: Any = None
+        self._updates: RunUpdates | None = None  # most runs have none
 
     def activate(
         self,
@@ -131,6 +141,7 @@ class Interpreter:
         events: Sequence[RunEvent],
         last_turn: int | None = None,
         loop_turns: int | None = None,
+        recorded: Sequence[Command] | None = None,
     ) -> Activation:
         """Deliver ``events`` to the code one at a time. Each turn lasts until the code waits again.
 
@@ -155,11 +166,13 @@ class Interpreter:
             loop_turns: for a recorded activation, its ``loop_turns``. If it is set, the code is
                 stopped after so many turns and the run ends as recorded, unless the code ends it
                 before.
+            recorded: for a recorded activation, its commands. They tell which updates were
+                refused, so no validator is called.
 
         Raises:
             KeyboardInterrupt: it is meant for the process; the run is unusable afterwards.
         """
-        slices = self.activate_in_slices(now_ns, events, last_turn, loop_turns)
+        slices = self.activate_in_slices(now_ns, events, last_turn, loop_turns, recorded)
         while True:
             try:
                 next(slices)
@@ -173,6 +186,7 @@ class Interpreter:
         events: Sequence[RunEvent],
         last_turn: int | None = None,
         loop_turns: int | None = None,
+        recorded: Sequence[Command] | None = None,
     ) -> Generator[None, None, Activation]:
         """Like ``activate``, but yields whenever the code has run for some milliseconds, so that an
         event loop can do other work. Until the generator has ended, only ``close`` may be called.
@@ -181,7 +195,7 @@ class Interpreter:
             return Activation(())
         scheduler = self._scheduler
         scheduler.begin(now_ns)
-        work = _Work(iter([*self._events, *events]), last_turn, loop_turns)
+        work = _Work(iter([*self._events, *events]), last_turn, loop_turns, recorded)
         while self._run_slice(work):
             yield
         self._events = list(work.events)
@@ -217,6 +231,11 @@ class Interpreter:
                 ``sys.exit()``.
             Exception: any exception that the method raises.
         """
+        if name == PRECHECK:
+            self._scheduler.live = False
+            with _ActiveRun(self._scheduler):
+                run = (self.definition, self._scheduler, self._instance)
+                return self._call_user_code(precheck, *run, arguments)
         handler = self.definition.query_named(name)
         args, kwargs = handler.signature.decode(arguments)
         if self._instance is None:
@@ -273,6 +292,9 @@ class Interpreter:
                 return evolve(command, arguments=_rewritten(command.arguments, None, level))
             case SetVariable():
                 return evolve(command, value=_rewritten(command.value, None, level))
+            case AnswerUpdate(failure=None):
+                returns = self.definition.update_named(command.name).signature.returns
+                return evolve(command, result=_rewritten(command.result, returns, UPDATES))
             case CompleteRun():
                 returns = self.definition.run.returns
                 return evolve(command, result=_rewritten(command.result, returns, level))
@@ -307,6 +329,10 @@ class Interpreter:
         try:
             while not root.done and (work.rest is Rest.PAUSED or self._deliver_next(work)):
                 work.rest = scheduler.settle()
+                if work.rest is Rest.IDLE and self._updates and self._updates.cancel_unfinished():
+                    work.rest = scheduler.settle()
+                if work.rest is Rest.IDLE and self._updates and scheduler.full:
+                    work.rest = Rest.FULL  # plain handlers answer without a task
                 if work.rest is Rest.LOOPING:
                     root.end_loop(scheduler.first, scheduler.loop_turns)
                 elif work.rest is not Rest.IDLE:
@@ -330,11 +356,11 @@ class Interpreter:
             return False
         work.turns += 1
         for event in events:
-            self._deliver(event)
+            self._deliver(event, work)
         self._scheduler.expect_turns(turns_allowed(self._scheduler.level, work.loop_turns))
         return True
 
-    def _deliver(self, event: RunEvent) -> None:
+    def _deliver(self, event: RunEvent, work: "_Work") -> None:
         scheduler = self._scheduler
         match event:
             case StepCompleted():
@@ -345,6 +371,10 @@ class Interpreter:
                 scheduler.fire_timer(event.timer)
             case SignalReceived():
                 self._signal(event)
+            case UpdateReceived():
+                self._update(event, work)
+            case PromiseSettled():
+                settle_promise(scheduler, event)
             case RunStarted():
                 self._start(event)
             case CancelRequested():
@@ -382,6 +412,14 @@ class Interpreter:
             logger.warning("signal %r is ignored: %s", event.name, error)
             return
         self._handle(handler, args, kwargs)
+
+    def _update(self, event: UpdateReceived, work: "_Work") -> None:
+        if self._updates is None:
+            self._updates = RunUpdates(self.definition, self._scheduler, self._root)
+        if work.refusals is None and work.recorded is not None:
+            work.refusals = refusals_in(work.recorded)
+        if self._instance is not None:  # otherwise the run fails, and its updates with it
+            self._updates.deliver(self._instance, event, work.refusals)
 
     def _handle(
         self, handler: HandlerDefinition, args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -21,7 +21,7 @@ def read_only_view(instance: Any, caller: str) -> Iterator[Any]:
     """
     fields = _fields_of(instance)
     memo: dict[int, Any] = {}
-    view: Any = object.__new__(_view_class(instance.__class__))
+    view: Any = object.__new__(_view_class(instance.__class__, _kind_of(caller)))
     comparable: list[tuple[str, Any]] = []
     for name, value in fields.items():
         copied = _copied(value, memo)
@@ -31,7 +31,11 @@ def read_only_view(instance: Any, caller: str) -> Iterator[Any]:
     yield view
     for name, copied in comparable:
         if not _equal(copied, fields[name]):
-            raise ReadOnlyViolation(f"{caller} changed {name!r}; a query may only look")
+            raise ReadOnlyViolation(f"{caller} changed {name!r}; {_kind_of(caller)} may only look")
+
+
+def _kind_of(caller: str) -> str:
+    return "a query" if caller.startswith("query") else "a validator"
 
 
 def _fields_of(instance: Any) -> dict[str, Any]:
@@ -59,9 +63,9 @@ def _equal(left: Any, right: Any) -> bool:
 
 
 @cache
-def _view_class(cls: type) -> type:
+def _view_class(cls: type, kind: str) -> type:
     def refuse(_self: Any, name: str, _value: Any = None) -> None:
-        raise ReadOnlyViolation(f"a query set {name!r}; it may only look")
+        raise ReadOnlyViolation(f"{kind} set {name!r}; it may only look")
 
     namespace: dict[str, Callable[..., None]] = {"__setattr__": refuse, "__delattr__": refuse}
     return type(cls.__name__, (cls,), namespace)

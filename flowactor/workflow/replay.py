@@ -88,7 +88,11 @@ def find_divergence(interpreter: Interpreter, history: Iterable[Activated]) -> D
     """
     for position, activated in enumerate(history):
         activation = interpreter.activate(
-            activated.now_ns, activated.events, activated.last_turn, activated.loop_turns
+            activated.now_ns,
+            activated.events,
+            activated.last_turn,
+            activated.loop_turns,
+            activated.commands,
         )
         mismatch = compare(activated.commands, activation.commands, interpreter.reread)
         if mismatch is not None:

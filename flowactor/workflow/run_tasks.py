@@ -2,9 +2,9 @@
 
 from typing import Any, Final
 
-from flowactor.workflow.cancellation import Cancelled
+from flowactor.workflow.cancellation import Cancelled, CancelStatus
 from flowactor.workflow.endless_loops import describe_loop
-from flowactor.workflow.scheduler import Scheduler, Task
+from flowactor.workflow.scheduler import Parent, Scheduler, Task
 
 __all__ = ["RunTasks"]
 
@@ -27,17 +27,24 @@ class RunTasks:
     def done(self) -> bool:
         return self._main_ended and not self._open
 
+    def only_lacks(self, handlers: int) -> bool:
+        """True if the run would end but for so many handlers."""
+        return self._main_ended and self._open == handlers
+
     def start(self, body: Any, site: str) -> None:
         self._open += 1
         self._main = self._scheduler.spawn(body, (), self, self._scheduler.root, site)
 
-    def start_handler(self, body: Any, site: str) -> None:
+    def start_handler(
+        self, body: Any, site: str, parent: Parent | None = None, scope: CancelStatus | None = None
+    ) -> Task:
         """Handlers have negative numbers, so their paths never collide with branches of the main
-        task.
+        task. Another ``parent`` must call ``child_finished`` in turn.
         """
         self._open += 1
         self._handlers += 1
-        self._scheduler.spawn(body, (-self._handlers,), self, self._scheduler.root, site)
+        path, status = (-self._handlers,), scope or self._scheduler.root
+        return self._scheduler.spawn(body, path, parent or self, status, site)
 
     def child_finished(self, task: Task, value: Any, error: BaseException | None) -> None:
         self._open -= 1

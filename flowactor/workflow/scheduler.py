@@ -104,6 +104,7 @@ class Scheduler:
         "level",
         "live",
         "now_ns",
+        "promises",
         "root",
         "steps",
         "task",
@@ -116,6 +117,7 @@ class Scheduler:
         self.commands: list[Command] = []
         self.level = 1
         self.steps: dict[StepKey, Any] = {}
+        self.promises: dict[str, Any] = {}
         self.variables: dict[str, Any] = {}
         self._random: random.Random | None = None
         self.root = CancelStatus(None)

@@ -94,7 +94,8 @@ class Access:
                     f" rights to some: name one of them, {' or '.join(types)}"
                 )
             return evolve(request, body=evolve(body, workflow_type=types[0]))
-        if workflow_type := getattr(body, "workflow_type", ""):
+        # A request with a start is refused if its id has a run of another type.
+        if workflow_type := getattr(getattr(body, "start", None) or body, "workflow_type", ""):
             self._account.check(body.needs, what, workflow_type)
             return request
         names = attrs.fields_dict(type(body))

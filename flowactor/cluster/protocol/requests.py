@@ -12,6 +12,7 @@ from typing import get_args
 
 from attrs import evolve, frozen
 
+from flowactor.cluster.protocol.calls import CallAnswer, CallRead, SettlePromiseJson, UpdateRunJson
 from flowactor.cluster.protocol.inspection import Hosts, Inspection, RunLogs
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
@@ -300,11 +301,20 @@ class DescribeMove:
     move: int
 
 
-Mutation = OpenSession | ClientRequest | StartJson | SignalJson | ManagementBody
+Mutation = (
+    OpenSession
+    | ClientRequest
+    | StartJson
+    | SignalJson
+    | UpdateRunJson
+    | SettlePromiseJson
+    | ManagementBody
+)
 Read = (
     Query
     | QueryJson
     | GetResult
+    | CallRead
     | DescribeRun
     | ListRuns
     | SelectRuns
@@ -551,6 +561,7 @@ Answer = (
     | Rejected
     | PayloadAnswer
     | Ended
+    | CallAnswer
     | RunView
     | RunPage
     | SelectedRuns

@@ -47,6 +47,7 @@ from flowactor.limits import (
     REQUEST_NUMBER_MAX,
     TEXT_BYTES_MAX,
 )
+from flowactor.machine.events import Failure
 from flowactor.machine.level import EXACT_VALUES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
@@ -57,6 +58,7 @@ __all__ = [
     "Serve",
     "check_level",
     "check_limits",
+    "checked_payload",
     "checked_query",
     "checked_signal",
     "checked_start",
@@ -140,8 +142,11 @@ def _check(name: str, value: Any, kind: type) -> None:
             raise InvalidInput(
                 f"{name}: {len(value)} bytes are more than the {PAYLOAD_BYTES_MAX} allowed"
             )
-    elif isinstance(value, tuple):
-        for item in filter(lambda item: attrs.has(type(item)), value):
+    elif isinstance(value, Failure):
+        _check(name, encode(value), bytes)
+    elif isinstance(value, tuple | StartRun):
+        items = value if isinstance(value, tuple) else (value,)
+        for item in filter(lambda item: attrs.has(type(item)), items):
             cls: type = type(item)
             for inner, inner_kind in _fields(cls):
                 _check(f"{name}: {inner}", getattr(item, inner), inner_kind)
@@ -175,7 +180,7 @@ def checked_start(
         body.run_id,
         body.workflow_type,
         definition.version,
-        _payload(body.arguments, definition.run),
+        checked_payload(body.arguments, definition.run),
         origin,
         body.timeout_ns,
     )
@@ -189,16 +194,16 @@ def checked_signal(body: SignalRun | SignalJson, definition: WorkflowDefinition)
         InvalidInput: the arguments do not match; the message has the path of the field.
     """
     signature = definition.signal_named(body.name).signature
-    payload = _payload(body.arguments, signature)
+    payload = checked_payload(body.arguments, signature)
     return SignalRun(body.workflow_id, body.run_id, body.name, payload)
 
 
 def checked_query(body: Query | QueryJson, definition: WorkflowDefinition) -> bytes:
     """The validated payload of the query's arguments. Raises as ``checked_signal``."""
-    return _payload(body.arguments, definition.query_named(body.name).signature)
+    return checked_payload(body.arguments, definition.query_named(body.name).signature)
 
 
-def _payload(given: str | bytes, signature: Signature) -> bytes:
+def checked_payload(given: str | bytes, signature: Signature) -> bytes:
     """The validated payload: converted from JSON, or decoded once as a check."""
     if isinstance(given, bytes):
         signature.decode(given, strict=True)

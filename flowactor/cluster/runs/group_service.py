@@ -16,6 +16,7 @@ from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.cluster.protocol import requests, validation
 from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.protocol.selection import SelectRuns
+from flowactor.cluster.runs.call_service import CallRequest, CallService, ServiceParts
 from flowactor.cluster.runs.owner_leases import OwnerLeases
 from flowactor.cluster.runs.replay_history import history_rows, source_of
 from flowactor.cluster.runs.run_actors import RunActors
@@ -189,6 +190,17 @@ class GroupService:
         self._peers: Final = peers
         self._spans: Final = spans
         self._code: Final = code
+        parts = ServiceParts(
+            self._change,
+            self._barrier,
+            self._locate,
+            self._checked,
+            self._relay_to_code,
+            self._may_relay,
+            self._newest_version,
+            leases.announced,
+        )
+        self._calls: Final = CallService(node, app, group, run_actors, parts)
 
     async def answer(self, request: Request) -> Answer:
         """Return the answer, within the request's timeout.
@@ -211,6 +223,8 @@ class GroupService:
         body = request.body
         if isinstance(body, RunControl):
             return await self._control(request, body)
+        if isinstance(body, CallRequest) or (isinstance(body, SignalRun) and body.start):
+            return await self._calls.answer(request, body)
         match body:
             case OpenSession():
                 await self._leases.announced()  # after that, this process knows the log time
@@ -476,6 +490,16 @@ class GroupService:
         """Return the live nodes that have registered this code, lowest id first."""
         nodes = sorted(self.group.machine.nodes.items())
         return [node for node, state in nodes if state.alive and state.has(workflow_type, version)]
+
+    def _may_relay(self, request: Request, node: NodeId) -> bool:
+        is_other = node not in (0, self._node) and request.hops < HOPS_MAX
+        return is_other and self._peers.connected(node) and self._peers.is_alive(node)
+
+    async def _relay_to_code(
+        self, request: Request, workflow_type: str, version: int, node: NodeId
+    ) -> Answer:
+        nodes = [node] if node else self._holders(workflow_type, version)
+        return await self._relay(request, workflow_type, version, nodes)
 
     async def _relay(
         self, request: Request, workflow_type: str, version: int, nodes: Iterable[NodeId]

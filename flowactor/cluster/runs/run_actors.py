@@ -29,6 +29,7 @@ import trio
 from flowactor.actors import Promise, RestartLimitExceeded, supervise
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
+from flowactor.cluster.runs.call_waiters import CallWaiters
 from flowactor.cluster.runs.idle_runs import IdleRuns
 from flowactor.cluster.runs.noted_calls import NotedCalls
 from flowactor.cluster.runs.run_actor import (
@@ -110,6 +111,7 @@ class RunActors:
         self._dropped: Final[set[RunId]] = set()
         self._given_up: Final[dict[RunId, str]] = {}
         self._ticks = 0
+        self.waiters: Final = CallWaiters()
         self._close_waiters: Final[dict[RunId, list[Promise[None]]]] = {}
 
     def __len__(self) -> int:
@@ -140,9 +142,11 @@ class RunActors:
                 self._tell(run_id, notices.StepsDue(run_id, ()))
         self._adopt(runs.keys() - before.runs.keys())
         self._variables.resync()
+        self.waiters.wake_all()
 
     def notify(self, applied: Sequence[Notice]) -> None:
         """Pass the changes of one applied log entry to the actors."""
+        self.waiters.notify(applied)
         for notice in applied:
             match notice:
                 case notices.Advanced():

@@ -195,6 +195,12 @@ def _arrival(event: events.RunEvent) -> _Fact:
             return "input", "", event.arguments
         case events.SignalReceived():
             return "signal_received", event.name, event.arguments
+        case events.UpdateReceived():
+            return "update_received", f"{event.name} ({event.id})", event.arguments
+        case events.PromiseSettled(key, value, failure):
+            if failure is not None:
+                return "promise_rejected", f"{key:.8}: {_failure(failure)}", b""
+            return "promise_resolved", f"{key:.8}", value
         case events.CancelRequested():
             return "cancel_requested", event.reason, b""
         case events.TimerFired():
@@ -225,12 +231,24 @@ def _command(command: commands.Command) -> _Fact:
             return "timer_cancelled", describe_key(command.timer), b""
         case commands.SetVariable():
             return "variable_set", command.name, command.value
+        case commands.AnswerUpdate():
+            return _answer(command)
+        case commands.CreatePromise():
+            return "promise_created", f"{command.key:.8} of {command.expects}", b""
         case commands.CompleteRun():
             return "completed", "", command.result
         case commands.FailRun():
             return "failed", _failure(command.failure), b""
         case commands.RunEndedCancelled():
             return "cancelled", command.reason, b""
+
+
+def _answer(answer: commands.AnswerUpdate) -> _Fact:
+    update = f"{answer.name} ({answer.id})"
+    if answer.failure is None:
+        return "update_completed", update, answer.result
+    kind = "update_refused" if answer.refused else "update_failed"
+    return kind, f"{update}: {_failure(answer.failure)}", b""
 
 
 def _failure(failure: events.Failure) -> str:

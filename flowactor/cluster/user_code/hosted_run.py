@@ -150,7 +150,7 @@ class HostedRun:
     def _follow(self, request: Follow) -> Answer | None:
         advance, interpreter = request.advance, self._opened()
         activation = interpreter.activate(
-            advance.now_ns, request.events, advance.last_turn, advance.loop_turns
+            advance.now_ns, request.events, advance.last_turn, advance.loop_turns, advance.commands
         )
         mismatch = compare(advance.commands, activation.commands, interpreter.reread)
         if mismatch is not None:

@@ -235,7 +235,7 @@ class _ThreadRun:
             return
         ticket, request = item
         if isinstance(request, Query):
-            failed = QueryFailed(f"query {request.name}: {reason}")
+            failed = QueryFailed(f"query {request.name}: {reason}" if request.name else reason)
             self._on_answer(ticket, QueryAnswered(request.number, failed))
         self._lose_code(ticket, reason, counts=not isinstance(request, Query))
 

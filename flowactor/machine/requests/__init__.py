@@ -12,8 +12,10 @@ from flowactor.machine.requests.control import (
     RunControl,
     TerminateRun,
 )
+from flowactor.machine.requests.promise import SettlePromise
 from flowactor.machine.requests.signal import SignalRun
 from flowactor.machine.requests.start import StartRun
+from flowactor.machine.requests.update import UpdateRun
 from flowactor.machine.requests.variables import CompareAndSetVariable, WriteVariable
 
 __all__ = [
@@ -24,10 +26,20 @@ __all__ = [
     "ResumeRun",
     "RetryRun",
     "RunControl",
+    "SettlePromise",
     "SignalRun",
     "StartRun",
     "TerminateRun",
+    "UpdateRun",
     "WriteVariable",
 ]
 
-ClientRequest = StartRun | SignalRun | RunControl | WriteVariable | CompareAndSetVariable
+ClientRequest = (
+    StartRun
+    | SignalRun
+    | UpdateRun
+    | SettlePromise
+    | RunControl
+    | WriteVariable
+    | CompareAndSetVariable
+)

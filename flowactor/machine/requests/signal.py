@@ -2,10 +2,12 @@
 
 from attrs import frozen
 
-from flowactor.codec.records import record
+from flowactor.codec.records import record, since
 from flowactor.limits import ENDS_REFUSED_MAX, INBOX_ITEMS_MAX
 from flowactor.machine.events import SignalReceived
+from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Done, Ending, Rejected, Reply
+from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
 from flowactor.security import Role
 
@@ -16,7 +18,7 @@ __all__ = ["SignalRun"]
 @frozen
 class SignalRun:
     """Send a signal to a run. An empty ``run_id`` means the current run of the workflow id, as in
-    all requests about runs.
+    all requests about runs. ``start`` is applied first, if the workflow id has no run.
     """
 
     needs = Role.OPERATOR
@@ -26,9 +28,17 @@ class SignalRun:
     run_id: str
     name: str
     arguments: bytes
+    start: StartRun | None = since(UPDATES, default=None)  # noqa: RUF009  # a field
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a node that can answer."""
+        return 1 if self.start is None else UPDATES
 
     def apply(self, state: MachineState) -> Reply:
         """Add the signal to the run's inbox."""
+        if self.start is not None and (rejected := self.start.apply_if_new(state)):
+            return rejected
         run = state.open_run(self.workflow_id, self.run_id)
         if isinstance(run, Rejected):
             return run

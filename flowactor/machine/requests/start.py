@@ -65,6 +65,14 @@ class StartRun:
         self._open(state, version, digest)
         return Started(self.workflow_id, self.run_id, version, created=True)
 
+    def apply_if_new(self, state: MachineState) -> Rejected | None:
+        """Open the run unless its workflow id has one of this type, with any input."""
+        existing = state.live.find(self.workflow_id, "")
+        if existing is not None and existing.workflow_type == self.workflow_type:
+            return None
+        reply = self.apply(state)
+        return reply if isinstance(reply, Rejected) else None
+
     def _choose_version(self, ownership: Ownership) -> int | Rejected:
         """The exact version to run, or the reason why there is none."""
         name = self.workflow_type

@@ -1,0 +1,250 @@
+"""Answers requests about the updates and promises of one group's runs.
+
+A request that the run's code must check first goes to the owner. An answer is replicated state, so
+any node with a replica can wait for it.
+"""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+import trio
+from attrs import evolve, frozen
+
+from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.protocol import validation
+from flowactor.cluster.protocol.calls import (
+    CallRead,
+    GetUpdate,
+    SettlePromiseJson,
+    UpdateRunJson,
+    UpdateState,
+)
+from flowactor.cluster.protocol.requests import Answer, Request
+from flowactor.cluster.runs.run_actors import RunActors
+from flowactor.codec import records
+from flowactor.errors import (
+    AlreadyClosed,
+    AlreadyExists,
+    InvalidInput,
+    NotFound,
+    QueryFailed,
+    Refused,
+    Unavailable,
+    UpdateFailed,
+)
+from flowactor.identity import NodeId
+from flowactor.machine.commands import AnswerUpdate
+from flowactor.machine.events import Failure
+from flowactor.machine.level import UPDATES
+from flowactor.machine.replies import Done, Rejected, RunStatus
+from flowactor.machine.requests import ClientRequest, SettlePromise, SignalRun, UpdateRun
+from flowactor.machine.requests.update import same_update
+from flowactor.machine.state import RunSummary
+from flowactor.workflow import App, Signature, encode_failure, summary
+from flowactor.workflow.prechecks import PRECHECK, CheckPromise, CheckUpdate
+
+__all__ = ["CallRequest", "CallService", "ServiceParts"]
+
+CallRequest = UpdateRun | UpdateRunJson | SettlePromise | SettlePromiseJson | CallRead
+
+_ANSWER_SECONDS: Final = 0.5
+"""How long the request that brings an update waits for its answer. Then the client learns that it
+is accepted, and waits with reads, which hold no place in its session.
+"""
+
+
+@frozen
+class ServiceParts:
+    """The methods of ``GroupService`` that all requests use.
+
+    Attributes:
+        relay: to a node with the code of a type and version; to the given node, if that is not 0.
+        may_relay: True if the request can be relayed to this node.
+    """
+
+    change: Callable[[Request, ClientRequest], Awaitable[Answer]]
+    barrier: Callable[[Request], Awaitable[None]]
+    locate: Callable[[str, str, Request], Awaitable[RunSummary]]
+    checked: Callable[[Signature, Callable[[], Any]], Awaitable[Any]]
+    relay: Callable[[Request, str, int, NodeId], Awaitable[Answer]]
+    may_relay: Callable[[Request, NodeId], bool]
+    newest_version: Callable[[str], int]
+    announced: Callable[[], Awaitable[None]]
+
+
+@frozen
+class CallService:
+    """The part of a ``GroupService`` that answers these requests."""
+
+    _node: NodeId
+    _app: App
+    _group: ExecutionGroup
+    _run_actors: RunActors
+    _parts: ServiceParts
+
+    async def answer(self, request: Request, body: CallRequest | SignalRun) -> Answer:
+        """Return the answer. Signals come here if they have a start."""
+        if self._group.machine.level < UPDATES:
+            await self._parts.announced()
+        if self._group.machine.level < UPDATES:
+            raise Refused(
+                f"{type(body).__name__} needs level {UPDATES}, group {self._group.group} is at"
+                f" level {self._group.machine.level}: upgrade all nodes of the cluster first"
+            )
+        match body:
+            case GetUpdate():
+                return await self._state(request, body, body.wait_ms / 1000)
+            case SettlePromise() | SettlePromiseJson():
+                return await self._settle(request, body)
+            case UpdateRun(start=None) | UpdateRunJson():
+                return await self._update(request, body)
+            case UpdateRun() | SignalRun():
+                return await self._with_start(request, body)
+
+    # -- updates ----------------------------------------------------------------------------------
+
+    async def _with_start(self, request: Request, body: UpdateRun | SignalRun) -> Answer:
+        start = body.start
+        if start is None or start.workflow_id != body.workflow_id or not body.workflow_id:
+            raise InvalidInput("start needs the workflow id of its request")
+        await self._parts.announced()
+        run = self._group.machine.find(body.workflow_id, "")
+        if run is not None and run.workflow_type != start.workflow_type:
+            raise AlreadyExists(
+                f"workflow id {run.workflow_id!r} belongs to a run of another type"
+                f" ({run.workflow_type} v{run.version}, {run.status.value})"
+            )
+        if run is not None and isinstance(body, UpdateRun):
+            return await self._update(request, body)
+        version = (run or start).version or self._parts.newest_version(start.workflow_type)
+        definition = self._app.find(start.workflow_type, version)
+        if definition is None:
+            return await self._parts.relay(request, start.workflow_type, version, NodeId(0))
+        check = partial(validation.checked_start, start, definition, self._node)
+        start = None if run else await self._parts.checked(definition.run, check)
+        if isinstance(body, SignalRun):
+            await self._payload(body.arguments, definition.signal_named(body.name).signature)
+            return await self._parts.change(request, evolve(body, start=start))
+        await self._payload(body.arguments, definition.update_named(body.name).signature)
+        return await self._submit(request, evolve(body, start=start))
+
+    async def _update(self, request: Request, body: UpdateRun | UpdateRunJson) -> Answer:
+        run = await self._parts.locate(body.workflow_id, body.run_id, request)
+        if known := self._group.machine.updates.find(run.run_id, body.id):
+            return await self._outcome(request, body, same_update(body.id, body.name, known))
+        if not run.status.is_open:
+            raise AlreadyClosed(
+                f"run {run.workflow_id} is {run.status.value} and accepts no updates"
+            )
+        if isinstance(body, UpdateRun) and body.refusal is not None:
+            return await self._submit(request, evolve(body, start=None))
+        definition = self._app.find(run.workflow_type, run.version)
+        handler = None if definition is None else definition.updates.get(body.name)
+        if definition is None or (
+            (handler is None or handler.validators) and self._parts.may_relay(request, run.owner)
+        ):
+            return await self._relay(request, run)
+        handler = definition.update_named(body.name)
+        arguments = await self._payload(body.arguments, handler.signature)
+        update = UpdateRun(run.workflow_id, run.run_id, body.id, body.name, arguments)
+        if handler.validators and (refusal := await self._refusal(request, run, update)):
+            text = f"update {body.name} was refused: {summary(refusal)}"
+            return Rejected(UpdateFailed.__name__, text, cause=refusal)
+        return await self._submit(request, update)
+
+    async def _refusal(
+        self, request: Request, run: RunSummary, update: UpdateRun
+    ) -> Failure | None:
+        """Return the validator's error. Consent needs no barrier, as the validator is called again
+        before the handler. A refusal is final, so it must not rest on stale state.
+        """
+        check = records.encode(CheckUpdate(update.name, update.arguments))
+        ask = partial(self._run_actors.query, run.run_id, PRECHECK, check)
+        refusal: Failure | None = None
+        try:
+            if run.status is RunStatus.RUNNING and await ask():
+                await self._parts.barrier(request)
+                refusal = records.decode(encoded) if (encoded := await ask()) else None
+        except NotFound:
+            return None  # the run has ended or moved, as the log will say
+        except QueryFailed as blocked:
+            refusal = encode_failure(blocked)
+        # The update's own effect may be the reason, if it was sent twice.
+        return None if self._group.machine.updates.find(run.run_id, update.id) else refusal
+
+    async def _submit(self, request: Request, update: UpdateRun) -> Answer:
+        return await self._outcome(request, update, await self._parts.change(request, update))
+
+    async def _outcome(
+        self, request: Request, body: UpdateRun | UpdateRunJson, reply: Answer
+    ) -> Answer:
+        if not isinstance(reply, Done):
+            return reply
+        left = trio.current_effective_deadline() - trio.current_time()
+        try:
+            return await self._state(request, body, min(_ANSWER_SECONDS, left / 2))
+        except Unavailable as error:
+            error.outcome_unknown = True
+            raise
+
+    async def _state(
+        self, request: Request, body: UpdateRun | UpdateRunJson | GetUpdate, wait_seconds: float
+    ) -> UpdateState:
+        """Wait for the answer. That needs no barrier, as it is final."""
+        deadline, is_current = trio.current_time() + wait_seconds, False
+        while True:
+            run = await self._parts.locate(body.workflow_id, body.run_id, request)
+            known = self._group.machine.updates.find(run.run_id, body.id)
+            if isinstance(known, AnswerUpdate):
+                return UpdateState(run.run_id, known.name, known)
+            if known is not None and trio.current_time() < deadline:
+                await self._run_actors.waiters.wait(run.run_id, body.id, deadline)
+            elif not is_current and (known is None or isinstance(body, GetUpdate)):
+                await self._parts.barrier(request)  # a node that is cut off sends its client on
+                is_current = True
+            elif known is None:
+                raise NotFound(f"run {run.workflow_id} has no update with the id {body.id!r}")
+            else:
+                return UpdateState(run.run_id, known.name, None)
+
+    async def _payload(self, given: bytes | str, signature: Signature) -> bytes:
+        check = partial(validation.checked_payload, given, signature)
+        payload: bytes = await self._parts.checked(signature, check)
+        return payload
+
+    async def _relay(self, request: Request, run: RunSummary) -> Answer:
+        owner = run.owner if self._parts.may_relay(request, run.owner) else NodeId(0)
+        return await self._parts.relay(request, run.workflow_type, run.version, owner)
+
+    # -- promises ---------------------------------------------------------------------------------
+
+    async def _settle(self, request: Request, body: SettlePromise | SettlePromiseJson) -> Answer:
+        """Check the value against the type that only the run's code knows, then record it."""
+        is_json = isinstance(body, SettlePromiseJson)
+        if isinstance(body, SettlePromise) and body.failure is not None:
+            return await self._parts.change(request, body)
+        run = await self._parts.locate(body.workflow_id, body.run_id, request)
+        if not self._is_open(run, body.key):
+            await self._parts.barrier(request)
+        if self._is_open(run, body.key) and self._parts.may_relay(request, run.owner):
+            return await self._relay(request, run)
+        given = (body.value, "") if isinstance(body, SettlePromise) else (b"", body.arguments)
+        value = given[0]
+        try:
+            if self._is_open(run, body.key):
+                check = records.encode(CheckPromise(body.key, *given))
+                value = await self._run_actors.query(run.run_id, PRECHECK, check)
+        except NotFound:
+            await self._parts.locate(body.workflow_id, body.run_id, request)  # it may be moving
+            if self._is_open(run, body.key):
+                raise
+        except Unavailable:
+            # A parked run must not lose its answer. Its code checks the value when it reads it.
+            if is_json or run.status is not RunStatus.PARKED:
+                raise
+        settle = SettlePromise(run.workflow_id, run.run_id, body.key, value)
+        return await self._parts.change(request, settle)
+
+    def _is_open(self, run: RunSummary, key: str) -> bool:
+        return key in self._group.machine.promises.open(run.run_id)

@@ -1,0 +1,58 @@
+"""Requests that wait on this node for something to happen in a run."""
+
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+
+from flowactor.actors import Promise
+from flowactor.identity import RunId
+from flowactor.machine.commands import AnswerUpdate
+from flowactor.machine.notices import Advanced, Notice, RunClosed, RunLeft
+
+__all__ = ["CallWaiters"]
+
+
+class CallWaiters:
+    """Waiters by run and subject. Waking is a hint: each of them then reads the state."""
+
+    def __init__(self) -> None:
+        self._runs: Final[dict[RunId, dict[str, dict[Promise[None], None]]]] = {}
+
+    async def wait(self, run_id: RunId, subject: str, deadline: float) -> None:
+        """Return when the subject may have changed, or the run is not open here any more."""
+        promise: Promise[None] = Promise()
+        subjects = self._runs.setdefault(run_id, {})
+        subjects.setdefault(subject, {})[promise] = None
+        try:
+            with trio.move_on_at(deadline):
+                await promise.wait()
+        finally:
+            del subjects[subject][promise]
+            if not subjects[subject]:
+                del subjects[subject]
+            if not subjects:
+                del self._runs[run_id]
+
+    def notify(self, applied: Sequence[Notice]) -> None:
+        """Wake those whom an applied log entry concerns."""
+        if not self._runs:
+            return
+        for notice in applied:
+            if isinstance(notice, RunClosed | RunLeft):
+                self._wake(notice.run_id, *self._runs.get(notice.run_id, ()))
+            elif isinstance(notice, Advanced) and notice.run_id in self._runs:
+                for command in notice.advance.commands:
+                    if isinstance(command, AnswerUpdate):
+                        self._wake(notice.run_id, command.id)
+
+    def wake_all(self) -> None:
+        """A snapshot has replaced the state."""
+        for run_id, subjects in self._runs.items():
+            self._wake(run_id, *subjects)
+
+    def _wake(self, run_id: RunId, *subjects: str) -> None:
+        for subject in subjects:
+            for promise in self._runs.get(run_id, {}).get(subject, ()):
+                if not promise.done:
+                    promise.set(None)

@@ -1,0 +1,42 @@
+"""Answer a promise."""
+
+from attrs import frozen
+
+from flowactor.codec.records import record
+from flowactor.machine.events import Failure, PromiseSettled
+from flowactor.machine.level import UPDATES
+from flowactor.machine.replies import Done, Rejected, Reply
+from flowactor.machine.requests.state import MachineState
+from flowactor.security import Role
+
+__all__ = ["SettlePromise"]
+
+
+@record(563)
+@frozen
+class SettlePromise:
+    """Resolve a promise with the payload ``value``, or reject it with ``failure``."""
+
+    needs = Role.OPERATOR
+    level = UPDATES
+
+    workflow_id: str
+    run_id: str
+    key: str
+    value: bytes = b""
+    failure: Failure | None = None
+
+    def apply(self, state: MachineState) -> Reply:
+        """The first answer goes to the run's inbox. Later ones change nothing."""
+        promises = state.live.promises
+        found = state.live.find(self.workflow_id, self.run_id)
+        if found is not None and promises.is_settled(found.run_id, self.key):
+            return Done(changed=False)
+        run = state.open_run(self.workflow_id, self.run_id)
+        if isinstance(run, Rejected):
+            return run
+        if self.key not in promises.open(run.run_id):
+            return Rejected("NotFound", f"run {run.workflow_id!r} has no promise with this token")
+        promises.settle(run.run_id, self.key)
+        state.live.enqueue(run, PromiseSettled(self.key, self.value, self.failure))
+        return Done()

@@ -1,0 +1,74 @@
+"""Update a run."""
+
+from attrs import frozen
+
+from flowactor.codec.records import record
+from flowactor.limits import INBOX_ITEMS_MAX, UPDATES_PENDING_MAX
+from flowactor.machine.commands import AnswerUpdate
+from flowactor.machine.events import Failure, UpdateReceived
+from flowactor.machine.level import UPDATES
+from flowactor.machine.replies import Done, Rejected, Reply
+from flowactor.machine.requests.start import StartRun
+from flowactor.machine.requests.state import MachineState
+from flowactor.machine.updates import PendingUpdate
+from flowactor.security import Role
+
+__all__ = ["UpdateRun", "same_update"]
+
+
+@record(553)
+@frozen
+class UpdateRun:
+    """Send an update to a run. It need not have been validated.
+
+    Attributes:
+        id: unique among the updates of the run.
+        start: applied first, if the workflow id has no run.
+        refusal: the validator has refused the update, but an earlier attempt of the client may
+            still be on its way. This becomes the answer, so that such an attempt has no effect.
+    """
+
+    needs = Role.OPERATOR
+    level = UPDATES
+
+    workflow_id: str
+    run_id: str
+    id: str
+    name: str
+    arguments: bytes
+    start: StartRun | None = None
+    refusal: Failure | None = None
+
+    def apply(self, state: MachineState) -> Reply:
+        """Add the update to the run's inbox, unless its id is known."""
+        if self.start is not None and (rejected := self.start.apply_if_new(state)):
+            return rejected
+        live = state.live
+        found = live.find(self.workflow_id, self.run_id)
+        if found is not None and (known := live.updates.find(found.run_id, self.id)):
+            return same_update(self.id, self.name, known)
+        run = state.open_run(self.workflow_id, self.run_id)
+        if isinstance(run, Rejected):
+            return run
+        pending = len(live.updates.pending(run.run_id))
+        if pending >= UPDATES_PENDING_MAX or len(run.inbox) >= INBOX_ITEMS_MAX:
+            return Rejected(
+                "Overloaded",
+                f"{run.workflow_id!r} has {pending} updates without an answer and"
+                f" {len(run.inbox)} items in its inbox: retry later",
+            )
+        live.updates.accept(run.run_id, self.id, PendingUpdate(self.name, live.clock_ns))
+        if self.refusal is None:
+            live.enqueue(run, UpdateReceived(self.id, self.name, self.arguments))
+        else:
+            live.updates.answer(run, AnswerUpdate(self.id, failure=self.refusal, refused=True))
+        return Done()
+
+
+def same_update(update_id: str, name: str, known: PendingUpdate | AnswerUpdate) -> Done | Rejected:
+    """The reply to an update whose id is known."""
+    if known.name == name:
+        return Done(changed=False)
+    return Rejected(
+        "AlreadyExists", f"the id {update_id!r} belongs to update {known.name}, not to {name}"
+    )

@@ -1,0 +1,129 @@
+"""Promises: values that the outside world gives to a run."""
+
+from hashlib import blake2b
+from typing import Any, Final, Generic, Self, TypeVar, overload
+
+from flowactor.codec import payloads
+from flowactor.errors import WorkflowMisuse
+from flowactor.machine.commands import CreatePromise
+from flowactor.machine.events import PromiseSettled
+from flowactor.machine.level import UPDATES
+from flowactor.machine.promises import token_of
+from flowactor.workflow import call_sites
+from flowactor.workflow.context import current
+from flowactor.workflow.failures import decode_failure
+from flowactor.workflow.scheduler import Scheduler, Task, Wait, suspend
+
+__all__ = ["Promise", "check_type", "promise", "settle_promise", "writable_run"]
+
+T = TypeVar("T")
+
+
+class Promise(Generic[T]):
+    """Something that the outside world decides. Created by ``fa.promise``.
+
+    Attributes:
+        token: for ``client.resolve``. It cannot be guessed, and fits into a URL.
+        type: of its value.
+    """
+
+    def __init__(self, token: str, value_type: Any) -> None:
+        self.token: Final = token
+        self.type: Final = value_type
+        self._answer: PromiseSettled | None = None
+        self._waiting: Final[dict[Task, None]] = {}
+
+    @property
+    def done(self) -> bool:
+        """True if it was resolved or rejected."""
+        return self._answer is not None
+
+    async def wait(self) -> T:
+        """Return what ``client.resolve`` gave, or raise what ``client.reject`` gave. Any number of
+        branches may wait, before or after the answer.
+        """
+        scheduler = current("Promise.wait")
+        task = await scheduler.blocking_task("Promise.wait")
+        if self._answer is None:
+            self._waiting[task] = None
+            await suspend(_PromiseWait(self._waiting, task))
+        else:
+            await scheduler.pass_by()
+        assert self._answer is not None, "only the answer wakes the task"
+        if self._answer.failure is not None:
+            raise decode_failure(self._answer.failure)
+        value: T = payloads.decode_payload(self._answer.value, self.type, "value of the promise")
+        return value
+
+    def _settle(self, scheduler: Scheduler, answer: PromiseSettled) -> None:
+        self._answer = answer
+        for task in self._waiting:
+            scheduler.wake(task)
+        self._waiting.clear()
+
+    def __deepcopy__(self, memo: object) -> Self:
+        return self  # queries share it, as they cannot change it
+
+
+class _PromiseWait(Wait):
+    __slots__ = ("_task", "_waiting")
+
+    def __init__(self, waiting: dict[Task, None], task: Task) -> None:
+        self._waiting = waiting
+        self._task = task
+
+    def abort(self) -> bool:
+        del self._waiting[self._task]
+        return True
+
+
+@overload
+def promise(type: type[T]) -> Promise[T]: ...
+@overload
+def promise(type: object) -> Promise[Any]: ...
+def promise(type: Any) -> Promise[Any]:  # noqa: A002 - the name in the public API
+    """Create a promise of a value of this type. Give its ``token`` to whoever decides.
+
+    Raises:
+        WorkflowMisuse: the caller is not workflow code, or ``type`` is not a type.
+    """
+    scheduler = writable_run("fa.promise")
+    expects = check_type("fa.promise", type)
+    task, info = scheduler.task, scheduler.info
+    place = len(scheduler.promises) if task is None else task.next_key("", "promise ")
+    # The run id is the secret. The rest tells the promises of a run apart.
+    seed = (info.run_id, info.started_ns, place, scheduler.random.getrandbits(128))
+    key = blake2b(repr(seed).encode(), digest_size=16).hexdigest()
+    created = scheduler.promises[key] = Promise[Any](token_of(info.workflow_id, key), type)
+    scheduler.emit(CreatePromise(key, expects, call_sites.here(task.site if task else "")))
+    return created
+
+
+def check_type(what: str, hint: object) -> str:
+    """The name of a type, for people.
+
+    Raises:
+        WorkflowMisuse: it is a value.
+    """
+    if isinstance(hint, str | bytes | int | float | list | dict | tuple):
+        raise WorkflowMisuse(f"{what} takes the type of its values, such as str, not {hint!r:.80}")
+    return hint.__name__ if isinstance(hint, type) else f"{hint!r:.200}"
+
+
+def writable_run(what: str) -> Scheduler:
+    """The scheduler of the calling code, for a command that all nodes must know.
+
+    Raises:
+        WorkflowMisuse: the caller may not change the run, or the run is too old.
+    """
+    scheduler = current(what)
+    scheduler.check_writable(what)
+    if scheduler.level < UPDATES:
+        raise WorkflowMisuse(f"{what} needs a run that started after all nodes were upgraded")
+    return scheduler
+
+
+def settle_promise(scheduler: Scheduler, answer: PromiseSettled) -> None:
+    """Give a promise its answer, if the code still has it."""
+    if waiting := scheduler.promises.pop(answer.key, None):
+        waiting._settle(scheduler, answer)  # noqa: SLF001  # one module, one owner
