@@ -83,16 +83,16 @@ class RunUpdates:
         if recorded is not None and event.id in recorded:
             self._emit(recorded[event.id])
             return
-        refusal = None
         try:
             handler = self._definition.update_named(event.name)
             args, kwargs = handler.signature.decode(event.arguments)
         except (NotFound, InvalidInput) as error:
-            refusal = encode_failure(error)
-        if refusal is None and recorded is None:
-            refusal = refusal_of(self._scheduler, instance, handler, event.arguments)
-        if refusal is not None:
-            self._emit(AnswerUpdate(event.id, failure=refusal, refused=True, name=event.name))
+            self._refuse(event, encode_failure(error))
+            return
+        if recorded is None and (
+            refusal := refusal_of(self._scheduler, instance, handler, event.arguments)
+        ):
+            self._refuse(event, refusal)
             return
         try:
             result = handler.function(instance, *args, **kwargs)
@@ -129,6 +129,9 @@ class RunUpdates:
         self._scope.called, self._scope.reason = True, _RUN_ENDED
         self._scheduler.deliver_cancellation(self._scope)
         return True
+
+    def _refuse(self, event: UpdateReceived, why: Failure) -> None:
+        self._emit(AnswerUpdate(event.id, failure=why, refused=True, name=event.name))
 
     def _answer(
         self, update_id: str, handler: HandlerDefinition, value: Any, error: BaseException | None
