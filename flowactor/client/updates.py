@@ -46,20 +46,21 @@ def json_of(answer: AnswerUpdate) -> Any:
 
 
 async def send_update(
-    sender: RequestSender, body: UpdateRun | UpdateRunJson, seconds: float
+    sender: RequestSender, body: UpdateRun | UpdateRunJson, seconds: float, trace: str = ""
 ) -> AnswerUpdate:
     """Send an update, and wait up to ``seconds`` for its answer."""
     deadline = trio.current_time() + seconds
     with trio.move_on_at(deadline + ANSWER_SECONDS):
         try:
-            answer = await sender.change(body)
+            answer = await sender.send_change(body, trace)
         except ValidatorRefused as error:
             if not error.outcome_unknown:
                 return AnswerUpdate(body.id, failure=error.cause, refused=True, name=body.name)
             # An earlier attempt may still reach the log. The first one there decides.
             ids = (body.workflow_id, body.run_id, body.id)
+            refusal = UpdateRun(*ids, body.name, b"", refusal=error.cause)
             with _may_have_effect(body.id):
-                answer = await sender.change(UpdateRun(*ids, body.name, b"", refusal=error.cause))
+                answer = await sender.send_change(refusal, trace)
         except WorldError as error:
             error.add_note(_advice(body.id))
             raise

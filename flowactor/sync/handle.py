@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 from flowactor.client import typed_calls, updates
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.request_sender import expect
+from flowactor.client.request_spans import request_span
 from flowactor.client.results import outcome, wait_for_end
 from flowactor.client.typed_calls import Call
 from flowactor.cluster.protocol.calls import GetUpdate, UpdateRunJson
@@ -174,8 +175,9 @@ class WorkflowHandle(Generic[R]):
             typed_calls.start_of(start, self.id, entropy),
         )
         body = UpdateRun(self.id, self.run_id, chosen, call.name, call.arguments, first)
-        answer = self._sender.run(updates.send_update, body, span_seconds(timeout))
-        return updates.value_of(answer, call.result_type)
+        with request_span(body, self._sender.entropy) as trace:
+            answer = self._sender.run(updates.send_update, body, span_seconds(timeout), trace)
+            return updates.value_of(answer, call.result_type)
 
     def update_json(
         self,
@@ -188,8 +190,9 @@ class WorkflowHandle(Generic[R]):
         """Like ``update``, with arguments and result as JSON values."""
         chosen = updates.update_id(id, self._sender.entropy)
         body = UpdateRunJson(self.id, self.run_id, chosen, name, arguments_json)
-        answer = self._sender.run(updates.send_update, body, span_seconds(timeout))
-        return updates.json_of(answer)
+        with request_span(body, self._sender.entropy) as trace:
+            answer = self._sender.run(updates.send_update, body, span_seconds(timeout), trace)
+            return updates.json_of(answer)
 
     def update_result(
         self,

@@ -3,7 +3,7 @@
 import pytest
 
 import flowactor as fa
-from flowactor.testing import replay
+from flowactor.testing.replay import assert_replays
 from tests.calls.test_updates import ONE, SIZES
 from tests.calls.together import together
 from tests.calls.workflows import Decision, OverdrawnError, Purchase, app
@@ -16,6 +16,7 @@ async def purchase(client, *args, **options):
 
 @SIZES
 async def test_the_first_answer_counts(simulated_cluster, size):
+    """Of nine answers through all nodes one wins, with a token from before a restart."""
     run, token = await purchase(simulated_cluster.client, id="käufe/1 ?")
     assert token.replace("_", "").replace("-", "").isalnum()
     simulated_cluster.power_cut()
@@ -28,10 +29,11 @@ async def test_the_first_answer_counts(simulated_cluster, size):
     assert await run.result() == f"approved by {first.index(True)}"
     assert not await via[0].resolve(token, Decision(False))
     assert not await via[0].reject(token, ValueError())
-    replay(app, await run.export())
+    assert_replays(app, await run.export())
 
 
 async def test_an_answer_waits_for_the_run_and_survives_its_owner(simulated_cluster):
+    """The answer comes during a failover, before the code waits for it."""
     run, token = await purchase(simulated_cluster.client, 5)
     simulated_cluster.crash(simulated_cluster.owner(run))
     assert await simulated_cluster.client.resolve_json(token, '{"approved": false, "by": "Ada"}')
@@ -40,6 +42,7 @@ async def test_an_answer_waits_for_the_run_and_survives_its_owner(simulated_clus
 
 @ONE
 async def test_wrong_answers_leave_the_promise_open(simulated_cluster):
+    """Each mistake has its own error, and a rejection is raised in the run."""
     client = simulated_cluster.client
     run, token = await purchase(client)
     for error, text, call in (
@@ -58,6 +61,7 @@ async def test_wrong_answers_leave_the_promise_open(simulated_cluster):
 
 @ONE
 async def test_an_answer_after_the_end_is_refused(simulated_cluster):
+    """The caller learns that nobody will read it."""
     run, token = await purchase(simulated_cluster.client, 0, 1)
     assert await run.result() == "nobody answered"
     with pytest.raises(fa.AlreadyClosed):

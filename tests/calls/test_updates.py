@@ -3,7 +3,7 @@
 import pytest
 
 import flowactor as fa
-from flowactor.testing import replay
+from flowactor.testing.replay import assert_replays
 from tests.calls.together import after, together
 from tests.calls.workflows import LIMIT, Account, OverdrawnError, Purchase, app
 
@@ -17,7 +17,7 @@ async def handles(cluster, workflow_id):
 
 @SIZES
 async def test_concurrent_updates_get_their_own_results(simulated_cluster, size):
-    """C8."""
+    """C8. 100 callers see 100 different totals."""
     run = await simulated_cluster.client.start(Account.run)
     via = await handles(simulated_cluster, run.id)
     totals = await together(*(via[n % size].update(Account.deposit, 5) for n in range(100)))
@@ -44,16 +44,17 @@ async def test_a_refusal_leaves_no_trace(simulated_cluster, size, monkeypatch):
     await simulated_cluster.restart()
     assert await run.update(Account.deposit, 7) == 907
     assert await run.update(Account.withdraw, 907, id="again") == 0
-    replay(app, await run.export())
+    assert_replays(app, await run.export())
 
 
 async def test_concurrent_updates_cannot_slip_past_the_validator(simulated_cluster):
+    """All pass the first validation. The second one sees the effects of those before."""
     run = await simulated_cluster.client.start(Account.run, 3)
     outcomes = await together(*(run.update(Account.withdraw, 1) for _ in range(10)))
     assert sorted(each for each in outcomes if isinstance(each, int)) == [0, 1, 2]
     assert sum(isinstance(each, fa.UpdateFailed) and each.refused for each in outcomes) == 7
     assert "update_refused" in [event.kind for event in await run.history()]
-    replay(app, await run.export())
+    assert_replays(app, await run.export())
 
 
 @SIZES
@@ -77,7 +78,7 @@ async def test_an_id_takes_effect_once(simulated_cluster, size):
 
 @SIZES
 async def test_the_answer_survives_the_owner(simulated_cluster, size):
-    """C11."""
+    """C11. The owner dies during the handler's step."""
     run = await simulated_cluster.client.start(Account.run)
 
     async def crash():
@@ -92,7 +93,7 @@ async def test_the_answer_survives_the_owner(simulated_cluster, size):
 
 @SIZES
 async def test_handlers_at_the_end_of_the_run(simulated_cluster, size):
-    """C13."""
+    """C13. A handler is cancelled, awaited, or woken by the last line of ``run``."""
     assert len(simulated_cluster.serving) == size
     run = await simulated_cluster.client.start(Account.run, 1)
     cancelled, awaited, woken, _ = await together(
@@ -102,12 +103,14 @@ async def test_handlers_at_the_end_of_the_run(simulated_cluster, size):
         after(1, run.signal(Account.close)),
     )
     assert isinstance(cancelled.__cause__, fa.AlreadyClosed)
-    assert not cancelled.refused and not cancelled.outcome_unknown
+    assert not cancelled.refused
+    assert not cancelled.outcome_unknown
     assert (awaited, woken, await run.result()) == (5, 1, 1)
 
 
 @ONE
 async def test_runs_that_are_ended_from_outside_fail_their_updates(simulated_cluster):
+    """Callers get an error and do not hang. Only a cancelled handler cleans up."""
     for end, cause in (("cancel", fa.WorkflowCancelled), ("terminate", fa.AlreadyClosed)):
         run = await simulated_cluster.client.start(Account.run)
         error, _ = await together(
@@ -118,7 +121,9 @@ async def test_runs_that_are_ended_from_outside_fail_their_updates(simulated_clu
 
 
 @ONE
+@pytest.mark.filterwarnings("ignore:coroutine 'step clear' was never awaited")
 async def test_errors_go_to_the_caller_and_the_run_goes_on(simulated_cluster):
+    """Each mistake of a handler or a caller has its own error."""
     run = await simulated_cluster.client.start(Account.run)
     causes = {"raises": OverdrawnError, "forgets": fa.WorkflowMisuse, "returns": fa.InvalidInput}
     for how, cause in causes.items():
@@ -141,6 +146,7 @@ async def test_errors_go_to_the_caller_and_the_run_goes_on(simulated_cluster):
 
 @ONE
 async def test_large_answers_take_several_activations(simulated_cluster):
+    """Together they are larger than a log entry."""
     run = await simulated_cluster.client.start(Account.run)
     answers = await together(*(run.update(Account.large, 3_000_000) for _ in range(8)))
     assert [len(answer) for answer in answers] == [3_000_000] * 8
@@ -148,7 +154,7 @@ async def test_large_answers_take_several_activations(simulated_cluster):
 
 @SIZES
 async def test_concurrent_callers_start_one_run(simulated_cluster, size):
-    """C3."""
+    """C3. Updates and signals bring the start along."""
     client, via = simulated_cluster.client, await handles(simulated_cluster, "a")
     start = fa.call(Account.run, 100)
     await together(

@@ -29,7 +29,7 @@ UNFINISHED = re.compile(r"\b(" + "|".join(("TO" + "DO", "FIX" + "ME", "X" + "XX"
 MACHINE_PATH = re.compile(r"/(work|farm|root|home|Users|opt)/[a-z]")
 """Where a checkout, a home or a tool lies on one particular machine."""
 
-CLOCKS = re.compile(r"\bmark\.processes\b|\bMockClock\b|\bautojump_clock\b")
+CLOCKS = re.compile(r"\bmark\.processes\b|\bMockClock\b|\bautojump_clock\b|\bsimulated_cluster\b")
 """The words of a test whose time is virtual, or that of real processes."""
 
 

@@ -23,6 +23,7 @@ __all__ = [
 @record(554)
 @frozen
 class UpdateRunJson:
+    span = "update {0.name}"
     needs = Role.OPERATOR
     level = UPDATES
 
@@ -62,6 +63,7 @@ class UpdateState:
 class SettlePromiseJson:
     """``arguments`` is the value as a JSON text."""
 
+    span = "settle promise"
     needs = Role.OPERATOR
     level = UPDATES
 

@@ -63,6 +63,9 @@ class RunSpans:
         that makes spans begins a trace, so that the children of the run share it.
         """
         operation: Any = body
+        if start := getattr(operation, "start", None):
+            started: B = evolve(operation, start=self.with_trace(start, request))
+            return started
         if not hasattr(operation, "trace"):
             return body
         context = TraceContext.parse(request.trace)

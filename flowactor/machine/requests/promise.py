@@ -19,6 +19,7 @@ class SettlePromise:
 
     needs = Role.OPERATOR
     level = UPDATES
+    span = "settle promise"
 
     workflow_id: str
     run_id: str

@@ -30,6 +30,7 @@ class UpdateRun:
 
     needs = Role.OPERATOR
     level = UPDATES
+    span = "update {0.name}"
 
     workflow_id: str
     run_id: str
