@@ -245,7 +245,13 @@ class StorageRefused(StorageError):
 
 
 class RunError(FlowactorError):
-    """How a run ended, other than with a result."""
+    """How a run ended, other than with a result.
+
+    Attributes:
+        workflow_id: the id of that run, if the error was raised in the code of another one.
+    """
+
+    workflow_id: str = ""
 
 
 class WorkflowFailed(RunError):

@@ -285,6 +285,24 @@ INBOX_ITEMS_MAX: Final = 10_000
 """Unread signals of one run."""
 UPDATES_PENDING_MAX: Final = 10_000
 """Updates of one run that have no answer yet. Each may be a task of its code."""
+MESSAGES_UNANSWERED_MAX: Final = 1000
+"""Messages of one run that are on their way. Its code waits before it sends more."""
+MESSAGES_AT_ONCE_MAX: Final = 1000
+"""Messages that one entry handles within its group, and that one ``Deliver`` carries. The end of a
+large tree of runs must not hold up the group.
+"""
+MESSAGE_PATIENCE_SECONDS: Final = 60
+"""How long a message waits for room in an inbox. Two full runs could wait for each other."""
+DELIVER_BYTES_MAX: Final = 512 * 1024
+"""A ``Deliver`` ends with the message that reaches this size."""
+DELIVER_SECONDS: Final = 5.0
+"""How long another group has to answer a ``Deliver``: enough for an election there."""
+LANE_EXPIRY_SECONDS: Final = 3600
+"""How long a target remembers a sender at least. An older ``Deliver`` is refused."""
+LANE_SWEEP_SLOTS_MAX: Final = 16
+"""Slots whose expired lanes one entry deletes, so that the first one after a rest is quick."""
+CHILDREN_SHOWN_MAX: Final = 200
+"""Children of one run that are listed. Its history names all of them."""
 ENDS_REFUSED_MAX: Final = 3
 """How often in a row the end of a run may be refused because a signal arrived first. After that,
 new signals are rejected until the run has ended or goes on.

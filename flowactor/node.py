@@ -53,6 +53,7 @@ from flowactor.cluster.runs.flight_recorder import FlightRecorder, open_recorder
 from flowactor.cluster.runs.group_runtime import GroupRuntime
 from flowactor.cluster.runs.group_service import GroupService
 from flowactor.cluster.runs.idle_runs import IdleRuns
+from flowactor.cluster.runs.other_groups import RoutedGroups
 from flowactor.cluster.runs.owner_leases import common_level
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.slot_migration import SlotMigrator
@@ -312,7 +313,7 @@ class Node:
         callbacks.notices = lambda _: controller.topology_changed()
         callbacks.restored = lambda _: controller.topology_changed()
         callbacks.leader = controller.leader_changed
-        router = self._route(controller, links, replicas, closing)
+        router = self._router = self._route(controller, links, replicas, closing)
         home = None if has_mock_clock() else Home(nursery)
         self.client = Client(router, entropy=world.entropy, home=home)
         self._topology_changed(disk, controller.topology)
@@ -431,6 +432,9 @@ class Node:
             disk=self.membership.disk,
             incarnation=self._world.entropy.token_hex(8),
             peers=self._links,
+            others=RoutedGroups(
+                replica, lambda: self.steward.topology, lambda: self._router.request
+            ),
             lease_seconds=self.config.owner_lease_seconds,
             level=lambda: common_level(self.steward.topology, self._world.level),
             version=version("flowactor"),

@@ -20,15 +20,15 @@ from flowactor.cluster.protocol.requests import Answer, EventPlace, ListRuns, Ru
 from flowactor.cluster.protocol.selection import Criteria
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.codec import payloads
-from flowactor.errors import InvalidInput
 from flowactor.identity import NodeId, RunId
-from flowactor.limits import ENDLESS_NS, NANOSECONDS, REQUEST_TIMEOUT_SECONDS
+from flowactor.limits import REQUEST_TIMEOUT_SECONDS
 from flowactor.machine.promises import parse_token
 from flowactor.machine.replies import Done, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
-from flowactor.workflow import Span, span_seconds
+from flowactor.workflow import Span
+from flowactor.workflow.scopes import timeout_ns
 
 __all__ = ["Client"]
 
@@ -110,7 +110,7 @@ class Client:
             version=version or call.version,
             arguments=call.arguments,
             origin=NodeId(0),
-            timeout_ns=_duration_ns(timeout),
+            timeout_ns=timeout_ns(timeout),
         )
         started = expect(await self._sender.change(body), Started)
         return WorkflowHandle(self._sender, started.workflow_id, started.run_id, call.result_type)
@@ -134,7 +134,7 @@ class Client:
             workflow_type=workflow_type,
             version=version,
             arguments=arguments_json,
-            timeout_ns=_duration_ns(timeout),
+            timeout_ns=timeout_ns(timeout),
         )
         return expect(await self._sender.change(body), Started)
 
@@ -289,13 +289,3 @@ class Client:
         Raises: the errors of every change, and the reason if the management group refuses it.
         """
         return await self._sender.change(body)
-
-
-def _duration_ns(timeout: Span | None) -> int:
-    """A time-out in nanoseconds; 0 means none."""
-    seconds = span_seconds(timeout)
-    if seconds * NANOSECONDS >= ENDLESS_NS:
-        return 0
-    if not seconds > 0:
-        raise InvalidInput(f"a time-out must be more than 0 seconds, not {seconds}")
-    return max(1, round(seconds * NANOSECONDS))

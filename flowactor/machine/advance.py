@@ -26,16 +26,19 @@ from flowactor.machine.commands import (
     FailRun,
     RunEndedCancelled,
     ScheduleStep,
+    Send,
     SetVariable,
 )
 from flowactor.machine.events import RunEvent, StepCompleted
 from flowactor.machine.live_state import LiveState, waiting_signals
+from flowactor.machine.message_kinds import StartChild
 from flowactor.machine.notices import Advanced
 from flowactor.machine.operations import Advance, Consumed, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep, RunState, StepState
+from flowactor.machine.traces import child_trace
 
-__all__ = ["ENDS_TOO_EARLY", "apply_advance", "leaves_signals"]
+__all__ = ["ENDS_TOO_EARLY", "apply_advance", "leaves_signals", "level_of"]
 
 ENDS_TOO_EARLY: Final = "it ends the run while unseen signals are waiting"
 
@@ -79,6 +82,11 @@ def leaves_signals(run: RunState, advance: Advance) -> bool:
         return False
     consumed = {item.number for item in advance.consumed if isinstance(item, InboxRef)}
     return not waiting_signals(run).keys() <= consumed
+
+
+def level_of(advance: Advance) -> int:
+    """The lowest level of a group whose log may contain these commands."""
+    return max([getattr(command, "level", 1) for command in advance.commands], default=1)
 
 
 def _stale(run: RunState, advance: Advance) -> str:
@@ -155,6 +163,8 @@ def _perform(live: LiveState, run: RunState, command: Command) -> None:
     match command:
         case ScheduleStep():
             live.begin_attempt(run, PendingStep(command, 1, StepState.RUNNING, live.clock_ns))
+        case Send():
+            live.outbox.send(run, _with_trace(live, run, command))
         case SetVariable(name, value):
             live.set_variable(run, name, value)
         case ArmTimer(key, due_ns):
@@ -175,3 +185,11 @@ def _perform(live: LiveState, run: RunState, command: Command) -> None:
             live.close_run(run, RunStatus.CANCELLED, reason=reason)
         case _:
             assert_never(command)
+
+
+def _with_trace(live: LiveState, run: RunState, send: Send) -> Send:
+    """A child belongs to the trace of its parent."""
+    if not isinstance(send.message, StartChild):
+        return send
+    trace = child_trace(live.trace_of(run.run_id), run.run_id)
+    return attrs.evolve(send, message=attrs.evolve(send.message, trace=trace)) if trace else send

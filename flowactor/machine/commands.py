@@ -9,6 +9,7 @@ from attrs import field, frozen
 from flowactor.codec.records import record
 from flowactor.identity import StepKey, TimerKey
 from flowactor.machine.events import Failure
+from flowactor.machine.message_kinds import Message, Wanted
 
 __all__ = [
     "AnswerUpdate",
@@ -22,6 +23,7 @@ __all__ = [
     "RetryRule",
     "RunEndedCancelled",
     "ScheduleStep",
+    "Send",
     "SetVariable",
 ]
 
@@ -120,6 +122,21 @@ class CreatePromise:
     site: str = field(default="", eq=False)
 
 
+@record(500)
+@frozen
+class Send:
+    """Send a message to the workflow id ``target``. With a ``run_id`` it is for that run only."""
+
+    level = 4
+
+    key: StepKey
+    target: str
+    run_id: str
+    message: Message
+    wanted: Wanted = Wanted.ANY
+    site: str = field(default="", eq=False)
+
+
 @record(26)
 @frozen
 class CompleteRun:
@@ -146,6 +163,7 @@ class RunEndedCancelled:
 Command = (
     ScheduleStep
     | CancelStep
+    | Send
     | ArmTimer
     | CancelTimer
     | SetVariable

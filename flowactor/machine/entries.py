@@ -16,6 +16,7 @@ from flowactor.errors import MalformedDataError
 from flowactor.identity import SessionId
 from flowactor.limits import SCHEMA_VERSION
 from flowactor.machine.level import RaiseLevel
+from flowactor.machine.messages.operations import Deliver, Settle
 from flowactor.machine.migration_operations import MoveOperation
 from flowactor.machine.operations import (
     Advance,
@@ -61,6 +62,8 @@ OtherOperation = (
     | ReassignRuns
     | DrainNode
     | MoveOperation
+    | Deliver
+    | Settle
     | RaiseLevel
 )
 Operation = Advance | OtherOperation

@@ -3,13 +3,18 @@
 from attrs import frozen
 
 from flowactor.codec.records import record, since
-from flowactor.identity import StepKey, TimerKey
+from flowactor.identity import RunId, StepKey, TimerKey
+from flowactor.machine.failures import Failure, Frame
+from flowactor.machine.replies import Done, Rejected, RunStatus
 
 __all__ = [
     "CancelRequested",
     "Failure",
     "Frame",
+    "MessageAnswered",
+    "Outcome",
     "PromiseSettled",
+    "ReplyReceived",
     "RunEvent",
     "RunStarted",
     "SignalReceived",
@@ -18,41 +23,6 @@ __all__ = [
     "TimerFired",
     "UpdateReceived",
 ]
-
-
-@record(16)
-@frozen
-class Frame:
-    """A line of code that an exception passed through. ``file`` is relative to the directory on the
-    import path, so it does not depend on where the code is installed. ``text`` is the source line.
-    """
-
-    file: str
-    line: int
-    function: str
-    text: str
-
-
-@record(1)
-@frozen
-class Failure:
-    """An exception as a value (rule *errors_are_values*): the parts that survive replay.
-
-    ``error_type`` is ``module.QualifiedName``. ``details`` is a payload with the exception's
-    fields, or ``b""``. ``notes`` are the texts passed to ``add_note``. ``traceback`` has the
-    outermost frame first. It is stored for people and never compared, because lines move.
-    ``was_handled`` means that the failure occurred while ``cause`` was handled, and is not a
-    consequence that the code declared.
-    """
-
-    error_type: str
-    message: str
-    details: bytes = b""
-    cause: "Failure | None" = None
-    notes: tuple[str, ...] = ()
-    retryable: bool = True
-    traceback: tuple[Frame, ...] = since(3, default=(), eq=False)
-    was_handled: bool = since(3, default=False)
 
 
 @record(10)
@@ -130,8 +100,44 @@ class CancelRequested:
     reason: str
 
 
+@record(501)
+@frozen
+class Outcome:
+    """How a run or an update has ended. ``refused`` is that of an update. Since level 4."""
+
+    status: RunStatus
+    result: bytes = b""
+    failure: Failure | None = None
+    reason: str = ""
+    refused: bool = False
+
+
+@record(502)
+@frozen
+class MessageAnswered:
+    """The run's message with this key was accepted or refused. Since level 4."""
+
+    key: StepKey
+    target: str
+    answer: Done | Rejected
+
+
+@record(503)
+@frozen
+class ReplyReceived:
+    """Another run has replied to the message with this key. Since level 4."""
+
+    key: StepKey
+    workflow_id: str
+    run_id: RunId
+    outcome: Outcome
+    on_end: str = ""
+
+
 RunEvent = (
-    RunStarted
+    MessageAnswered
+    | ReplyReceived
+    | RunStarted
     | StepCompleted
     | StepEnded
     | TimerFired

@@ -24,6 +24,7 @@ __all__ = [
     "ENDLESS_LOOPS_FAIL",
     "EVENTS_REACH_BUSY_CODE",
     "EXACT_VALUES",
+    "MESSAGES",
     "MISUSE_IS_EXPLAINED",
     "MOVES_AFTER_A_SPLIT",
     "SETS_IN_ORDER",
@@ -82,6 +83,9 @@ Before, both are mistakes of the caller.
 
 UPDATES: Final = 4
 """From this level on there are updates, promises, streams and heartbeats of steps."""
+
+MESSAGES: Final = 4
+"""From this level on, runs can send messages to each other and start children."""
 
 SETS_IN_ORDER: Final = 3
 """In runs that start at this level or a later one, workflow code iterates over sets in a fixed

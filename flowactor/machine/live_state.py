@@ -14,6 +14,9 @@ from flowactor.machine import tables
 from flowactor.machine.events import Failure, RunEvent, SignalReceived, TimerFired
 from flowactor.machine.history import Arrived, Closed, HistoryRecord, Journal, Opened
 from flowactor.machine.level import SIGNALS_BEFORE_THE_END, Level
+from flowactor.machine.messages.lanes import Lanes
+from flowactor.machine.messages.outbox import Outbox
+from flowactor.machine.messages.rows import ChainedRows
 from flowactor.machine.notices import (
     InboxGrew,
     Notice,
@@ -26,12 +29,13 @@ from flowactor.machine.notices import (
 )
 from flowactor.machine.promises import Promises
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.row_overlay import RowOverlay
 from flowactor.machine.run_records import RunRecords
 from flowactor.machine.slots import Slots, SlotState
 from flowactor.machine.state import PendingStep, RegisteredNode, RunState, RunSummary, StepState
 from flowactor.machine.timers import DueKind, DueQueue
 from flowactor.machine.updates import Updates
-from flowactor.ports import RowReader, RowWrite
+from flowactor.ports import RowWrite
 
 __all__ = ["INTEGER_MAX", "LiveState", "waiting_signals"]
 
@@ -45,12 +49,15 @@ class LiveState:
     """
 
     def __init__(
-        self, rows: RowReader, slots: Slots, journal: Journal, level: Level, clock_ns: int
+        self, rows: RowOverlay, slots: Slots, journal: Journal, level: Level, clock_ns: int
     ) -> None:
         self._rows = rows
         self._level = level
         self._slots = slots
         self.journal = journal
+        chained = ChainedRows(rows, journal)
+        self.outbox = Outbox(chained, slots)
+        self.lanes = Lanes(chained, slots)
         self.clock_ns = clock_ns
         self.open: dict[RunId, RunState] = {}
         self.frozen: dict[RunId, RunState] = {}
@@ -76,6 +83,7 @@ class LiveState:
         self._changed_variables: dict[tuple[RunId, str], None] = {}
         self._changed_ends: dict[RunId, None] = {}
         self._changed_suspicion: dict[RunId, None] = {}
+        self.updates.on_answer = self.outbox.update_answered
         self._load()
 
     # -- loading ----------------------------------------------------------------------------------
@@ -253,6 +261,7 @@ class LiveState:
         del self.open[run.run_id]
         self._closed[run.run_id] = run
         self.notices.append(RunClosed(run.run_id, status))
+        self.outbox.closed(run)
 
     def time_out(self, run: RunState) -> None:
         """End a run at its deadline, even if this is noticed later."""

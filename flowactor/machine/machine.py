@@ -16,6 +16,8 @@ from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
 from flowactor.machine.history import Journal
 from flowactor.machine.level import Level, RaiseLevel
 from flowactor.machine.live_state import LiveState
+from flowactor.machine.messages.exchange import Exchange
+from flowactor.machine.messages.operations import Deliver, Delivered, Settle
 from flowactor.machine.migration_operations import (
     ActivateSlots,
     CopyProgress,
@@ -93,6 +95,7 @@ class Machine:
         self._sessions = Sessions(overlay)
         self._variables = Variables(overlay)
         self._state = MachineState(self._live, self._ownership, self._variables)
+        self._exchange = Exchange(self._state, self._slots)
         self._migrations = SlotMigrations(
             overlay,
             slots=self._slots,
@@ -102,7 +105,7 @@ class Machine:
             variables=self._variables,
             prepare=self._update_overlay,
         )
-        self._replies: list[tuple[SessionId, int, Reply]] = []
+        self._replies: list[tuple[SessionId, int, Reply | Delivered]] = []
         self._changed = False
         self.runs: Mapping[RunId, RunState] = MappingProxyType(self._live.open)
         """Open runs, read-only."""
@@ -112,6 +115,8 @@ class Machine:
         """The promises of runs, read-only."""
         self.nodes: Mapping[NodeId, RegisteredNode] = MappingProxyType(self._live.nodes)
         """The announcement of each node, read-only."""
+        self.outbox = self._live.outbox
+        """Messages on their way, and the relations of runs. Only to be read."""
         self.moves: Mapping[int, SlotMigration] = self._migrations.moves
         """Unfinished moves of slots in this group, read-only."""
 
@@ -127,12 +132,14 @@ class Machine:
         self._journal.begin(index, self._clock_ns)
         self._changed = True
         self._sessions.expire(self._clock_ns)
+        self._exchange.begin()
         self._fire_due()
         for operation, kept in zip(batch.operations, batch.kept, strict=True):
             if isinstance(operation, Advance):
                 apply_advance(self._live, operation, kept)
             else:
                 self._perform(operation, term)
+            self._exchange.handle_new()
         # An activation that was recorded late may have set timers that are already due. The leader
         # relies on a batch to fire everything up to its timestamp.
         self._fire_due()
@@ -153,6 +160,7 @@ class Machine:
     def _fire_due(self) -> None:
         while due := self._live.due.pop(self._clock_ns):
             self._fire(due)
+            self._exchange.handle_new()
 
     def _fire(self, due: DueItem) -> None:
         due_ns, run_id, kind, key = due
@@ -173,6 +181,10 @@ class Machine:
             case OpenSession(session):
                 reply = self._sessions.open(operation, self._clock_ns)
                 self._replies.append((session, 0, reply))
+            case Deliver(session):
+                self._replies.append((session, 0, self._exchange.deliver(operation)))
+            case Settle(session):
+                self._replies.append((session, 0, self._exchange.settle(operation)))
             case ParkRun():
                 self._ownership.park(operation)
             case AnnounceNode():
@@ -217,7 +229,7 @@ class Machine:
         run = self._live.find("", body.run_id)
         return Moved(NOBODY, 0) if run is None else self._slots.elsewhere(run.workflow_id)
 
-    def _take_replies(self) -> list[tuple[SessionId, int, Reply]]:
+    def _take_replies(self) -> list[tuple[SessionId, int, Reply | Delivered]]:
         replies, self._replies = self._replies, []
         return replies
 

@@ -8,14 +8,18 @@ state.
 from attrs import frozen
 
 from flowactor.identity import NodeId, RunId, SessionId, Slot, StepKey
+from flowactor.machine.commands import Send
 from flowactor.machine.events import RunEvent
+from flowactor.machine.messages.operations import Delivered, Lane
 from flowactor.machine.operations import Advance
-from flowactor.machine.replies import Reply, RunStatus
+from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 
 __all__ = [
     "Advanced",
     "Applied",
     "InboxGrew",
+    "MessageHandled",
+    "MessageSent",
     "MoveWentOn",
     "NodeAnnounced",
     "Notice",
@@ -132,6 +136,25 @@ class MoveWentOn:
 
 
 @frozen
+class MessageSent:
+    """A run has sent its message ``number``."""
+
+    lane: Lane
+    number: int
+    send: Send
+
+
+@frozen
+class MessageHandled:
+    """A message has reached the group of its target, which has accepted or refused it."""
+
+    lane: Lane
+    number: int
+    send: Send
+    answer: Done | Rejected
+
+
+@frozen
 class VariableChanged:
     """A stand-alone variable has a new version; 0 means that it was deleted."""
 
@@ -171,6 +194,8 @@ Notice = (
     | RunArrived
     | SlotsLeft
     | MoveWentOn
+    | MessageSent
+    | MessageHandled
     | VariableChanged
     | NodeAnnounced
     | OperationRefused
@@ -180,8 +205,8 @@ Notice = (
 @frozen
 class Applied:
     """The outcome of one log entry. ``replies`` are (session, sequence, reply) in log order.
-    Sequence 0 is the opening of a session.
+    Sequence 0 is the opening of a session, or an operation that carries messages.
     """
 
-    replies: tuple[tuple[SessionId, int, Reply], ...]
+    replies: tuple[tuple[SessionId, int, Reply | Delivered], ...]
     notices: tuple[Notice, ...]

@@ -6,7 +6,7 @@ from attrs import frozen
 
 from flowactor.codec.records import record, since
 from flowactor.identity import GroupId, RunId
-from flowactor.machine.events import Failure
+from flowactor.machine.failures import Failure
 
 __all__ = ["Done", "Ending", "Moved", "Rejected", "Reply", "RunStatus", "Started", "Written"]
 

@@ -170,6 +170,7 @@ class SlotMigrations:
         self._begin(operation, MigrationPhase.LEAVING, SlotState.LEAVING)
         for run in self._runs_in(self._live.open, operation.slots):
             self._live.freeze_run(run)
+        self._live.outbox.freeze(frozenset(operation.slots))
         self._live.notices += [SlotsLeft(operation.slots), MoveWentOn(operation.move)]
         return ""
 
@@ -240,6 +241,8 @@ class SlotMigrations:
             return
         if table == "history":
             values = (_ELSEWHERE, 0, *values[2:])
+        elif table == "lanes":
+            values = self._live.lanes.used(values, self._live.clock_ns)
         self._live.import_row(table, key, values)
         self._rows.add((RowWrite(table, key, values),))
 
@@ -297,6 +300,7 @@ class SlotMigrations:
         for run in self._runs_in(self._live.frozen, move.slots):
             self._live.unfreeze_run(run)
             self._ownership.assign_owner(run)
+        self._live.outbox.serve(frozenset(move.slots), self._live.clock_ns)
         self._end(move)
 
     def _leave(self, move: SlotMigration, group: GroupId) -> SlotMigration:

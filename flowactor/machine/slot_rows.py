@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from flowactor.identity import RunId, Slot
+from flowactor.machine.messages import tables as message_tables
 from flowactor.machine.tables import RESIDENT_RECORDS, STORED_RECORDS, TABLES, history_length
 from flowactor.ports import RowReader, RowWrite
 
@@ -24,6 +25,8 @@ _Values = tuple[Any, ...] | None
 
 _RUN: Final = 0
 _VARIABLE: Final = 1
+_BY_SLOT: Final = tuple(enumerate(message_tables.BY_SLOT, 10))
+"""Other tables whose keys begin with the slot, each with its kind."""
 _HEAD_FIRST: Final = 0
 _INBOX, _STEPS, _TIMERS, _VARIABLES, _HISTORY = range(1, 6)
 _RECORD: Final = 5.5
@@ -86,6 +89,19 @@ def _walk(
             place = (slot, _VARIABLE, variable, 0, 0)
             if place > after:
                 yield place, "variables", (slot, variable), tuple(held)
+        yield from _others(rows, slot, after)
+
+
+def _others(
+    rows: RowReader, slot: Slot, after: Place
+) -> Iterator[tuple[Place, str, _Key, _Values]]:
+    for kind, table in _BY_SLOT:
+        if (slot, kind) >= after[:2]:
+            width = len(table.key)
+            for row in rows.scan(table.name, (slot,)):
+                place = (slot, kind, *row[1:width])
+                if place > after:
+                    yield place, table.name, row[:width], row[width:]
 
 
 def _run(

@@ -85,6 +85,14 @@ class Slots:
             return None
         return Moved(known.group, known.move, under_way=known.state is not SlotState.AWAY)
 
+    def served(self) -> tuple[tuple[int, int, int], ...]:
+        """The ranges of served slots, in order: (first, last, their latest move)."""
+        return tuple(
+            (first, last, move)
+            for first, (last, state, move, _) in self._ranges.items()
+            if state == SlotState.SERVED.value
+        )
+
     def shows(self, name: str) -> bool:
         """True if this group has the complete data of a workflow id or variable, served or
         frozen.

@@ -10,6 +10,7 @@ from typing import Any, Final
 from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, StepKey, TimerKey
 from flowactor.machine.events import Failure, RunEvent
+from flowactor.machine.messages import tables as message_tables
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import (
     Parking,
@@ -148,6 +149,7 @@ TABLES: Final[tuple[Table, ...]] = (
             ("failure", "BLOB"),
         ),
     ),
+    *message_tables.TABLES,
     Table("refused_ends", (("run_id", "TEXT"),), (("count", "INTEGER"),)),  # since level 2
     Table("suspicion", (("run_id", "TEXT"),), (("count", "INTEGER"),)),  # since level 2
     *(

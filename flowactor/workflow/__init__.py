@@ -20,6 +20,7 @@ Duties of the driver (a run actor, a test):
 
 from flowactor.workflow.app import App
 from flowactor.workflow.cancellation import Cancelled
+from flowactor.workflow.children import execute_child, start_child
 from flowactor.workflow.clock import (
     checkpoint,
     now,
@@ -54,6 +55,7 @@ from flowactor.workflow.failures import (
     summary,
     without_traceback,
 )
+from flowactor.workflow.handles import RunHandle, get_handle
 from flowactor.workflow.interpreter import Activation, Interpreter
 from flowactor.workflow.locks import Lock, Semaphore
 from flowactor.workflow.logs import is_repeated, logger, run_context
@@ -105,6 +107,7 @@ __all__ = [
     "Promise",
     "Resources",
     "RetryPolicy",
+    "RunHandle",
     "RunInfo",
     "Semaphore",
     "Signature",
@@ -123,11 +126,13 @@ __all__ = [
     "definition_of",
     "encode_failure",
     "error_texts",
+    "execute_child",
     "fail_after",
     "fail_at",
     "failure_lines",
     "find_divergence",
     "gather",
+    "get_handle",
     "handler_of",
     "is_repeated",
     "logger",
@@ -151,6 +156,7 @@ __all__ = [
     "sleep_forever",
     "sleep_until",
     "span_seconds",
+    "start_child",
     "step",
     "step_context",
     "step_info",

@@ -22,9 +22,11 @@ from flowactor.machine.commands import (
     FailRun,
     RunEndedCancelled,
     ScheduleStep,
+    Send,
     SetVariable,
 )
 from flowactor.machine.events import Failure
+from flowactor.machine.message_kinds import Wanted, payload_of
 from flowactor.workflow.failures import summary
 
 __all__ = ["Mismatch", "compare"]
@@ -109,6 +111,15 @@ def _compared_fields(command: Command) -> tuple[Any, ...]:
     match command:
         case ScheduleStep():
             return (ScheduleStep, command.step, command.name, command.arguments, command.local)
+        case Send():  # the key names the message; the options of a child and reasons may change
+            return (
+                Send,
+                command.key,
+                command.target,
+                command.run_id,
+                command.wanted,
+                payload_of(command.message),
+            )
         case FailRun(Failure(error_type=error_type)) if error_type in _WITH_PLACES:
             return (FailRun, error_type)  # the message names a line, which may change
         case FailRun():
@@ -138,6 +149,11 @@ def _text(command: Command) -> str:
         case ScheduleStep():
             kind = "compute" if command.local else "step"
             return f"{kind} {describe_key(command.step)} with arguments {_shown(command.arguments)}"
+        case Send():
+            data = payload_of(command.message)
+            arguments = f" with arguments {_shown(data)}" if data else ""
+            waits = "" if command.wanted is Wanted.REFUSAL else ", without waiting for a result"
+            return f"{describe_key(command.key)} for {command.target!r}{arguments}{waits}"
         case CancelStep():
             return f"cancel step {describe_key(command.step)}"
         case ArmTimer():

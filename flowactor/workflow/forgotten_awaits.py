@@ -7,17 +7,22 @@ be gone before it was awaited: ``calls.extend(map(notify, orders))`` keeps it fo
 """
 
 import dis
+import functools
+import sys
 import weakref
-from collections.abc import Container, Coroutine, Mapping
+from collections.abc import Callable, Container, Coroutine, Mapping
 from inspect import CO_COROUTINE, CORO_CREATED, getcoroutinestate
 from itertools import pairwise
 from types import CodeType, FrameType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from flowactor.errors import WorkflowMisuse
+from flowactor.workflow.context import ACTIVE
 from flowactor.workflow.tracebacks import place_of
 
-__all__ = ["ForgottenAwaits"]
+__all__ = ["ForgottenAwaits", "must_await"]
+
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 _TESTS: Final = frozenset({"POP_TOP", "TO_BOOL", "UNARY_NOT"})
 """Instructions after a call that end the use of its value. So do conditional jumps."""
@@ -41,12 +46,14 @@ class ForgottenAwaits:
     def __init__(self) -> None:
         self._suspects: tuple[_Suspect, ...] = ()
 
-    def called(self, step: str, body: Coroutine[Any, Any, Any], caller: FrameType) -> None:
+    def called(
+        self, step: str, body: Coroutine[Any, Any, Any], caller: FrameType, kind: str = "step "
+    ) -> None:
         """Workflow code has called a step, which gives it ``body`` to await."""
         may_last = _losses(caller.f_code).get(caller.f_lasti)
         if may_last is not None:
             text = (
-                f"{place_of(caller, caller.f_lineno)} calls step {step} without await, so it never"
+                f"{place_of(caller, caller.f_lineno)} calls {kind}{step} without await, so it never"
                 f" runs. Write: await {step}(...)"
             )
             self._suspects += (_Suspect(weakref.ref(body), may_last, text),)
@@ -65,6 +72,20 @@ class ForgottenAwaits:
             if suspect.may_last and getcoroutinestate(body) == CORO_CREATED:
                 self._suspects += (suspect,)
         return None
+
+
+def must_await(function: F) -> F:
+    """Decorates an async function of the API whose effect would be lost without ``await``."""
+
+    @functools.wraps(function)
+    def call(*args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        body = function(*args, **kwargs)
+        if ACTIVE.scheduler is not None:
+            caller = sys._getframe(1)  # noqa: SLF001
+            ACTIVE.scheduler.forgotten.called(function.__name__, body, caller, kind="")
+        return body
+
+    return cast("F", call)
 
 
 def _losses(code: CodeType) -> Mapping[int, bool]:

@@ -21,12 +21,15 @@ from flowactor.machine.commands import (
     FailRun,
     RunEndedCancelled,
     ScheduleStep,
+    Send,
     SetVariable,
 )
 from flowactor.machine.events import (
     CancelRequested,
     Failure,
+    MessageAnswered,
     PromiseSettled,
+    ReplyReceived,
     RunEvent,
     RunStarted,
     SignalReceived,
@@ -290,6 +293,8 @@ class Interpreter:
                     values = signature.decode(command.arguments)
                     return evolve(command, arguments=signature.encode(*values, level=level))
                 return evolve(command, arguments=_rewritten(command.arguments, None, level))
+            case Send():
+                return self._scheduler.mail.reread(command)
             case SetVariable():
                 return evolve(command, value=_rewritten(command.value, None, level))
             case AnswerUpdate(failure=None):
@@ -367,6 +372,8 @@ class Interpreter:
                 self._step_done(event.step, event.result)
             case StepEnded():
                 self._step_done(event.step, event.failure)
+            case MessageAnswered() | ReplyReceived():
+                scheduler.mail.receive(event)
             case TimerFired():
                 scheduler.fire_timer(event.timer)
             case SignalReceived():

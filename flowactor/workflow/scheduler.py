@@ -29,6 +29,7 @@ from flowactor.workflow import call_sites, foreign_awaits
 from flowactor.workflow.cancellation import Cancelled, CancelStatus
 from flowactor.workflow.disposal import close_for_good, expect_refusal
 from flowactor.workflow.forgotten_awaits import ForgottenAwaits
+from flowactor.workflow.mail import Mail
 from flowactor.workflow.tasks import Parent, Task, Wait, Yielded, suspend
 
 __all__ = ["Parent", "Rest", "RunInfo", "Scheduler", "Task", "Wait", "Yielded", "suspend"]
@@ -87,6 +88,7 @@ class Scheduler:
     __slots__ = (
         "_command_bytes",
         "_conditions",
+        "_mail",
         "_pause_at",
         "_random",
         "_read_only",
@@ -120,6 +122,7 @@ class Scheduler:
         self.promises: dict[str, Any] = {}
         self.variables: dict[str, Any] = {}
         self._random: random.Random | None = None
+        self._mail: Mail | None = None
         self.root = CancelStatus(None)
         self.task: Task | None = None
         self._turns = 0  # of tasks, in this activation
@@ -143,6 +146,13 @@ class Scheduler:
         if self._random is None:
             self._random = random.Random(self.info.run_id)
         return self._random
+
+    @property
+    def mail(self) -> Mail:
+        """The run's messages to other runs. Created on first use."""
+        if self._mail is None:
+            self._mail = Mail(self)
+        return self._mail
 
     # -- one activation -------------------------------------------------------------------------
 
@@ -460,6 +470,7 @@ class Scheduler:
         # Without reference cycles, the memory is free at once. Otherwise the garbage collector
         # would stop the node for seconds after many runs have been closed.
         self._timers.clear()
+        self._mail = None
         self._conditions.clear()
         self.steps.clear()
         for task in closed:

@@ -8,7 +8,7 @@ import sys
 from types import TracebackType
 from typing import Final, Self
 
-from flowactor.errors import TooSlowError, WorkflowMisuse
+from flowactor.errors import InvalidInput, TooSlowError, WorkflowMisuse
 from flowactor.identity import TimerKey
 from flowactor.limits import ENDLESS_NS, NANOSECONDS
 from flowactor.machine.level import EDGE_DURATIONS
@@ -26,6 +26,7 @@ __all__ = [
     "move_on_at",
     "span_ns",
     "span_seconds",
+    "timeout_ns",
     "to_ns",
 ]
 
@@ -56,6 +57,16 @@ def span_ns(span: Span) -> int:
     if math.isinf(nanoseconds) and _has_endless_spans():
         return ENDLESS_NS if nanoseconds > 0 else -ENDLESS_NS
     return round(nanoseconds)
+
+
+def timeout_ns(timeout: Span | None) -> int:
+    """A time-out in nanoseconds; 0 means none."""
+    seconds = span_seconds(timeout)
+    if seconds * NANOSECONDS >= ENDLESS_NS:
+        return 0
+    if not seconds > 0:
+        raise InvalidInput(f"a time-out must be more than 0 seconds, not {seconds}")
+    return max(1, round(seconds * NANOSECONDS))
 
 
 def _has_endless_spans() -> bool:

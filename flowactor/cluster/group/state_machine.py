@@ -7,6 +7,7 @@ from flowactor.codec.records import decode
 from flowactor.identity import NodeId, SessionId
 from flowactor.machine import InboxGrew, Machine, MoveWentOn, OwnerChanged, StepsDue
 from flowactor.machine.entries import Batch, ClientOperation, decode_batch
+from flowactor.machine.messages.operations import Deliver, Settle
 from flowactor.machine.operations import OpenSession
 from flowactor.placement import ManagementMachine
 from flowactor.placement.notices import MovesChanged
@@ -58,7 +59,7 @@ class StateMachine(Protocol):
 
 M = TypeVar("M", bound=StateMachine)
 
-AwaitedOperation = ClientOperation | ManagementRequest | OpenSession
+AwaitedOperation = ClientOperation | ManagementRequest | OpenSession | Deliver | Settle
 """Operations that have a reply."""
 
 

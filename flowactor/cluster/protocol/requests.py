@@ -19,6 +19,7 @@ from flowactor.cluster.protocol.views import ClusterView, ReplicasView
 from flowactor.codec.records import record, since
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.machine.events import Failure
+from flowactor.machine.messages.operations import Deliver, Delivered
 from flowactor.machine.migration_operations import CopyProgress
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Done, Rejected, RunStatus, Started, Written
@@ -331,7 +332,7 @@ Read = (
     | TransferLead
 )
 """``TransferLead`` counts as a read because it does not change the replicated state."""
-Body = Mutation | Read
+Body = Mutation | Read | Deliver
 
 _unguarded = [each.__name__ for each in get_args(Body) if not hasattr(each, "needs")]
 assert not _unguarded, f"{_unguarded} must state the role that may send them: needs = Role.OPERATOR"
@@ -576,6 +577,7 @@ Answer = (
     | Admitted
     | Created
     | MoveProgress
+    | Delivered
     | SessionOpened
 )
 

@@ -7,10 +7,12 @@ from typing import Final
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.replicas import GroupCallbacks, Replica
+from flowactor.cluster.runs.courier import Courier
 from flowactor.cluster.runs.flight_recorder import FlightRecorder
 from flowactor.cluster.runs.group_service import GroupService, Peers
 from flowactor.cluster.runs.idle_runs import IdleRuns
 from flowactor.cluster.runs.noted_calls import NotedCalls
+from flowactor.cluster.runs.other_groups import RoutedGroups
 from flowactor.cluster.runs.owner_leases import CommonLevel, OwnerLeases
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
@@ -43,6 +45,7 @@ class GroupRuntime:
         incarnation: unique among all replicas of the group that this node ever has. A replica that
             applies the log of an earlier one must not perform its runs again.
         peers: the other nodes.
+        others: the other groups.
         lease_seconds: how long a silent node keeps its runs.
         level: returns the level that all nodes support.
         version: of flowactor.
@@ -63,6 +66,7 @@ class GroupRuntime:
         disk: str,
         incarnation: str,
         peers: Peers,
+        others: RoutedGroups,
         lease_seconds: float,
         level: Callable[[], CommonLevel],
         version: str,
@@ -119,13 +123,16 @@ class GroupRuntime:
             spans=self._spans,
             code=code,
         )
+        self._courier: Final = Courier(group, incarnation, others.watch, others)
         self._begin(replica.callbacks)
 
     def _begin(self, callbacks: GroupCallbacks) -> None:
         """Receive what happens in the group from now on, and adopt the runs that are open."""
         callbacks.notices = self._notify
         callbacks.tick = self._tick
-        callbacks.is_busy = lambda: self.leases.is_busy or self.run_actors.is_busy
+        callbacks.is_busy = lambda: (
+            self.leases.is_busy or self.run_actors.is_busy or self._courier.is_busy
+        )
         callbacks.leader = self._leader_changed
         callbacks.restored = self.run_actors.resync
         self.run_actors.open_all()
@@ -138,10 +145,12 @@ class GroupRuntime:
         self.leases.applied()
         self._spans.notify(applied)
         self.run_actors.notify(applied)
+        self._courier.notify(applied)
 
     def _tick(self) -> None:
         self.leases.tick()
         self.run_actors.tick()
+        self._courier.tick()
 
     def _leader_changed(self) -> None:
         self.leases.leader_changed()

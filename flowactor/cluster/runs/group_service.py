@@ -37,6 +37,7 @@ from flowactor.errors import (
 )
 from flowactor.identity import NodeId, SessionId
 from flowactor.machine.entries import ClientOperation
+from flowactor.machine.messages.operations import Deliver
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import (
     Done,
@@ -252,8 +253,8 @@ class GroupService:
             case SelectRuns():
                 await self._barrier(request)
                 return await self._queries.select(body)
-            case requests.DescribeMove():
-                return requests.MoveProgress(self.group.machine.copied(body.move))
+            case requests.DescribeMove() | Deliver():
+                return await self._for_other_group(request, body)
             case requests.FollowEvents():
                 if body.from_now:
                     await self._barrier(request)  # acknowledged events are not new
@@ -269,6 +270,17 @@ class GroupService:
                 return await self._read(body)
             case _:
                 raise AssertionError(f"{type(body).__name__} is not about a single group")
+
+    async def _for_other_group(
+        self, request: Request, body: requests.DescribeMove | Deliver
+    ) -> Answer:
+        """A new group takes rows and messages once it has the level of the others."""
+        await self._leases.announced()
+        if isinstance(body, requests.DescribeMove):
+            return requests.MoveProgress(self.group.machine.copied(body.move))
+        validation.check_level(body, self.group.machine.level, self.group.name)
+        delivered: Answer = await self.group.submit(body, request.timeout_ms / 1000)
+        return delivered
 
     async def _read(
         self,

@@ -41,10 +41,11 @@ from flowactor.limits import (
     ACTIVATION_BYTES_MAX,
     CODE_TRIES_MAX,
     INSTANCE_MESSAGES_MAX,
+    LEVEL,
     OPERATION_BYTES_MAX,
     RESEND_SECONDS,
 )
-from flowactor.machine.advance import Terminal, leaves_signals
+from flowactor.machine.advance import Terminal, leaves_signals, level_of
 from flowactor.machine.commands import CancelStep, FailRun
 from flowactor.machine.events import RunEvent, StepCompleted, TimerFired
 from flowactor.machine.level import ENDLESS_LOOPS_FAIL
@@ -76,6 +77,7 @@ _TOO_LARGE: Final = (
     "one activation records {} bytes, more than a message can carry: let the workflow wait in"
     " between, for example with fa.checkpoint"
 )
+_TOO_NEW: Final = "its code needs level {}, the cluster is at {}: upgrade all nodes, then resume it"
 _ADVANCE: Final = "advance"
 _PARK: Final = "park"
 
@@ -428,6 +430,8 @@ class RunActor:
         advance = outcome.advance
         if advance.loop_turns and machine.level < ENDLESS_LOOPS_FAIL:
             self._refuse(run, _loop_of(advance))
+        elif machine.level < LEVEL and machine.level < level_of(advance):
+            self._refuse(run, _TOO_NEW.format(level_of(advance), machine.level))
         elif len(outcome.encoded) > OPERATION_BYTES_MAX:
             self._refuse(run, _TOO_LARGE.format(len(outcome.encoded)))
         else:

@@ -176,6 +176,8 @@ class RunActors:
                     self._tell(RunId(notice.run_id), notice)
                 case notices.NodeAnnounced() | notices.MoveWentOn():
                     pass
+                case notices.MessageSent() | notices.MessageHandled():
+                    pass
                 case _:
                     assert_never(notice)
 

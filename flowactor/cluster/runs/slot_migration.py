@@ -100,7 +100,7 @@ class SlotMigrator:
         try:
             last_page: tuple[CopyProgress | None, float] = (None, 0.0)
             while group.is_leader and _is_leaving(group, move):
-                progress = await self._progress(move)
+                progress = await self._progress(move, group.machine.level)
                 if progress is not None and progress.complete:
                     return
                 now = trio.current_time()
@@ -115,13 +115,13 @@ class SlotMigrator:
         finally:
             self._sending.discard(move.id)
 
-    async def _progress(self, move: SlotMove) -> CopyProgress | None:
+    async def _progress(self, move: SlotMove, level: int) -> CopyProgress | None:
         """Return the progress of the target, as one of its replicas knows it. It may be slightly
-        behind.
+        behind. None while the target is below ``level``.
         """
         replica = self._groups().get(move.target)
         if replica is not None:
-            return replica.machine.copied(move.id)
+            return replica.machine.copied(move.id) if replica.machine.level >= level else None
         request = Request(0, 1000, SessionId(""), 0, 0, DescribeMove(move.target, move.id))
         for node in filter(self._links.connected, self._members(move.target)):
             try:

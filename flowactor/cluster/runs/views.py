@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from flowactor.cluster.protocol.requests import EventView, RunView, StepView
+from flowactor.cluster.runs.message_views import message_fact
 from flowactor.codec import records
 from flowactor.codec.truncation import shortened
 from flowactor.identity import GroupId, NodeId, RunId, describe_key
@@ -203,6 +204,8 @@ def _arrival(event: events.RunEvent) -> _Fact:
             return "promise_resolved", f"{key:.8}", value
         case events.CancelRequested():
             return "cancel_requested", event.reason, b""
+        case events.MessageAnswered() | events.ReplyReceived():
+            return message_fact(event)
         case events.TimerFired():
             return "timer_fired", describe_key(event.timer), b""
         case events.StepEnded():
@@ -223,6 +226,8 @@ def _command(command: commands.Command) -> _Fact:
     match command:
         case commands.ScheduleStep():
             return "step_scheduled", describe_key(command.step), command.arguments
+        case commands.Send():
+            return message_fact(command)
         case commands.CancelStep():
             return "step_cancelled", describe_key(command.step), b""
         case commands.ArmTimer():

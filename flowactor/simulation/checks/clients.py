@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from flowactor.machine.replies import Ending, Moved, Rejected, Reply
+from flowactor.machine.replies import Ending, Moved, Rejected
 from flowactor.simulation.failure import CheckFailed
 
 __all__ = [
@@ -293,9 +293,9 @@ class RepliedOnce:
     """
 
     def __init__(self) -> None:
-        self._replies: Final[dict[tuple[str, int], tuple[int, int, Reply]]] = {}
+        self._replies: Final[dict[tuple[str, int], tuple[int, int, object]]] = {}
 
-    def applied(self, node: int, index: int, replies: Iterable[tuple[str, int, Reply]]) -> None:
+    def applied(self, node: int, index: int, replies: Iterable[tuple[str, int, object]]) -> None:
         """Check the replies to the entry at ``index``, which ``node`` has applied.
 
         Raises:

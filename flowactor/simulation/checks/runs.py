@@ -239,6 +239,8 @@ class RunsChecker:
                 | notices.VariableChanged()
                 | notices.SlotsLeft()
                 | notices.MoveWentOn()
+                | notices.MessageSent()
+                | notices.MessageHandled()
                 | notices.NodeAnnounced()
             ):
                 pass

@@ -13,6 +13,7 @@ from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
 from flowactor.cluster.peers.failure_detector import FailureDetector, monitored_nodes, quiet_ticks
 from flowactor.cluster.peers.wall_clocks import WallClocks
 from flowactor.cluster.protocol.peer_messages import GroupMessage, Heartbeat
+from flowactor.cluster.runs.courier import Courier
 from flowactor.cluster.runs.flight_recorder import FlightRecorder
 from flowactor.cluster.runs.idle_runs import IdleRuns
 from flowactor.cluster.runs.noted_calls import NotedCalls
@@ -162,6 +163,7 @@ class NodeProcess:
         steps = InlineSteps(default_loop=context.app.loop)
         self.steps: Final = StepRunner(self.group, self._observe, steps, self._calls)
         self.instances: Final = self._run_actors()
+        self._courier: Final = Courier(self.group, self._incarnation, self.watch)
         self.instances.open_all()
         self.group.begin()
         self.group.wake()
@@ -209,7 +211,9 @@ class NodeProcess:
             on_failure=self._storage_failed,
             observer=self._observe,
             is_alive=self.vigil.is_alive,
-            is_busy=lambda: self.liveness.is_busy or self.instances.is_busy,
+            is_busy=lambda: (
+                self.liveness.is_busy or self.instances.is_busy or self._courier.is_busy
+            ),
             compaction=context.compaction,
             transfer_rate=context.pace,
             probe=witness,
@@ -327,6 +331,8 @@ class NodeProcess:
         for promise, done in [item for item in self._watched if item[0].done]:
             self._watched.remove((promise, done))
             done(promise)
+        if self.group.mailbox.waiting and not self.touched:  # the courier has gone on
+            self.poke()
 
     def _open_code(self, chance: Random) -> UserCode:
         if not self._context.late_code:
@@ -345,6 +351,7 @@ class NodeProcess:
         self.look_at_runs = True
         self.liveness.applied()
         self.instances.notify(notices)
+        self._courier.notify(notices)
 
     def _go_on(self) -> None:
         """Stop executing if the process was killed. Called after each report to the checkers,
@@ -360,6 +367,7 @@ class NodeProcess:
         self.look_at_runs = True
         self.liveness.tick()
         self.instances.tick()
+        self._courier.tick()
 
     def _leader_changed(self) -> None:
         self.look_at_runs = True

@@ -1,0 +1,59 @@
+"""How a courier reaches other groups: through the router of its node, like a client."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from flowactor.actors import Promise
+from flowactor.cluster.group.nursery import Tasks
+from flowactor.cluster.protocol.requests import Request
+from flowactor.cluster.protocol.validation import Serve
+from flowactor.errors import FlowactorError, Unavailable
+from flowactor.identity import GroupId, SessionId, Slot
+from flowactor.limits import DELIVER_SECONDS
+from flowactor.machine.messages.operations import Deliver, Delivered
+from flowactor.placement import Topology
+
+__all__ = ["RoutedGroups"]
+
+
+class RoutedGroups:
+    """See ``courier.OtherGroups``. All waiting is done in ``tasks``."""
+
+    def __init__(
+        self, tasks: Tasks, topology: Callable[[], Topology], serve: Callable[[], Serve]
+    ) -> None:
+        self._tasks: Final = tasks
+        self._topology: Final = topology
+        self._serve: Final = serve
+
+    def group_of(self, slot: Slot) -> GroupId:
+        """See ``OtherGroups``."""
+        slots = self._topology().slots
+        return slots[slot] if slots else GroupId(0)
+
+    def deliver(self, group: GroupId, operation: Deliver) -> Promise[Delivered]:
+        """See ``OtherGroups``."""
+        promise: Promise[Delivered] = Promise()
+        request = Request(
+            0, int(DELIVER_SECONDS * 1000), SessionId(""), 0, 0, operation, group=group
+        )
+        self._tasks.start_soon(self._ask, request, promise, name=f"deliver to group {group}")
+        return promise
+
+    async def _ask(self, request: Request, promise: Promise[Delivered]) -> None:
+        answer = await self._serve()(request)
+        if isinstance(answer, Delivered):
+            promise.set(answer)
+        else:
+            promise.fail(Unavailable(f"group {request.group} takes no messages: {answer}"))
+
+    def watch(self, promise: Promise[Any], done: Callable[[Promise[Any]], None]) -> None:
+        """See ``courier.Watch``."""
+        self._tasks.start_soon(_watch, promise, done, name="courier")
+
+
+async def _watch(promise: Promise[Any], done: Callable[[Promise[Any]], None]) -> None:
+    with suppress(FlowactorError):
+        await promise.wait()
+    done(promise)

@@ -1,0 +1,42 @@
+"""Exceptions as records."""
+
+from attrs import frozen
+
+from flowactor.codec.records import record, since
+
+__all__ = ["Failure", "Frame"]
+
+
+@record(16)
+@frozen
+class Frame:
+    """A line of code that an exception passed through. ``file`` is relative to the directory on the
+    import path, so it does not depend on where the code is installed. ``text`` is the source line.
+    """
+
+    file: str
+    line: int
+    function: str
+    text: str
+
+
+@record(1)
+@frozen
+class Failure:
+    """An exception as a value (rule *errors_are_values*): the parts that survive replay.
+
+    ``error_type`` is ``module.QualifiedName``. ``details`` is a payload with the exception's
+    fields, or ``b""``. ``notes`` are the texts passed to ``add_note``. ``traceback`` has the
+    outermost frame first. It is stored for people and never compared, because lines move.
+    ``was_handled`` means that the failure occurred while ``cause`` was handled, and is not a
+    consequence that the code declared.
+    """
+
+    error_type: str
+    message: str
+    details: bytes = b""
+    cause: "Failure | None" = None
+    notes: tuple[str, ...] = ()
+    retryable: bool = True
+    traceback: tuple[Frame, ...] = since(3, default=(), eq=False)
+    was_handled: bool = since(3, default=False)

@@ -1,0 +1,152 @@
+"""What one run can ask of another. ``messages.receive`` has the rule for each kind.
+
+Every message has an *answer*: the target's group has accepted or refused it. Some also have a
+*reply*, which comes later as a message of its own: the outcome of a run or of an update.
+"""
+
+import enum
+from hashlib import blake2b
+
+from attrs import frozen
+
+from flowactor.codec.records import encode_plain, record
+from flowactor.identity import RunId, StepKey
+from flowactor.machine.events import Outcome
+
+__all__ = [
+    "Address",
+    "AwaitEnd",
+    "Message",
+    "ParentClose",
+    "SendCancel",
+    "SendReply",
+    "SendSignal",
+    "SendTerminate",
+    "SendUpdate",
+    "StartChild",
+    "Wanted",
+    "describe_message",
+    "id_of_message",
+    "payload_of",
+]
+
+
+@record(504)
+@frozen
+class Address:
+    """The sender of a message, and the key under which its code waits for the reply. ``on_end`` is
+    the handler that gets the reply, if no code waits for it.
+    """
+
+    workflow_id: str
+    run_id: RunId
+    key: StepKey
+    on_end: str = ""
+
+
+class ParentClose(enum.Enum):
+    """What happens to a child that is open when its parent ends."""
+
+    CANCEL = "cancel"
+    TERMINATE = "terminate"
+    ABANDON = "abandon"
+
+
+class Wanted(enum.Enum):
+    """Which answers enter the sender's inbox. Each one costs an activation."""
+
+    NONE = 0
+    REFUSAL = 1
+    ANY = 2
+
+
+@record(505)
+@frozen
+class StartChild:
+    """Start a run, as ``StartRun`` does. Its outcome is the reply. The machine adds ``trace``."""
+
+    workflow_type: str
+    version: int
+    arguments: bytes
+    timeout_ns: int = 0
+    on_parent_close: ParentClose = ParentClose.CANCEL
+    on_end: str = ""
+    trace: str = ""
+
+
+@record(506)
+@frozen
+class SendSignal:
+    name: str
+    arguments: bytes
+
+
+@record(511)
+@frozen
+class SendUpdate:
+    """Its answer is the reply. Without an ``id`` it gets a new one."""
+
+    name: str
+    arguments: bytes
+    id: str = ""
+
+
+@record(507)
+@frozen
+class SendCancel:
+    reason: str
+
+
+@record(508)
+@frozen
+class SendTerminate:
+    reason: str
+
+
+@record(509)
+@frozen
+class AwaitEnd:
+    """Ask for the outcome of a run as the reply."""
+
+
+@record(510)
+@frozen
+class SendReply:
+    """The reply to the message with the same key."""
+
+    outcome: Outcome
+    on_end: str = ""
+
+
+Message = StartChild | SendSignal | SendUpdate | SendCancel | SendTerminate | AwaitEnd | SendReply
+
+
+def id_of_message(sender: RunId, key: StepKey) -> RunId:
+    """The id of what a message creates, such as a child's run. It is the same in every replay."""
+    return RunId(blake2b(encode_plain((sender, key)), digest_size=16).hexdigest())
+
+
+def payload_of(message: Message) -> bytes:
+    """The user's values in a message; empty if it has none."""
+    if isinstance(message, SendReply):
+        return message.outcome.result
+    return message.arguments if isinstance(message, StartChild | SendSignal | SendUpdate) else b""
+
+
+def describe_message(message: Message) -> str:
+    """A message for people. The first word is its kind."""
+    match message:
+        case StartChild():
+            return f"start {message.workflow_type}"
+        case SendSignal():
+            return f"signal {message.name}"
+        case SendUpdate():
+            return f"update {message.name}"
+        case SendCancel():
+            return "cancel"
+        case SendTerminate():
+            return "terminate"
+        case AwaitEnd():
+            return "wait for the result"
+        case SendReply():
+            return f"reply ({message.outcome.status.value})"

@@ -1,0 +1,102 @@
+"""What the leader of a sender's group sends to one other group next. Nothing here is replicated: a
+new leader begins without it and sends everything again.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from flowactor.identity import Slot
+from flowactor.limits import (
+    DELIVER_BYTES_MAX,
+    LOOK_SECONDS,
+    MESSAGE_PATIENCE_SECONDS,
+    MESSAGES_AT_ONCE_MAX,
+    NANOSECONDS,
+    RESEND_SECONDS,
+)
+from flowactor.machine.messages.lanes import EXPIRY_NS
+from flowactor.machine.messages.operations import Delivery, Lane, Posted, Settlement, Stamp
+from flowactor.machine.messages.outbox import Outbox, Waiting
+
+__all__ = ["Route"]
+
+_PATIENCE_NS: Final = MESSAGE_PATIENCE_SECONDS * NANOSECONDS
+_PAUSE_NS_MIN: Final = int(LOOK_SECONDS * NANOSECONDS)
+_PAUSE_NS_MAX: Final = int(RESEND_SECONDS * NANOSECONDS)
+_NO_MOVE: Final = -1
+
+
+class _Pause(NamedTuple):
+    until_ns: int
+    length_ns: int
+
+
+class Route:
+    """The way to one group. Its slots take turns, and a lane that has to wait holds up no other."""
+
+    def __init__(self) -> None:
+        self._stamp = Stamp()
+        self._last_slot = -1
+        self._pauses: dict[Lane, _Pause] = {}
+
+    def is_news(self, stamp: Stamp) -> bool:
+        """True if the stamp should replace the one in use."""
+        is_old = stamp.time_ns - self._stamp.time_ns > EXPIRY_NS // 4
+        return is_old or stamp.served != self._stamp.served
+
+    def use(self, stamp: Stamp) -> None:
+        """Use a new stamp. The caller has passed a read barrier of its own group since it got it.
+        Otherwise it could put a fresh stamp on messages that were settled long ago.
+        """
+        self._stamp = stamp
+        self._pauses.clear()
+
+    def deliveries(
+        self, outbox: Outbox, slots: Sequence[Slot], now_ns: int
+    ) -> tuple[Delivery, ...]:
+        """As much as fits one operation, for targets in ``slots``. ``now_ns`` is log time."""
+        found: list[Delivery] = []
+        count, size = MESSAGES_AT_ONCE_MAX, DELIVER_BYTES_MAX
+        for slot, lane, rows in self._due(outbox, slots, now_ns):
+            move = self._stamp.move_of(slot)
+            # One message is enough to find out whether a refusal still holds.
+            most = 1 if move is None or lane in self._pauses else count
+            messages: list[Posted] = []
+            for number, row in rows.items():
+                if len(messages) >= most or size <= 0:
+                    break
+                if row.send is not None:
+                    messages.append(Posted(number, row.send, now_ns - row.since_ns >= _PATIENCE_NS))
+                    size -= row.size
+            floor = messages[0].number if messages else max(rows) + 1
+            move = _NO_MOVE if move is None else move
+            found.append(Delivery(lane, move, self._stamp.time_ns, floor, tuple(messages)))
+            count -= len(messages) or 1
+            if count <= 0 or size <= 0:
+                self._last_slot = slot
+                break
+        return tuple(found)
+
+    def _due(
+        self, outbox: Outbox, slots: Sequence[Slot], now_ns: int
+    ) -> Iterator[tuple[Slot, Lane, Mapping[int, Waiting]]]:
+        for slot in sorted(slots, key=lambda slot: (slot <= self._last_slot, slot)):
+            for lane, rows in outbox.lanes[slot].items():
+                pause = self._pauses.get(lane)
+                if pause is None or pause.until_ns <= now_ns:
+                    yield slot, lane, rows
+
+    def progress(
+        self, sent: Sequence[Delivery], settlements: Sequence[Settlement], now_ns: int
+    ) -> tuple[Settlement, ...]:
+        """The settlements that are worth an entry. The other lanes pause, longer each time."""
+        by_lane = {settlement.lane: settlement for settlement in settlements}
+        useful: list[Settlement] = []
+        for delivery in sent:
+            settlement, pause = by_lane.get(delivery.lane), self._pauses.pop(delivery.lane, None)
+            if settlement is not None and (settlement.answers or not delivery.messages):
+                useful.append(settlement)
+            else:
+                length_ns = min(2 * pause.length_ns, _PAUSE_NS_MAX) if pause else _PAUSE_NS_MIN
+                self._pauses[delivery.lane] = _Pause(now_ns + length_ns, length_ns)
+        return tuple(useful)

@@ -1,0 +1,124 @@
+"""How messages reach their targets: at once within a group, else by ``Deliver`` and ``Settle``."""
+
+from typing import Final
+
+from flowactor.identity import RunId, slot_of
+from flowactor.limits import MESSAGES_AT_ONCE_MAX
+from flowactor.machine.commands import Send
+from flowactor.machine.events import MessageAnswered
+from flowactor.machine.message_kinds import Address, StartChild, Wanted
+from flowactor.machine.messages.lanes import EXPIRY_NS, Handled
+from flowactor.machine.messages.operations import (
+    Answer,
+    Deliver,
+    Delivered,
+    Delivery,
+    Lane,
+    Posted,
+    Settle,
+    Settlement,
+    Stamp,
+)
+from flowactor.machine.messages.receive import receive
+from flowactor.machine.notices import MessageHandled, MessageSent
+from flowactor.machine.replies import Done, Rejected
+from flowactor.machine.requests.state import MachineState
+from flowactor.machine.slots import Slots, SlotState
+
+__all__ = ["Exchange"]
+
+
+class Exchange:
+    """The rules of one group, as sender and as target."""
+
+    def __init__(self, state: MachineState, slots: Slots) -> None:
+        self._state: Final = state
+        self._live: Final = state.live
+        self._outbox: Final = state.live.outbox
+        self._lanes: Final = state.live.lanes
+        self._slots: Final = slots
+        self._left = 0
+
+    def begin(self) -> None:
+        """Start a log entry."""
+        self._left = MESSAGES_AT_ONCE_MAX
+        self._lanes.sweep(self._live.clock_ns)
+
+    def handle_new(self) -> None:
+        """Handle what the last operation has sent to targets in this group, and what that sends in
+        turn. All other messages become rows.
+        """
+        outbox = self._outbox
+        while outbox.new:
+            lane, number, send = outbox.new.popleft()
+            self._live.notices.append(MessageSent(lane, number, send))
+            answer = None
+            is_here = self._slots.elsewhere(lane.target) is None
+            if is_here and self._left and not outbox.is_waiting(lane):
+                self._left -= 1
+                answer = self._receive(lane, Posted(number, send))
+            if answer is None:
+                outbox.put(lane, number, send, self._live.clock_ns)
+            else:
+                self._tell_sender(lane, send, answer)
+
+    def _receive(self, lane: Lane, posted: Posted) -> Done | Rejected | None:
+        sender = Address(lane.sender, lane.run_id, posted.send.key)
+        answer = receive(self._state, sender, posted.send, late=posted.late)
+        if answer is not None:
+            self._live.notices.append(MessageHandled(lane, posted.number, posted.send, answer))
+        return answer
+
+    # -- the target -------------------------------------------------------------------------------
+
+    def deliver(self, operation: Deliver) -> Delivered:
+        """Handle what is new in each lane. A delivery that is refused changes nothing."""
+        settlements = tuple(filter(None, map(self._deliver, operation.deliveries)))
+        return Delivered(settlements, Stamp(self._live.clock_ns, self._slots.served()))
+
+    def _deliver(self, delivery: Delivery) -> Settlement | None:
+        lane, clock_ns = delivery.lane, self._live.clock_ns
+        placement = self._slots[slot_of(lane.target)]
+        if placement.state is not SlotState.SERVED:
+            return None
+        handled = self._lanes.get(lane)
+        is_fresh = delivery.move == placement.move and clock_ns - delivery.time_ns < EXPIRY_NS
+        if handled is None and delivery.messages and not is_fresh:
+            return None  # it may be older than a lane that was cleaned up
+        last, kept = handled or Handled()
+        answers = [answer for answer in kept if answer.number >= delivery.floor]
+        for posted in delivery.messages:
+            if posted.number > last:
+                answer = self._receive(lane, posted)
+                if answer is None:
+                    break
+                last = posted.number
+                answers.append(Answer(last, answer))
+        if last:
+            self._lanes.put(lane, Handled(last, tuple(answers)), clock_ns)
+        return Settlement(lane, delivery.floor, tuple(answers))
+
+    # -- the sender -------------------------------------------------------------------------------
+
+    def settle(self, operation: Settle) -> Done:
+        """Give each answer to its sender, once, and delete what the target has forgotten."""
+        for settlement in operation.settlements:
+            lane = settlement.lane
+            rows = self._outbox.rows_of(lane)
+            for answer in settlement.answers:
+                row = rows.get(answer.number)
+                if row is not None and row.send is not None:
+                    self._outbox.put(lane, answer.number, None, row.since_ns)
+                    self._tell_sender(lane, row.send, answer.answer)
+            self._outbox.delete_below(lane, settlement.floor)
+        return Done()
+
+    def _tell_sender(self, lane: Lane, send: Send, answer: Done | Rejected) -> None:
+        is_refused = isinstance(answer, Rejected)
+        if is_refused and isinstance(send.message, StartChild):
+            parent = (slot_of(lane.sender), lane.run_id)
+            self._outbox.relations.remove_child(parent, RunId(send.run_id), existed=False)
+        if send.wanted is Wanted.ANY or (is_refused and send.wanted is Wanted.REFUSAL):
+            run = self._state.open_run(lane.sender, lane.run_id)
+            if not isinstance(run, Rejected):
+                self._live.enqueue(run, MessageAnswered(send.key, send.target, answer))

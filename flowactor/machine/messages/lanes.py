@@ -1,0 +1,80 @@
+"""The target's side: what has been handled of each lane, so that a repeated delivery is harmless.
+
+Lanes take no memory. A sweep visits each slot once per ``LANE_EXPIRY_SECONDS`` and deletes the
+lanes that have not been used for that long. It goes on with the entries of the log, so it never
+wakes an idle group.
+"""
+
+from typing import Any, Final, NamedTuple
+
+from flowactor.codec import records
+from flowactor.identity import Slot, slot_of
+from flowactor.limits import LANE_EXPIRY_SECONDS, LANE_SWEEP_SLOTS_MAX, NANOSECONDS, SLOTS
+from flowactor.machine.messages.operations import Answer, Lane
+from flowactor.machine.messages.rows import ChainedRows
+from flowactor.machine.slots import Slots, SlotState
+
+__all__ = ["EXPIRY_NS", "Handled", "Lanes"]
+
+EXPIRY_NS: Final = LANE_EXPIRY_SECONDS * NANOSECONDS
+_SWEEP: Final = ("next",)
+
+
+class Handled(NamedTuple):
+    """The number of a lane's last message, and the answers that its sender may not have yet."""
+
+    last: int = 0
+    answers: tuple[Answer, ...] = ()
+
+
+class Lanes:
+    """The lanes to all targets of a group."""
+
+    def __init__(self, rows: ChainedRows, slots: Slots) -> None:
+        self._rows: Final = rows
+        self._slots: Final = slots
+        self._sweep: tuple[Any, ...] | None = rows.get("lane_sweep", _SWEEP)
+
+    def get(self, lane: Lane) -> Handled | None:
+        values = self._rows.get("lanes", _key(lane))
+        if values is None:
+            return None
+        last, answers, _ = values
+        plain = () if answers is None else records.decode_plain(answers)
+        return Handled(last, tuple(map(records.from_plain, plain)))
+
+    def put(self, lane: Lane, handled: Handled, clock_ns: int) -> None:
+        plain = tuple(map(records.to_plain, handled.answers))
+        answers = records.encode_plain(plain) if plain else None
+        self._rows.put("lanes", _key(lane), self.used((handled.last, answers, 0), clock_ns))
+
+    def used(self, values: tuple[Any, ...], clock_ns: int) -> tuple[Any, ...]:
+        """The values of a row that is used now, or arrives from a group with another clock."""
+        if self._sweep is None:
+            self._set_sweep(0, clock_ns + EXPIRY_NS)
+        return (*values[:-1], clock_ns)
+
+    def sweep(self, clock_ns: int) -> None:
+        """Clean up the slots whose turn has come."""
+        if self._sweep is None or clock_ns < self._sweep[1]:
+            return
+        slot, due_ns = self._sweep[0], max(self._sweep[1], clock_ns - EXPIRY_NS)
+        for _ in range(LANE_SWEEP_SLOTS_MAX):
+            if due_ns <= clock_ns:
+                self._clean(slot, clock_ns)
+                slot, due_ns = (slot + 1) % SLOTS, due_ns + EXPIRY_NS // SLOTS
+        self._set_sweep(slot, due_ns)
+
+    def _clean(self, slot: Slot, clock_ns: int) -> None:
+        if self._slots[slot].state is SlotState.SERVED:
+            for *key, _, answers, used_ns in self._rows.scan("lanes", (slot,)):
+                if answers is None and clock_ns - used_ns >= EXPIRY_NS:
+                    self._rows.put("lanes", tuple(key), None)
+
+    def _set_sweep(self, slot: int, due_ns: int) -> None:
+        self._sweep = (slot, due_ns)
+        self._rows.put("lane_sweep", _SWEEP, self._sweep)
+
+
+def _key(lane: Lane) -> tuple[Any, ...]:
+    return (slot_of(lane.target), lane.target, lane.run_id)

@@ -1,0 +1,130 @@
+"""The operations that carry messages to another group, and their answers back.
+
+Each may arrive late, twice or never. Like a client's request it has a reply, which the proposer
+finds by ``session``: a text that it never uses again. No session is stored.
+"""
+
+from bisect import bisect_right
+from operator import itemgetter
+
+from attrs import frozen
+
+from flowactor.codec.records import record
+from flowactor.identity import RunId, SessionId, Slot
+from flowactor.machine.commands import Send
+from flowactor.machine.level import MESSAGES
+from flowactor.machine.replies import Done, Rejected
+from flowactor.security import Role
+
+__all__ = [
+    "Answer",
+    "Deliver",
+    "Delivered",
+    "Delivery",
+    "Lane",
+    "Posted",
+    "Settle",
+    "Settlement",
+    "Stamp",
+]
+
+
+@record(520)
+@frozen(order=True, cache_hash=True)
+class Lane:
+    """The sender, by workflow id and run id, and the workflow id of the target."""
+
+    sender: str
+    run_id: RunId
+    target: str
+
+
+@record(521)
+@frozen
+class Posted:
+    """A message with its number. If it is ``late``, it is refused instead of waiting for room."""
+
+    number: int
+    send: Send
+    late: bool = False
+
+
+@record(522)
+@frozen
+class Answer:
+    number: int
+    answer: Done | Rejected
+
+
+@record(523)
+@frozen
+class Stamp:
+    """The log time of a group, and the slots that it serves: (first, last, their latest move)."""
+
+    time_ns: int = 0
+    served: tuple[tuple[int, int, int], ...] = ()
+
+    def move_of(self, slot: Slot) -> int | None:
+        """The latest move of a slot; None if the group does not serve it."""
+        after = bisect_right(self.served, slot, key=itemgetter(0))
+        if not after:
+            return None
+        _, last, move = self.served[after - 1]
+        return move if slot <= last else None
+
+
+@record(524)
+@frozen
+class Delivery:
+    """The oldest messages of a lane that have no answer. The sender has the answers of all below
+    ``floor``. ``move`` and ``time_ns`` are from a stamp that is older than this knowledge.
+    """
+
+    lane: Lane
+    move: int
+    time_ns: int
+    floor: int
+    messages: tuple[Posted, ...]
+
+
+@record(525)
+@frozen
+class Settlement:
+    """Answers for a lane. The target has dropped those below ``floor``."""
+
+    lane: Lane
+    floor: int
+    answers: tuple[Answer, ...]
+
+
+@record(526)
+@frozen
+class Deliver:
+    """For the group of the targets. The reply is ``Delivered``."""
+
+    needs = Role.NODE
+    level = MESSAGES
+    sequence = 0
+
+    session: SessionId
+    deliveries: tuple[Delivery, ...]
+
+
+@record(527)
+@frozen
+class Delivered:
+    """A settlement for each delivery that was not refused, and a new stamp."""
+
+    settlements: tuple[Settlement, ...]
+    stamp: Stamp
+
+
+@record(528)
+@frozen
+class Settle:
+    """For the group of the senders."""
+
+    sequence = 0
+
+    session: SessionId
+    settlements: tuple[Settlement, ...]

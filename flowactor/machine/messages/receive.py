@@ -1,0 +1,142 @@
+"""The one rule by which a run gets a message, from its own group or from another.
+
+A message does what a client's request of the same kind does.
+"""
+
+from typing import assert_never
+
+from attrs import evolve
+
+from flowactor.codec import records
+from flowactor.identity import NodeId, RunId, slot_of
+from flowactor.machine.commands import Send
+from flowactor.machine.events import ReplyReceived
+from flowactor.machine.message_kinds import (
+    Address,
+    AwaitEnd,
+    SendCancel,
+    SendReply,
+    SendSignal,
+    SendTerminate,
+    SendUpdate,
+    StartChild,
+    id_of_message,
+)
+from flowactor.machine.messages.outbox import outcome_of
+from flowactor.machine.replies import Done, Ending, Rejected, Reply
+from flowactor.machine.requests import CancelRun, SignalRun, StartRun, TerminateRun, UpdateRun
+from flowactor.machine.requests.state import MachineState
+
+__all__ = ["receive"]
+
+
+def receive(
+    state: MachineState, sender: Address, send: Send, *, late: bool
+) -> Done | Rejected | None:
+    """Handle a message and return its answer. None means that it has to wait, and nothing has
+    changed. A message that is ``late`` never waits.
+    """
+    reply = _apply(state, sender, send)
+    if isinstance(reply, Ending):
+        reply = Rejected("Overloaded", f"{send.target!r} is about to end and accepts no messages")
+    if not isinstance(reply, Rejected):
+        return reply if isinstance(reply, Done) else Done()
+    return None if not late and _may_pass(state, reply) else reply
+
+
+def _may_pass(state: MachineState, refusal: Rejected) -> bool:
+    """True if the reason of a refusal may soon be gone."""
+    if refusal.code == "UnknownWorkflowType":  # the group may be new
+        return any(voter not in state.live.nodes for voter in state.ownership.voters)
+    return refusal.code == "Overloaded"
+
+
+def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
+    match message := send.message:
+        case StartChild():
+            return _start(state, sender, send, message)
+        case SendReply():
+            return _reply(state, sender, send, message)
+        case SendSignal(name, arguments):
+            return SignalRun(send.target, send.run_id, name, arguments).apply(state)
+        case SendUpdate():
+            return _update(state, sender, send, message)
+        case SendCancel(reason):
+            return CancelRun(send.target, send.run_id, reason).apply(state)
+        case SendTerminate(reason):
+            return TerminateRun(send.target, send.run_id, reason).apply(state)
+        case AwaitEnd():
+            return _watch(state, sender, send)
+        case _:
+            assert_never(message)
+
+
+def _start(state: MachineState, parent: Address, send: Send, start: StartChild) -> Reply:
+    other = state.live.find(send.target, "")
+    if other is not None:
+        return Rejected(
+            "AlreadyExists",
+            f"workflow id {send.target!r} belongs to another run"
+            f" ({other.workflow_type} v{other.version}, {other.status.value})",
+        )
+    run_id, origin = RunId(send.run_id), _origin(state, parent)
+    reply = StartRun(
+        send.target,
+        run_id,
+        start.workflow_type,
+        start.version,
+        start.arguments,
+        origin,
+        start.timeout_ns,
+        trace=start.trace,
+    ).apply(state)
+    if not isinstance(reply, Rejected):
+        parent = evolve(parent, on_end=start.on_end) if start.on_end else parent
+        state.live.outbox.relations.set_parent((slot_of(send.target), run_id), parent)
+    return reply
+
+
+def _origin(state: MachineState, parent: Address) -> NodeId:
+    """An only child stays with the owner of its parent. Several are spread over the nodes."""
+    run = state.live.open.get(parent.run_id)
+    if run is None or state.live.outbox.relations.of((run.slot, run.run_id)).children > 1:
+        return NodeId(0)
+    return run.owner
+
+
+def _reply(state: MachineState, sender: Address, send: Send, reply: SendReply) -> Reply:
+    run = state.open_run(send.target, send.run_id)
+    if isinstance(run, Rejected):
+        return run
+    if sender.run_id == id_of_message(run.run_id, send.key):  # it replies to its own start
+        state.live.outbox.relations.remove_child((run.slot, run.run_id), sender.run_id)
+    event = ReplyReceived(send.key, sender.workflow_id, sender.run_id, reply.outcome, reply.on_end)
+    state.live.enqueue(run, event)
+    return Done()
+
+
+def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate) -> Reply:
+    live, update_id = state.live, update.id or id_of_message(caller.run_id, caller.key)
+    reply = UpdateRun(send.target, send.run_id, update_id, update.name, update.arguments).apply(
+        state
+    )
+    run = live.find(send.target, send.run_id)
+    if run is None or not isinstance(reply, Done):
+        return reply
+    answer = None if reply.changed else live.updates.answer_of(run.run_id, update_id)
+    if answer is None:
+        live.updates.add_caller(run.run_id, update_id, records.encode(caller))
+    else:
+        live.outbox.update_answered(run, records.encode(caller), answer)
+    return reply
+
+
+def _watch(state: MachineState, watcher: Address, send: Send) -> Reply:
+    run, outbox = state.live.find(send.target, send.run_id), state.live.outbox
+    if run is None:
+        return Rejected("NotFound", f"there is no workflow {send.target!r}")
+    if run.status.is_open:
+        outbox.relations.add_watcher((slot_of(run.workflow_id), run.run_id), watcher)
+    else:
+        outbox.reply(run, watcher, outcome_of(run))
+    return Done()

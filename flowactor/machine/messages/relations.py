@@ -1,0 +1,109 @@
+"""The relations of a run: its parent, its children, and the runs that wait for its end."""
+
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from flowactor.codec import records
+from flowactor.identity import RunId, Slot
+from flowactor.limits import CHILDREN_SHOWN_MAX
+from flowactor.machine.message_kinds import Address, ParentClose
+from flowactor.machine.messages.rows import ChainedRows
+
+__all__ = ["Child", "Related", "Relations", "RunKey"]
+
+RunKey = tuple[Slot, RunId]
+
+
+class Related(NamedTuple):
+    """A row of ``relations``. A run that has never had to do with another one has none.
+
+    Attributes:
+        sent: the number of its last message, to any target.
+        started: how many children it has asked for.
+        children: how many of them have not ended, as far as it knows.
+        watchers: how many other runs wait for its end.
+        parent: an encoded ``Address``.
+    """
+
+    sent: int = 0
+    started: int = 0
+    children: int = 0
+    watchers: int = 0
+    parent: bytes | None = None
+
+
+class Child(NamedTuple):
+    """A child. ``number`` counts those of its parent from 1; ``policy`` is a ``ParentClose``."""
+
+    run_id: RunId
+    number: int
+    workflow_id: str
+    policy: str
+
+
+_ALONE: Final = Related()
+
+
+class Relations:
+    """The relations of all runs of a group."""
+
+    def __init__(self, rows: ChainedRows) -> None:
+        self._rows: Final = rows
+
+    def of(self, run: RunKey) -> Related:
+        values = self._rows.get("relations", run)
+        return _ALONE if values is None else Related(*values)
+
+    def _put(self, run: RunKey, related: Related) -> None:
+        self._rows.put("relations", run, tuple(related))
+
+    def next_number(self, run: RunKey) -> int:
+        """The number of the run's next message."""
+        related = self.of(run)
+        self._put(run, related._replace(sent=related.sent + 1))
+        return related.sent + 1
+
+    def set_parent(self, run: RunKey, parent: Address) -> None:
+        """Note who has started this new run."""
+        self._put(run, Related(parent=records.encode(parent)))
+
+    def add_child(self, run: RunKey, child: RunId, workflow_id: str, policy: ParentClose) -> None:
+        """Note a child whose start is on its way."""
+        related = self.of(run)
+        number = related.started + 1
+        self._put(run, related._replace(started=number, children=related.children + 1))
+        self._rows.put("children", (*run, child), (number, workflow_id, policy.value))
+
+    def remove_child(self, run: RunKey, child: RunId, *, existed: bool = True) -> None:
+        """The run no longer has to end this child. The latest ones are kept, to be shown."""
+        values = self._rows.get("children", (*run, child))
+        if values is None:
+            return
+        related = self.of(run)
+        self._put(run, related._replace(children=related.children - 1))
+        self._rows.put("children", (*run, child), None)
+        if existed:
+            place = values[0] % CHILDREN_SHOWN_MAX
+            self._rows.put("past_children", (*run, place), (child, *values))
+
+    def children(self, run: RunKey) -> list[Child]:
+        """The children whose end the run has not learned, in the order of their starts."""
+        found = [Child(*row[2:]) for row in self._rows.scan("children", run)]
+        return sorted(found, key=attrgetter("number"))
+
+    def past_children(self, run: RunKey) -> list[Child]:
+        """The latest of its other children, in no order."""
+        return [Child(*row[3:]) for row in self._rows.scan("past_children", run)]
+
+    def add_watcher(self, run: RunKey, watcher: Address) -> None:
+        related = self.of(run)
+        self._put(run, related._replace(watchers=related.watchers + 1))
+        self._rows.put("watchers", (*run, related.watchers), (records.encode(watcher),))
+
+    def take_watchers(self, run: RunKey) -> list[Address]:
+        """Remove and return all who wait for the end of the run, except its parent."""
+        rows = self._rows.scan("watchers", run)
+        for row in rows:
+            self._rows.put("watchers", row[:-1], None)
+        self._put(run, self.of(run)._replace(watchers=0))
+        return [records.decode(row[-1]) for row in rows]

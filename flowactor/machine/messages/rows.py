@@ -1,0 +1,25 @@
+"""Rows that are read when they are needed, and take no memory in between."""
+
+from typing import Any, Final
+
+from flowactor.codec.records import encode_plain
+from flowactor.machine.history import Journal
+from flowactor.machine.row_overlay import RowOverlay
+from flowactor.ports import RowWrite
+
+__all__ = ["ChainedRows"]
+
+
+class ChainedRows:
+    """Each change enters the chain of digests, so replicas can be compared without reading rows."""
+
+    def __init__(self, rows: RowOverlay, journal: Journal) -> None:
+        self.get: Final = rows.get
+        self.scan: Final = rows.scan
+        self._rows: Final = rows
+        self._journal: Final = journal
+
+    def put(self, table: str, key: tuple[Any, ...], values: tuple[Any, ...] | None) -> None:
+        """Write a row; None deletes it."""
+        self._rows.add((RowWrite(table, key, values),))
+        self._journal.fold(encode_plain((table, *key, *(values or ()))))

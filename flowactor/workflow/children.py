@@ -1,0 +1,144 @@
+"""Children: runs that another run starts, and that end with it unless it says otherwise."""
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Literal, TypedDict, TypeVar, TypeVarTuple, Unpack, overload
+
+from flowactor.errors import InvalidInput, WorkflowMisuse
+from flowactor.limits import REQUEST_NUMBER_MAX
+from flowactor.machine.message_kinds import (
+    ParentClose,
+    SendCancel,
+    StartChild,
+    Wanted,
+    id_of_message,
+)
+from flowactor.workflow.cancellation import Cancelled
+from flowactor.workflow.context import inside
+from flowactor.workflow.definition import definition_of
+from flowactor.workflow.forgotten_awaits import must_await
+from flowactor.workflow.handles import RunHandle, result_of
+from flowactor.workflow.mail import Sent
+from flowactor.workflow.messages import Encoded, answer_to, encoded, reply_to, sender
+from flowactor.workflow.names import checked_name
+from flowactor.workflow.scopes import Span, timeout_ns
+
+__all__ = ["ChildOptions", "execute_child", "start_child"]
+
+R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
+
+
+class ChildOptions(TypedDict, total=False):
+    """How a child is started.
+
+    Attributes:
+        id: its workflow id. By default one is made that is the same in every replay.
+        version: by default that of the class, or for a name the newest one.
+        timeout: it is ended as timed out after so many seconds.
+        on_parent_close: what happens to it if its parent ends first; by default ``"cancel"``.
+    """
+
+    id: str | None
+    version: int
+    timeout: Span | None
+    on_parent_close: Literal["cancel", "terminate", "abandon"]
+
+
+@overload
+async def start_child(
+    workflow: Callable[[Any, *Ts], Coroutine[Any, Any, R]],
+    /,
+    *args: *Ts,
+    **options: Unpack[ChildOptions],
+) -> RunHandle[R]: ...
+@overload
+async def start_child(
+    workflow: type[object] | str, /, *args: object, **options: Unpack[ChildOptions]
+) -> RunHandle[Any]: ...
+@must_await  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
+async def start_child(workflow: Any, /, *args: Any, **options: Any) -> RunHandle[Any]:
+    """Start a run that belongs to this one, exactly once. Returns when it exists. For the options
+    see ``ChildOptions``.
+
+    Raises:
+        InvalidInput: an argument or an option is wrong.
+        AlreadyExists: another run has this id.
+        UnknownWorkflowType: no node has registered the type.
+    """
+    handle: RunHandle[Any] = await _child("start_child", workflow, args, options, to_end=False)
+    return handle
+
+
+@overload
+async def execute_child(
+    workflow: Callable[[Any, *Ts], Coroutine[Any, Any, R]],
+    /,
+    *args: *Ts,
+    **options: Unpack[ChildOptions],
+) -> R: ...
+@overload
+async def execute_child(
+    workflow: type[object] | str, /, *args: object, **options: Unpack[ChildOptions]
+) -> Any: ...
+@must_await  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
+async def execute_child(workflow: Any, /, *args: Any, **options: Any) -> Any:
+    """``start_child``, then ``RunHandle.result``; it raises like both. Cancelling the wait cancels
+    the child, unless ``on_parent_close`` is ``"abandon"``.
+    """
+    return await _child("execute_child", workflow, args, options, to_end=True)
+
+
+async def _child(
+    what: str, workflow: Any, args: tuple[Any, ...], options: dict[str, Any], *, to_end: bool
+) -> Any:
+    if not inside():
+        raise WorkflowMisuse(f"fa.{what} works only in workflow code: use client.start")
+    scheduler, task = await sender(what)
+    call, start = _start_of(what, workflow, args, options)
+    mail, given = scheduler.mail, options.get("id")
+    key = mail.key(task, f"start {call.name}")
+    run_id = id_of_message(scheduler.info.run_id, key)
+    name = (
+        f"{call.name:.200}-{run_id:.20}" if given is None else checked_name(given, "child (its id)")
+    )
+    sent, to = Sent(call.signature, has_reply=True), (name, run_id)
+    await mail.send(task, key, to, start, sent, Wanted.REFUSAL if to_end else Wanted.ANY)
+    try:
+        if to_end:
+            return result_of(await reply_to(sent), call.returns)
+        await answer_to(sent)
+    except Cancelled:
+        # The code has no handle with which it could cancel the child.
+        if start.on_parent_close is not ParentClose.ABANDON:
+            cancel = SendCancel(f"its parent {scheduler.info.workflow_id!r} has stopped waiting")
+            mail.emit(task, mail.key(task, "cancel"), to, cancel, Wanted.NONE)
+        raise
+    return RunHandle(name, run_id, call.returns, sent)
+
+
+def _start_of(
+    what: str, workflow: Any, args: tuple[Any, ...], options: dict[str, Any]
+) -> tuple[Encoded, StartChild]:
+    known = ChildOptions.__annotations__
+    if unknown := [name for name in options if name not in known]:
+        raise InvalidInput(
+            f"{what} has no option {unknown[0]!r}; it has: {', '.join(known)}. Pass the arguments"
+            " of the child by position"
+        )
+    policy, version = options.get("on_parent_close", "cancel"), options.get("version", 0)
+    if policy not in ("cancel", "terminate", "abandon"):
+        raise InvalidInput(
+            f"on_parent_close is {policy!r}, it must be 'cancel', 'terminate' or 'abandon'"
+        )
+    if type(version) is not int or not 0 <= version <= REQUEST_NUMBER_MAX:
+        raise InvalidInput(f"version is {version!r}, it must be a whole number from 1 up")
+    if isinstance(workflow, str):
+        call = encoded(checked_name(workflow, "workflow type"), None, args)
+    else:
+        definition = definition_of(workflow)
+        call, version = (
+            encoded(definition.name, definition.run, args),
+            version or definition.version,
+        )
+    limit_ns = timeout_ns(options.get("timeout"))
+    return call, StartChild(call.name, version, call.arguments, limit_ns, ParentClose(policy))

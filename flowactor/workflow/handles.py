@@ -1,0 +1,198 @@
+"""``RunHandle``: another run, as workflow code sees it."""
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, Generic, TypeVar, TypeVarTuple, overload
+
+from flowactor.codec import payloads
+from flowactor.codec.truncation import shortened
+from flowactor.errors import (
+    InvalidInput,
+    RunError,
+    WorkflowCancelled,
+    WorkflowFailed,
+    WorkflowMisuse,
+    WorkflowTerminated,
+    WorkflowTimedOut,
+)
+from flowactor.limits import TEXT_BYTES_MAX
+from flowactor.machine.commands import AnswerUpdate
+from flowactor.machine.events import ReplyReceived
+from flowactor.machine.message_kinds import (
+    AwaitEnd,
+    SendCancel,
+    SendSignal,
+    SendTerminate,
+    SendUpdate,
+)
+from flowactor.machine.replies import Rejected, RunStatus
+from flowactor.workflow import updates
+from flowactor.workflow.context import inside
+from flowactor.workflow.definition import HandlerKind, definition_of
+from flowactor.workflow.failures import decode_failure, summary
+from flowactor.workflow.forgotten_awaits import must_await
+from flowactor.workflow.mail import Sent
+from flowactor.workflow.messages import answer_to, encoded_call, reply_to, send, sender
+from flowactor.workflow.names import checked_name
+
+__all__ = ["RunHandle", "get_handle", "result_of"]
+
+R = TypeVar("R")
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+_ENDS: Final[dict[RunStatus, tuple[type[RunError], str]]] = {
+    RunStatus.FAILED: (WorkflowFailed, "failed"),
+    RunStatus.CANCELLED: (WorkflowCancelled, "was cancelled"),
+    RunStatus.TERMINATED: (WorkflowTerminated, "was terminated"),
+    RunStatus.TIMED_OUT: (WorkflowTimedOut, "timed out"),
+}
+
+
+class RunHandle(Generic[R]):
+    """Another run. Each call is a message that it gets exactly once, after all that this run has
+    sent to it before. Cancelling a call ends the wait; a message that was sent still arrives.
+
+    Attributes:
+        id: the workflow id.
+        run_id: the run; empty means the current run of the workflow id.
+    """
+
+    def __init__(
+        self, workflow_id: str, run_id: str, result_type: Any, start: Sent | None = None
+    ) -> None:
+        self.id: Final = workflow_id
+        self.run_id: Final = run_id
+        self._to: Final = (workflow_id, run_id)
+        self._result_type: Final = result_type
+        self._start: Final = start
+
+    def __repr__(self) -> str:
+        return f"<RunHandle {self.id!r} run {self.run_id or 'current'}>"
+
+    @overload
+    async def signal(
+        self, signal: Callable[[Any, *Ts], Coroutine[Any, Any, None] | None], /, *args: *Ts
+    ) -> None: ...
+    @overload
+    async def signal(self, signal: str, /, *args: object) -> None: ...
+    @must_await  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
+    async def signal(self, signal: Any, /, *args: Any) -> None:
+        """Send a signal, given as a method or by name. Returns when it is in the run's inbox.
+
+        Raises:
+            InvalidInput: an argument has the wrong type; the message contains its path.
+            NotFound, AlreadyClosed: the run does not exist, or has ended.
+            Overloaded: its inbox was full for a minute.
+        """
+        await sender("signal")
+        call = encoded_call(HandlerKind.SIGNAL, signal, args)
+        await answer_to(await send(self._to, SendSignal(call.name, call.arguments), call.signature))
+
+    @overload
+    async def update(
+        self,
+        update: Callable[[Any, *Ts], Coroutine[Any, Any, T]],
+        /,
+        *args: *Ts,
+        id: str | None = None,
+    ) -> T: ...
+    @overload
+    async def update(
+        self, update: Callable[[Any, *Ts], T], /, *args: *Ts, id: str | None = None
+    ) -> T: ...
+    @overload
+    async def update(self, update: str, /, *args: object, id: str | None = None) -> Any: ...
+    @must_await  # type: ignore[misc]  # as for signal
+    async def update(self, update: Any, /, *args: Any, id: str | None = None) -> Any:  # noqa: A002
+        """Call an update and wait for its result. Calls with the same ``id``, from any run or
+        client, take effect once. Raises like ``signal``, and:
+
+        Raises:
+            UpdateFailed: the validator or the handler raised the ``__cause__``, or the run ended
+                before the handler.
+        """
+        await sender("update")
+        call = encoded_call(HandlerKind.UPDATE, update, args)
+        given = "" if id is None else checked_name(id, "call (its id)")
+        message = SendUpdate(call.name, call.arguments, given)
+        end = (
+            await reply_to(await send(self._to, message, call.signature, has_reply=True))
+        ).outcome
+        answer = AnswerUpdate(given, end.result, end.failure, end.refused)
+        return updates.result_of(answer, call.name, call.returns)
+
+    @must_await
+    async def cancel(self, reason: str = "") -> bool:
+        """Request the cancellation of the run. Returns False if it was requested before.
+
+        Raises:
+            NotFound, AlreadyClosed: the run does not exist, or has ended.
+        """
+        return (await answer_to(await send(self._to, SendCancel(_checked(reason))))).changed
+
+    @must_await
+    async def terminate(self, reason: str = "") -> bool:
+        """End the run without running any more of its code. Raises like ``cancel``."""
+        return (await answer_to(await send(self._to, SendTerminate(_checked(reason))))).changed
+
+    @must_await
+    async def result(self) -> R:
+        """Wait for the end of the run and return its result. Cancelling this leaves the run alone.
+
+        Raises:
+            WorkflowFailed, WorkflowCancelled, WorkflowTerminated, WorkflowTimedOut: it ended in
+                this way. ``workflow_id`` is its id, ``__cause__`` the error that it raised.
+            NotFound: the run does not exist.
+        """
+        scheduler, _ = await sender("result")
+        if self.id == scheduler.info.workflow_id:
+            raise WorkflowMisuse(f"{self.id!r} waits for its own result, so it could never end")
+        # A loop with a time limit asks once, not once per turn.
+        ends = scheduler.mail.ends
+        sent = self._start or ends.get(self._to)
+        if sent is None or isinstance(sent.answer, Rejected):
+            sent = ends[self._to] = await send(self._to, AwaitEnd(), has_reply=True)
+        try:
+            result: R = result_of(await reply_to(sent), self._result_type)
+        finally:
+            if sent.reply is not None or isinstance(sent.answer, Rejected):
+                ends.pop(self._to, None)
+        return result
+
+
+def _checked(reason: object) -> str:
+    if not isinstance(reason, str):
+        raise InvalidInput(f"reason is {reason!r:.80}, it must be a text")
+    return shortened(reason, TEXT_BYTES_MAX)
+
+
+def result_of(end: ReplyReceived, result_type: Any) -> Any:
+    """Return the result of another run, or raise how it ended."""
+    outcome, name = end.outcome, f"run {end.workflow_id!r}"
+    if outcome.status is RunStatus.COMPLETED:
+        return payloads.decode_payload(outcome.result, result_type, f"result of {name}")
+    kind, verb = _ENDS[outcome.status]
+    why = outcome.reason if outcome.failure is None else summary(outcome.failure)
+    error = kind(f"{name} {verb}: {why}" if why else f"{name} {verb}")
+    error.workflow_id = end.workflow_id
+    raise error from None if outcome.failure is None else decode_failure(outcome.failure)
+
+
+@overload
+def get_handle(id: str, *, run_id: str = "") -> RunHandle[Any]: ...
+@overload
+def get_handle(
+    id: str, *, run_id: str = "", workflow: Callable[..., Coroutine[Any, Any, R]]
+) -> RunHandle[R]: ...
+def get_handle(id: str, *, run_id: str = "", workflow: Any = None) -> RunHandle[Any]:  # noqa: A002
+    """In workflow code: the handle of any other run. Creating it sends nothing. With ``workflow``,
+    such as ``ProcessOrder.run``, the result has its type.
+
+    Raises:
+        InvalidInput: ``id`` is no text, or ``workflow`` no workflow.
+    """
+    if not inside():
+        raise WorkflowMisuse("fa.get_handle works only in workflow code: use client.get_handle")
+    returns = Any if workflow is None else definition_of(workflow).run.returns
+    run_id = checked_name(run_id, "run") if run_id else ""
+    return RunHandle(checked_name(id, "run (its id)"), run_id, returns)
