@@ -63,7 +63,7 @@ HANDSHAKES_MAX: Final = 256
 """Unfinished TLS handshakes of one node. A new one ends the oldest, which has had the time of 255
 others: so whoever connects and says nothing does not keep others out.
 """
-CERTIFICATE_LOOK_SECONDS: Final = 10.0
+CERTIFICATE_LOOK_SECONDS: Final = 2.0
 """How often a node looks for changed files of certificates and tokens."""
 CERTIFICATE_WARNING_SECONDS: Final = 21 * 86_400.0
 """A certificate is reported from three weeks before its end."""

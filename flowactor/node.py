@@ -64,7 +64,14 @@ from flowactor.errors import Refused, StorageError, StorageFull, StorageRefused
 from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.limits import LOOK_SECONDS, RESEND_SECONDS, TICK_SECONDS
 from flowactor.metrics import NodeMetrics
-from flowactor.node_config import NodeConfig, World, open_inspector, open_sink, open_world
+from flowactor.node_config import (
+    NodeConfig,
+    World,
+    open_inspector,
+    open_sink,
+    open_tokens,
+    open_world,
+)
 from flowactor.node_identity import identify_node
 from flowactor.observability.events import (
     NodeStarted,
@@ -73,7 +80,6 @@ from flowactor.observability.events import (
 )
 from flowactor.placement import MANAGEMENT_GROUP, NodeState, Topology
 from flowactor.ports import Connection, Disk
-from flowactor.security import TokenFile
 from flowactor.steps import StepExecutor, open_steps
 from flowactor.storage import (
     OUTDATED,
@@ -116,7 +122,7 @@ class Node:
         self.metrics: Final = NodeMetrics(world.clock if world else SystemClock(), config.data)
         self._observe: Final = open_sink(config, world, self.metrics.observe)
         self._world: Final = open_world(config, world, self._observe)
-        self._tokens: Final = None if config.tokens is None else TokenFile(config.tokens)
+        self._tokens: Final = open_tokens(config, self._observe)
         self._embedded: Final = embedded
         self._resources: Final = Resources()
         self._has_resources = False
@@ -209,6 +215,7 @@ class Node:
         """Begin no more steps. Return when those that run have ended, and their outcomes are
         recorded, so that no other node executes them again.
         """
+        self.metrics.is_stopping = True
         await self.steps.slots.drain()
         await trio.sleep(LOOK_SECONDS)  # the actors of the runs get the last outcomes
         while any(  # noqa: ASYNC110  # log entries of all groups settle it
@@ -336,6 +343,7 @@ class Node:
             serve=router.request,
             observer=self._observe,
             tokens=self._tokens,
+            audits_all=self.config.audit is not None,
         )
         self.metrics.attach(membership, replicas, links, acceptor, self.steps, self._code, home)
         self._ready.set(acceptor)

@@ -35,12 +35,15 @@ from flowactor.limits import (
 )
 from flowactor.metrics.system import disk_readings
 from flowactor.observability import EventSink, Observer, ignore
+from flowactor.observability.audit_file import AuditFile
+from flowactor.observability.events import CertificateProblem
 from flowactor.ports import Clock, Disk, Entropy, Transport
 from flowactor.raft import RaftConfig
+from flowactor.security import TokenFile
 from flowactor.storage import DirectoryDisk
 from flowactor.transport import WebSocketTransport, open_tls
 
-__all__ = ["NodeConfig", "World", "open_inspector", "open_sink", "open_world"]
+__all__ = ["NodeConfig", "World", "open_inspector", "open_sink", "open_tokens", "open_world"]
 
 
 @frozen(kw_only=True)
@@ -61,6 +64,7 @@ class NodeConfig:
         tls_optional: also accept connections without TLS, and open them to nodes without it: while
             a cluster changes to TLS.
         tokens: file of tokens, each of which stands for a role (``flowactor cert token``).
+        audit: file that gets a line of JSON for each change and refusal of a remote client.
         owner_lease_seconds: how long a silent node keeps its runs.
         slots: how many step bodies run at once on this node. A step may take several slots.
         idle_runs: how many idle runs stay in memory on this node. Others are replayed when
@@ -69,8 +73,8 @@ class NodeConfig:
             interrupted.
         code_cpu_seconds: the same in processor time.
         web: ``HOST:PORT`` of the dashboard; None serves none. Port 0 picks a free port.
-        metrics: ``HOST:PORT`` of ``/metrics``, ``/health`` and ``/ready`` alone, which any machine
-            may reach. The dashboard has them, too.
+        metrics: ``HOST:PORT`` of ``/metrics``, ``/health`` and ``/ready`` alone, without TLS or a
+            login. The dashboard has them, too.
         on_event: called with each event of the node, in order (see
             ``flowactor.observability``).
 
@@ -87,6 +91,7 @@ class NodeConfig:
     tls: Path | None = None
     tls_optional: bool = False
     tokens: Path | None = None
+    audit: Path | None = None
     owner_lease_seconds: float = OWNER_LEASE_SECONDS
     on_event: Observer = ignore
     slots: int = STEPS_RUNNING_MAX
@@ -118,6 +123,11 @@ class NodeConfig:
             raise ConfigurationError(
                 f"the dashboard has no login, so it listens on a loopback address only, such as"
                 f" 127.0.0.1:7480; it cannot be {self.web!r}"
+            )
+        if self.metrics and not (is_encrypted or self.insecure or is_loopback(self.metrics)):
+            raise ConfigurationError(
+                f"without TLS a node listens on loopback only, so its metrics cannot be at"
+                f" {self.metrics}: use certificates (--tls), or accept the risk with --insecure"
             )
         if self.tls_optional and self.tls is None:
             raise ConfigurationError("tls_optional needs certificates: set tls (--tls)")
@@ -182,9 +192,21 @@ class World:
 def open_sink(config: NodeConfig, world: World | None, count: Observer) -> EventSink:
     """Where the events and spans of a node go. Spans have random ids, so a seeded node has none."""
     has_spans = world is None or isinstance(world.entropy, SystemEntropy)
+    audit = None if config.audit is None else AuditFile(config.audit, SystemClock().now_ns)
     return EventSink(
-        config.on_event, is_simulated=world is not None, count=count, has_spans=has_spans
+        config.on_event,
+        is_simulated=world is not None,
+        count=count,
+        has_spans=has_spans,
+        audit=audit,
     )
+
+
+def open_tokens(config: NodeConfig, observe: Observer) -> TokenFile | None:
+    """The tokens of a node. Later damage to their file is reported."""
+    if config.tokens is None:
+        return None
+    return TokenFile(Path(config.tokens), lambda problem: observe(CertificateProblem(problem)))
 
 
 def open_world(config: NodeConfig, world: World | None, observe: Observer) -> World:
@@ -194,7 +216,7 @@ def open_world(config: NodeConfig, world: World | None, observe: Observer) -> Wo
         ConfigurationError: the certificates cannot be used.
     """
     if config.tls is not None:
-        tls = open_tls(config.tls, accepts_plain=config.tls_optional)
+        tls = open_tls(Path(config.tls), accepts_plain=config.tls_optional, is_node=True)
         return evolve(world or World(), transport=WebSocketTransport(observe=observe, tls=tls))
     return world or World(transport=WebSocketTransport(observe=observe))
 

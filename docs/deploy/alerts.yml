@@ -87,3 +87,9 @@ groups:
         annotations:
           summary: "{{ $labels.event }} in the log of {{ $labels.instance }}"
           description: "docs/operations.md says what the event means."
+      - alert: FlowactorCertificateExpires
+        expr: flowactor_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          description: "Run flowactor cert renew, and copy the files. The node needs no restart."

@@ -201,9 +201,18 @@ def _refuse_overwriting(directory: Path) -> None:
 @cert.command()
 @click.argument("directories", nargs=-1, required=True, type=click.Path(path_type=Path))
 @authority_option
+@click.option(
+    "--from",
+    "former",
+    type=click.Path(path_type=Path, file_okay=False),
+    metavar="DIR",
+    help="The authority that made them, if --authority replaces it.",
+)
 @days_option
 @json_option
-def renew(directories: tuple[Path, ...], authority: Path, days: int, as_json: bool) -> None:
+def renew(
+    directories: tuple[Path, ...], authority: Path, former: Path | None, days: int, as_json: bool
+) -> None:
     """Replace the certificates in DIRECTORIES by new ones with the same rights.
 
     Nodes use the new ones without a restart. The old ones stay valid until they expire.
@@ -214,8 +223,12 @@ def renew(directories: tuple[Path, ...], authority: Path, days: int, as_json: bo
 
         signer, now_ns = _open(authority), SystemClock().now_ns()
         for directory in directories:
+            _open(former or authority).check_renewable(directory)
+        for directory in directories:
             old, hosts = read_certificate(directory)
-            made = signer.issue(directory, old.account, days=days, now_ns=now_ns, hosts=hosts)
+            made = signer.issue(
+                directory, old.account, days=days, now_ns=now_ns, hosts=hosts, renews=old.serial
+            )
             _show(output, directory, made, now_ns)
 
     _run(as_json, body)
@@ -237,27 +250,58 @@ def show(directories: tuple[Path, ...], as_json: bool) -> None:
 
 
 @cert.command()
-@directory_argument
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False), required=False)
+@click.option("--name", default="", help="Revoke all certificates with this name instead.")
 @authority_option
 @json_option
-def revoke(directory: Path, authority: Path, as_json: bool) -> None:
-    """Revoke the certificate in DIRECTORY.
+def revoke(directory: Path | None, name: str, authority: Path, as_json: bool) -> None:
+    """Revoke the certificate in DIRECTORY, with all its renewals.
 
-    Adds it to the file 'revoked' of the authority. Copy that file to the --tls directory of each
+    Adds them to the file 'revoked' of the authority. Copy that file to the --tls directory of each
     node.
     """
+    if (directory is None) == (not name):
+        raise click.UsageError("give either a DIRECTORY or --name")
 
     def body(output: Output) -> None:
         from flowactor.security.authority import read_certificate
 
-        certificate = read_certificate(directory)[0]
         signer = _open(authority)
-        signer.revoke(certificate, SystemClock().now_ns())
+        if directory is None:
+            who, serials = name, signer.serials_of(name)
+        else:
+            certificate = read_certificate(directory)[0]
+            who, serials = certificate.account.name, signer.renewals_of(certificate.serial)
+        if not serials:
+            raise ConfigurationError(f"{authority}/issued lists no certificate of {name!r}")
+        signer.revoke(serials, who, SystemClock().now_ns())
         path = str(signer.directory / "revoked")
         if output.as_json:
-            output.json_line({"serial": certificate.serial, "list": path})
+            output.json_line({"serials": serials, "list": path})
         else:
-            output.text(f"{certificate.account.name} is revoked: copy {path} to all nodes")
+            output.text(f"{who} is revoked: copy {path} to all nodes")
+
+    _run(as_json, body)
+
+
+@cert.command()
+@directory_argument
+@json_option
+def browser(directory: Path, as_json: bool) -> None:
+    """Export the certificate in DIRECTORY for a browser.
+
+    Writes DIRECTORY/browser.p12, and prints its password.
+    """
+
+    def body(output: Output) -> None:
+        from flowactor.security.authority import write_for_browser
+
+        password = SystemEntropy().token_hex(12)
+        path = write_for_browser(directory, password)
+        if output.as_json:
+            output.json_line({"file": str(path), "password": password})
+        else:
+            output.text(f"import {path} with the password {password}")
 
     _run(as_json, body)
 

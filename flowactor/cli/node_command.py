@@ -33,7 +33,6 @@ from flowactor.cli.options import (
     check_addresses,
     json_option,
     run_to_exit,
-    tls_option,
 )
 from flowactor.cli.output import Output
 from flowactor.client.connect import parse_addresses
@@ -102,7 +101,14 @@ Example:
     help="Address at which others reach this node, if it is not --listen.",
 )
 @click.option("--leave", is_flag=True, help="When stopped, first leave the cluster permanently.")
-@tls_option
+@click.option(
+    "--tls",
+    type=click.Path(path_type=Path, file_okay=False),
+    envvar="FLOWACTOR_TLS",
+    show_envvar=True,
+    metavar="DIR",
+    help="Certificate of this node, made with 'cert node'. Others then need one, too.",
+)
 @click.option(
     "--tls-optional",
     is_flag=True,
@@ -113,6 +119,12 @@ Example:
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
     help="Tokens that clients may present, made with 'cert token'.",
+)
+@click.option(
+    "--audit",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="Append each change and refusal of a client to this file, as JSON lines.",
 )
 @click.option(
     "--insecure",
@@ -169,11 +181,9 @@ def node(
     insecure: bool,
     web: str | None,
     metrics: str | None,
-    tls: Path | None,
-    tls_optional: bool,
-    tokens: Path | None,
     log_level: str,
     as_json: bool,
+    **security: Any,
 ) -> None:
     """Run a node until Ctrl-C or SIGTERM.
 
@@ -203,13 +213,11 @@ def node(
                 peers=parse_addresses(peers) if peers else (),
                 advertise=advertise,
                 insecure=insecure,
-                tls=tls,
-                tls_optional=tls_optional,
-                tokens=tokens,
                 slots=slots,
                 idle_runs=idle_runs,
                 web=web,
                 metrics=metrics,
+                **security,
             )
             app = load_app(app_path)
         keep_logging(handler, level)

@@ -19,10 +19,10 @@ from flowactor.cluster.protocol.validation import Serve, readable_at
 from flowactor.cluster.runs.group_service import rejection_of
 from flowactor.errors import Refused
 from flowactor.identity import NodeId
-from flowactor.observability.events import ForeignCluster, Observer
+from flowactor.observability.events import AccountRefused, ForeignCluster, Observer
 from flowactor.placement import Topology
 from flowactor.ports import Connection
-from flowactor.security import Account, Role, TokenFile
+from flowactor.security import EVERYTHING, Account, Role, TokenFile
 from flowactor.transport import CLIENT, PEER, Hello, OtherCluster, facts_of, greet, level_of
 
 __all__ = ["ConnectionAcceptor"]
@@ -39,6 +39,7 @@ class ConnectionAcceptor:
         serve: answers requests.
         observer: receives an event if a node of another cluster connects, and those of ``Access``.
         tokens: the tokens that clients may present.
+        audits_all: also report the changes of clients without a certificate or token.
 
     Attributes:
         clients: the number of clients that are connected.
@@ -54,7 +55,9 @@ class ConnectionAcceptor:
         serve: Serve,
         observer: Observer,
         tokens: TokenFile | None = None,
+        audits_all: bool = False,
     ) -> None:
+        self._anonymous: Final = EVERYTHING if audits_all else None
         self._tokens: Final = tokens
         self._hello: Final = hello
         self._links: Final = links
@@ -73,7 +76,7 @@ class ConnectionAcceptor:
         """
         hello = self._hello()
         certified: Account | None = getattr(connection, "account", None)
-        refusal = partial(self._refusal_for, certified)
+        refusal = partial(self._refusal_for, connection.remote, certified)
         try:
             theirs = await greet(connection, hello, refusal, gone=self._gone)
         except OtherCluster as error:
@@ -88,21 +91,26 @@ class ConnectionAcceptor:
             serve = readable_at(level, self._serve)
             if "token" in facts_of(theirs):
                 serve = partial(self._serve_token, connection.remote, theirs, serve)
-            elif certified is not None:
-                serve = Access(certified, serve, self._observer, connection.remote).request
+            elif account := certified or self._anonymous:
+                serve = Access(account, serve, self._observer, connection.remote).request
             self.clients += 1
             try:
                 await serve_client(connection, serve, self._observer, level)
             finally:
                 self.clients -= 1
 
-    def _refusal_for(self, certified: Account | None, theirs: Hello) -> str | None:
+    def _refusal_for(self, remote: str, certified: Account | None, theirs: Hello) -> str | None:
         if theirs.role == CLIENT:
-            is_known = "token" not in facts_of(theirs) or self._token_of(theirs)
-            return None if is_known else "this node does not know the token"
-        if certified is not None and certified.role is not Role.NODE:
-            return f"the certificate of {certified.name} is that of a client, not of a node"
-        return self._links.refusal_for(theirs)
+            if "token" not in facts_of(theirs) or self._token_of(theirs):
+                return None
+            reason = "this node does not know the token"
+        elif certified is not None and certified.role is not Role.NODE:
+            reason = f"the certificate of {certified.name} is that of a client, not of a node"
+        else:
+            return self._links.refusal_for(theirs)
+        name, role = (certified.name, certified.role.value) if certified else (EVERYTHING.name, "")
+        self._observer(AccountRefused(name, role, remote, "connect", "", reason))
+        return reason
 
     async def _serve_token(
         self, remote: str, theirs: Hello, serve: Serve, request: Request

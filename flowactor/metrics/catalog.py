@@ -53,6 +53,7 @@ _ALL: Final = (
     _gauge("flowactor_disk_size_bytes", "Size of that disk."),
     _gauge("flowactor_peer_connected", "1 if there is a connection to the node.", "peer"),
     _gauge("flowactor_client_connections", "Clients connected to this node."),
+    _gauge("flowactor_certificate_expiry_timestamp_seconds", "When the node's certificate ends."),
     _counter("flowactor_problems_total", "Warnings and errors in the log.", "event"),
     _gauge("process_resident_memory_bytes", "Memory of the process."),
     _counter("process_cpu_seconds_total", "Processor time of the process."),

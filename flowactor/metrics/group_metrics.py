@@ -148,7 +148,11 @@ class GroupMetrics:
         elif kind is notices.RunOpened or kind is notices.RunArrived:
             run = self._find(run_id)
             workflow_type = self._types[run_id] = "" if run is None else run.workflow_type
+            if workflow_type not in self.open:  # else increase() would miss the first failure
+                self._totals.closed.add(workflow_type, RunStatus.FAILED.value, amount=0)
             self.open[workflow_type] += 1
+            if run is not None and run.status is RunStatus.PARKED:
+                self.parked.add(run_id)
             if is_new and kind is notices.RunOpened and self._counts(run):
                 self._totals.started.add(workflow_type)
         else:

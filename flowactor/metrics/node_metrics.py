@@ -7,6 +7,7 @@ happens in the thread that asks for it.
 import sys
 from collections import Counter as Multiset
 from collections.abc import Iterator, Mapping
+from functools import cache
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final
@@ -35,6 +36,7 @@ from flowactor.metrics.system import disk_readings, process_readings
 from flowactor.observability.event_log import EVENT_LEVELS
 from flowactor.observability.events import (
     AttemptFailed,
+    CertificateChanged,
     ObservedEvent,
     RunFailed,
     SnapshotFailed,
@@ -77,6 +79,9 @@ class NodeMetrics:
     Args:
         clock: that of the node.
         data: its directory.
+
+    Attributes:
+        is_stopping: the node waits for its last steps, so it is not ready.
     """
 
     def __init__(self, clock: Clock, data: Path) -> None:
@@ -93,6 +98,8 @@ class NodeMetrics:
             self._problems.add(kind.__name__, amount=0)
         for name in _SNAPSHOTS.values():
             self._snapshots.add(name, amount=0)
+        self.is_stopping = False
+        self._expiry: Sample = {}
         self._parts: _Parts | None = None
 
     # -- what the node calls ----------------------------------------------------------------------
@@ -102,6 +109,8 @@ class NodeMetrics:
         kind = type(event)
         if kind in _PROBLEMS:
             self._problems.add(kind.__name__)
+        if type(event) is CertificateChanged:
+            self._expiry = {(): event.expires_ns / NANOSECONDS}
         if name := _SNAPSHOTS.get(kind):
             self._snapshots.add(name)
             if isinstance(event, SnapshotSent):
@@ -150,6 +159,10 @@ class NodeMetrics:
         process = () if "\nprocess_" in others else process_readings()
         for name, value in (*process, *disk_readings(self._data)):
             numbers[name] = {(): value}
+        numbers["flowactor_certificate_expiry_timestamp_seconds"] = self._expiry
+        if self._parts is not None:
+            identity = self._parts.identity
+            numbers["flowactor_info"] = {(_version(), identity.cluster, str(identity.node)): 1}
         histograms = self._histograms()
         lines: list[str] = []
         for name, metric in CATALOG.items():
@@ -200,7 +213,6 @@ class NodeMetrics:
             "flowactor_log_written_bytes_total": parts.replicas.writer.statistics().bytes,
         }
         readings: dict[str, dict[tuple[str, ...], float]] = {
-            "flowactor_info": {(version("flowactor"), identity.cluster, str(identity.node)): 1},
             "flowactor_peer_connected": {
                 (str(peer),): int(parts.links.connected(peer)) for peer in parts.links.members()
             },
@@ -236,6 +248,11 @@ def _run_readings(
     yield "flowactor_timer_delay_seconds", (), delay_ns / NANOSECONDS
     for workflow_type, count in types.items():
         yield "flowactor_runs_open", (workflow_type,), count
+
+
+@cache
+def _version() -> str:
+    return version("flowactor")  # reads files
 
 
 def _metrics_of_the_program() -> str:

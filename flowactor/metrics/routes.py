@@ -53,6 +53,8 @@ def routes(node: MeasuredNode) -> tuple[Route, ...]:
         return await _judged(node.client, must_be_ready=False)
 
     async def ready(_: Request) -> Response:
+        if node.metrics.is_stopping:
+            return JSONResponse({"ready": False, "error": "the node is stopping"}, 503)
         return await _judged(node.client, must_be_ready=True)
 
     return Route("/metrics", metrics), Route("/health", health), Route("/ready", ready)

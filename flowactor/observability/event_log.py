@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from flowactor.limits import OUTPUT_FLUSH_SECONDS
+from flowactor.observability.audit_file import AuditFile
 from flowactor.observability.background import BackgroundQueue
 from flowactor.observability.events import (
     AccountActed,
@@ -95,8 +96,8 @@ def event_text(event: ObservedEvent) -> str:
 
 
 class EventSink:
-    """Where all events of a node go: the log, unless the node is simulated, ``count`` and
-    ``on_event``.
+    """Where all events of a node go: the log, unless the node is simulated, ``audit``, ``count``
+    and ``on_event``.
 
     Attributes:
         call: calls a function with an event, at once or later, where ``on_event`` may run.
@@ -110,10 +111,12 @@ class EventSink:
         is_simulated: bool,
         count: Observer = ignore,
         has_spans: bool = False,
+        audit: AuditFile | None = None,
     ) -> None:
         self.on_event: Observer = on_event
         self.call: Callable[[Observer, ObservedEvent], object] = _call
         self._count: Final = count
+        self._audit: Final = audit
         self._log: Final = None if is_simulated else EventLog()
         self.spans: Final = SpanRecorder() if has_spans else None
         self._apart: Final = BackgroundQueue("flowactor events", self._tell, _warn_unheard)
@@ -125,6 +128,8 @@ class EventSink:
     def __call__(self, event: ObservedEvent) -> None:
         if self._log is not None:
             self._log(event)
+        if self._audit is not None:
+            self._audit(event)
         self._count(event)
         if self.on_event is not ignore:
             self.call(self._tell, event)
@@ -138,11 +143,9 @@ class EventSink:
 
     def close(self) -> None:
         """See ``BackgroundQueue.close``."""
-        self._apart.close()
-        if self._log is not None:
-            self._log.close()
-        if self.spans is not None:
-            self.spans.close()
+        for part in (self._audit, self._apart, self._log, self.spans):
+            if part is not None:
+                part.close()
 
 
 def _call(function: Observer, event: ObservedEvent) -> None:

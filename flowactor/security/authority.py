@@ -5,11 +5,10 @@ uses certificates without it.
 """
 
 import ipaddress
-import os
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from attrs import frozen
 
@@ -22,40 +21,34 @@ from flowactor.security.certificates import (
     KEY_FILE,
     REVOKED_FILE,
     Certificate,
+    read_revoked,
     uris_of,
 )
+from flowactor.security.files import write_file
 
 try:
     from cryptography import x509
+    from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.serialization import pkcs12
     from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 except ImportError as missing:
     raise ConfigurationError(
         'making certificates needs the package cryptography: pip install "flowactor[tls]"'
     ) from missing
 
-__all__ = ["Authority", "read_certificate", "write_file"]
+__all__ = ["Authority", "read_certificate", "write_for_browser"]
 
 T = TypeVar("T")
 
 AUTHORITY_KEY_FILE: Final = "ca.key"
+ISSUED_FILE: Final = "issued"
+"""A line for each certificate: its serial number, that of the original of a renewal, its name."""
+BROWSER_FILE: Final = "browser.p12"
 LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 CLOCK_SKEW: Final = timedelta(minutes=5)
 """Certificates are valid from a little before now, for machines whose clock is behind."""
-
-
-def write_file(path: Path, data: bytes, *, is_secret: bool = False) -> None:
-    """Write a file so that a reader sees all of it or the one before. Only its owner can read a
-    secret, from the first byte on.
-    """
-    path.parent.mkdir(parents=True, exist_ok=True)
-    temporary = path.with_name(path.name + ".new")
-    temporary.unlink(missing_ok=True)
-    mode = 0o600 if is_secret else 0o644
-    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-        file.write(data)
-    temporary.replace(path)
 
 
 def read_certificate(directory: Path) -> tuple[Certificate, tuple[str, ...]]:
@@ -81,6 +74,27 @@ def read_certificate(directory: Path) -> tuple[Certificate, tuple[str, ...]]:
     hosts = others.get_values_for_type(x509.DNSName)
     addresses = others.get_values_for_type(x509.IPAddress)
     return Certificate.parse(facts), (*hosts, *map(str, addresses))
+
+
+def write_for_browser(directory: Path, password: str) -> Path:
+    """Write the certificate and key of a directory as PKCS #12, and return the path."""
+    name = read_certificate(directory)[0].account.name
+    certificate = _load(directory / CERTIFICATE_FILE, x509.load_pem_x509_certificate)
+    key: Any = _load(directory / KEY_FILE, _parse_key)
+    sealed = serialization.BestAvailableEncryption(password.encode())
+    data = pkcs12.serialize_key_and_certificates(name.encode(), key, certificate, None, sealed)
+    write_file(directory / BROWSER_FILE, data, is_secret=True)
+    return directory / BROWSER_FILE
+
+
+def _parse_key(data: bytes) -> object:
+    return serialization.load_pem_private_key(data, None)
+
+
+def _content(path: Path) -> bytes:
+    """The lines of a file that may be missing, with an end after the last one."""
+    data = _load(path, bytes).strip() if path.exists() else b""
+    return data + b"\n" if data else b""
 
 
 def _load(path: Path, load: Callable[[bytes], T]) -> T:
@@ -145,10 +159,7 @@ class Authority:
                 f" {directory}`"
             )
         certificate = _load(directory / AUTHORITY_FILE, x509.load_pem_x509_certificate)
-        key = _load(
-            directory / AUTHORITY_KEY_FILE,
-            lambda data: serialization.load_pem_private_key(data, None),
-        )
+        key = _load(directory / AUTHORITY_KEY_FILE, _parse_key)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ConfigurationError(f"{directory} has a key that `flowactor cert` did not make")
         return cls(directory, certificate, key)
@@ -161,6 +172,7 @@ class Authority:
         days: int,
         now_ns: int,
         hosts: Iterable[str] = (),
+        renews: str = "",
     ) -> Certificate:
         """Make a key and a certificate for an account, in a directory of its own. Replaces those
         that are there.
@@ -171,6 +183,7 @@ class Authority:
             days: how long it is valid, but not longer than the authority.
             now_ns: the time.
             hosts: host names and IP addresses at which browsers reach the node.
+            renews: the serial number of the certificate that it replaces.
         """
         if directory.resolve() == self.directory.resolve():
             raise ConfigurationError(
@@ -195,25 +208,77 @@ class Authority:
             .add_extension(signer, critical=False)
             .sign(self.key, hashes.SHA256())
         )
+        self._note_issued(f"{certificate.serial_number:x}", renews, account.name)
+        self._pass_on_trust(directory)
         write_file(directory / KEY_FILE, _pem_of(key), is_secret=True)
         write_file(directory / CERTIFICATE_FILE, _encode(certificate))
-        write_file(directory / AUTHORITY_FILE, _encode(self.certificate))
-        if (self.directory / REVOKED_FILE).exists():
-            write_file(directory / REVOKED_FILE, (self.directory / REVOKED_FILE).read_bytes())
         return read_certificate(directory)[0]
 
-    def revoke(self, certificate: Certificate, now_ns: int) -> bytes:
-        """Add a certificate to the list of revoked ones, and return the list. Each node needs it.
-        Certificates that are made later come with it.
+    def _pass_on_trust(self, directory: Path) -> None:
+        """Add this authority and its revocations to a directory. Those of others stay."""
+        trusted, own = _content(directory / AUTHORITY_FILE), _encode(self.certificate)
+        if own not in trusted:
+            write_file(directory / AUTHORITY_FILE, trusted + own)
+        if lines := _content(directory / REVOKED_FILE) + _content(self.directory / REVOKED_FILE):
+            unique = dict.fromkeys(lines.splitlines(keepends=True))
+            write_file(directory / REVOKED_FILE, b"".join(unique))
+
+    def check_renewable(self, directory: Path) -> None:
+        """Check that this authority stands behind the rights in a certificate.
+
+        Raises:
+            ConfigurationError: it did not sign the certificate, or has revoked it.
         """
-        path = self.directory / REVOKED_FILE
-        before = path.read_bytes() if path.exists() else b""
-        day = _time(now_ns).date().isoformat()
-        name = " ".join(certificate.account.name.split())
-        line = f"{certificate.serial}  {name}, revoked on {day}\n".encode()
-        if certificate.serial.encode() not in before.split():
-            write_file(path, before + line)
-        return path.read_bytes()
+        found = _load(directory / CERTIFICATE_FILE, x509.load_pem_x509_certificate)
+        try:
+            found.verify_directly_issued_by(self.certificate)
+        except (ValueError, TypeError, InvalidSignature) as error:
+            raise ConfigurationError(
+                f"the certificate in {directory} was not made by the authority {self.directory}:"
+                " name the one that made it with --authority, or with --from to replace it"
+            ) from error
+        if f"{found.serial_number:x}" in read_revoked(self.directory)[0]:
+            raise ConfigurationError(
+                f"the certificate in {directory} was revoked: make a new one in an empty directory"
+            )
+
+    def renewals_of(self, serial: str) -> list[str]:
+        """A serial number, and those of its earlier and later renewals."""
+        first = self._first_of(serial)
+        return sorted({serial, first, *(own for own, its, _ in self._issued() if its == first)})
+
+    def serials_of(self, name: str) -> list[str]:
+        """The serial numbers of all certificates that were made for a name."""
+        return [serial for serial, _, known in self._issued() if known == _one_line(name)]
+
+    def revoke(self, serials: Iterable[str], name: str, now_ns: int) -> None:
+        """Add certificates to the list of revoked ones. Each node needs it. Certificates that are
+        made later come with it.
+        """
+        path, known = self.directory / REVOKED_FILE, read_revoked(self.directory)[0]
+        note = f"{_one_line(name)}, revoked on {_time(now_ns).date().isoformat()}"
+        lines = "".join(f"{serial}  {note}\n" for serial in serials if serial not in known)
+        write_file(path, _content(path) + lines.encode())
+
+    def _issued(self) -> list[list[str]]:
+        lines = _content(self.directory / ISSUED_FILE).decode(errors="replace").splitlines()
+        return [[*line.split(" ", 2), "", ""][:3] for line in lines]
+
+    def _first_of(self, serial: str) -> str:
+        return next((first for own, first, _ in self._issued() if own == serial), serial)
+
+    def _note_issued(self, serial: str, renews: str, name: str) -> None:
+        path = self.directory / ISSUED_FILE
+        line = f"{serial} {self._first_of(renews or serial)} {_one_line(name)}\n"
+        try:
+            with path.open("ab") as file:  # several commands may run at once
+                file.write(line.encode())
+        except OSError as error:
+            raise ConfigurationError(f"{path} cannot be written: {error.strerror}") from error
+
+
+def _one_line(name: str) -> str:
+    return " ".join(name.split())
 
 
 def _time(now_ns: int) -> datetime:

@@ -13,6 +13,7 @@ A certificate states its role and workflow types as URIs, ``flowactor:role:opera
 ``flowactor:type:ProcessOrder``, and its name as its common name.
 """
 
+import re
 import ssl
 from contextlib import suppress
 from pathlib import Path
@@ -24,6 +25,7 @@ from attrs import frozen
 from flowactor.errors import ConfigurationError, FlowactorError, Refused
 from flowactor.limits import CERTIFICATE_WARNING_SECONDS, NANOSECONDS
 from flowactor.security.accounts import Account, Role
+from flowactor.security.files import FileState, file_state
 
 __all__ = [
     "AUTHORITY_FILE",
@@ -32,6 +34,7 @@ __all__ = [
     "REVOKED_FILE",
     "Certificate",
     "Credentials",
+    "read_revoked",
     "uris_of",
 ]
 
@@ -42,8 +45,6 @@ REVOKED_FILE: Final = "revoked"
 _FILES: Final = (AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, REVOKED_FILE)
 _ROLE: Final = "flowactor:role:"
 _TYPE: Final = "flowactor:type:"
-
-_State = tuple[tuple[int, int, int], ...]
 
 
 def uris_of(account: Account) -> list[str]:
@@ -105,12 +106,14 @@ class Certificate:
 class Credentials:
     """The certificate, key and trusted authorities in a directory.
 
-    ``refresh`` reads changed files again; connections from then on use them.
+    ``refresh`` reads changed files again; connections from then on use them. With ``is_node``,
+    only the certificate of a node is accepted.
 
     Attributes:
         own: the certificate in the directory.
         server, client: contexts for accepted and for opened connections. Both sides must present a
             certificate of a trusted authority, and speak TLS 1.3.
+        generation: rises when an authority is no longer trusted. Older connections must end.
 
     Raises:
         ConfigurationError: a file is missing, damaged or expired, or they do not belong together.
@@ -120,34 +123,54 @@ class Credentials:
     server: ssl.SSLContext
     client: ssl.SSLContext
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, is_node: bool = False) -> None:
         self.directory: Final = directory
+        self.generation = 0
+        self._is_node: Final = is_node
         self._revoked: frozenset[str] = frozenset()
-        self._state: _State = ()
+        self._trusted: frozenset[bytes] = frozenset()
+        self._state: tuple[FileState, ...] = ()
         self.refresh()
 
     def refresh(self) -> bool:
-        """Read the files if they have changed since. Returns whether they have. If the new ones
-        cannot be used, those of before stay in use.
+        """Read the files if they have changed since. Returns whether they have. If a new
+        certificate cannot be used, the old one stays in use, and the next call tries again.
+        Revocations count in any case.
 
         Raises:
             ConfigurationError: as above.
         """
-        state = tuple(map(_state_of, (self.directory / name for name in _FILES)))
+        state = tuple(file_state(self.directory / name) for name in _FILES)
         if state == self._state:
             return False
-        self._state = state  # a wrong file is reported once
+        revoked, problem = read_revoked(self.directory)
+        self._revoked = revoked | self._revoked if problem else revoked
         try:
-            server = self._context(ssl.PROTOCOL_TLS_SERVER)
-            client = self._context(ssl.PROTOCOL_TLS_CLIENT)
-            own = _present(server, self._context(ssl.PROTOCOL_TLS_CLIENT, verifies=False))
-            revoked = self._read_revoked()
+            self._load()
         except OSError as error:
             raise ConfigurationError(f"{self.directory}: {_explain(error)}") from error
         except FlowactorError as error:
             raise ConfigurationError(f"{self.directory}: {error}") from error
-        self.own, self.server, self.client, self._revoked = own, server, client, revoked
+        if problem:
+            raise ConfigurationError(problem)
+        self._state = state
         return True
+
+    def _load(self) -> None:
+        server = self._context(ssl.PROTOCOL_TLS_SERVER)
+        client = self._context(ssl.PROTOCOL_TLS_CLIENT)
+        own = _present(server, self._context(ssl.PROTOCOL_TLS_CLIENT, verifies=False))
+        if self._is_node:
+            if own.account.role is not Role.NODE:
+                raise ConfigurationError(
+                    f"the certificate of {own.account.name} is that of a client: make one for the"
+                    " node with `flowactor cert node`"
+                )
+            _present(server, client)  # it must be good for a server, too
+        trusted = frozenset(server.get_ca_certs(binary_form=True))
+        self.own, self.server, self.client = own, server, client
+        self.generation += not trusted >= self._trusted
+        self._trusted = trusted
 
     def check_peer(self, tls: ssl.SSLObject | Any, *, is_node: bool) -> Certificate:
         """The certificate of the other side after a handshake.
@@ -193,23 +216,30 @@ class Credentials:
             )
         return path
 
-    def _read_revoked(self) -> frozenset[str]:
-        path = self.directory / REVOKED_FILE
-        lines = path.read_text("utf-8").splitlines() if path.exists() else []
-        return frozenset(_serial(line.split()[0]) for line in lines if line.strip())
-
 
 def _serial(digits: str) -> str:
     """A serial number as it is written here. Some tools write leading zeros, or colons."""
     return digits.lower().replace(":", "").lstrip("0")
 
 
-def _state_of(path: Path) -> tuple[int, int, int]:
+def read_revoked(directory: Path) -> tuple[frozenset[str], str]:
+    """The serial numbers in the file ``revoked``, and what is wrong with its other lines.
+
+    Raises:
+        ConfigurationError: it cannot be read.
+    """
+    path, serials, problem = directory / REVOKED_FILE, set(), ""
     try:
-        stat = path.stat()
-    except OSError:
-        return (0, 0, 0)
-    return (stat.st_mtime_ns, stat.st_size, stat.st_ino)
+        lines = path.read_text("utf-8-sig", "replace").splitlines() if path.exists() else []
+    except OSError as error:
+        raise ConfigurationError(_explain(error)) from error
+    for number, line in enumerate(lines, 1):
+        first = [*line.split(), "#"][0]
+        if re.fullmatch(r"[0-9A-Fa-f:]+", first):
+            serials.add(_serial(first))
+        elif not first.startswith("#"):
+            problem = f"{path}:{number} must begin with a serial number in hexadecimal digits"
+    return frozenset(serials), problem
 
 
 def _present(server: ssl.SSLContext, client: ssl.SSLContext) -> Certificate:
@@ -238,4 +268,4 @@ def _explain(error: OSError) -> str:
     if isinstance(error, ssl.SSLError):
         reason = (error.reason or "no certificate or key").lower().replace("_", " ")
         return f"the files cannot be used together: {reason}"
-    return f"{error.filename} cannot be read: {error.strerror}"
+    return f"{error.filename or 'a file'} cannot be read: {error.strerror}"

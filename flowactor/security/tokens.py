@@ -11,6 +11,7 @@ hash, however fast the hash is. To take a token back, delete its line.
 import hmac
 import json
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -20,6 +21,7 @@ from attrs import frozen
 
 from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.security.accounts import Account, Role
+from flowactor.security.files import FileState, file_state
 
 __all__ = ["TokenFile", "Tokens", "add_token", "new_token"]
 
@@ -64,7 +66,7 @@ class Tokens:
             "types": list(account.types),
             "sha256": _digest(token),
         }
-        return json.dumps(value, ensure_ascii=False) + "\n"
+        return json.dumps(value) + "\n"
 
     def find(self, token: str) -> Account | None:
         """The account of a token, or None. Takes equally long for every wrong token."""
@@ -87,7 +89,7 @@ def _parse_line(line: str, where: str) -> tuple[str, Account]:
         raise ConfigurationError(
             f"{where}: name and role must be texts, and sha256 must be 64 hexadecimal digits"
         )
-    if not _are_texts(types or []):
+    if not _are_texts(value.get("types", [])):
         raise ConfigurationError(f"{where}: types must be a list of workflow types")
     try:
         account = Account(name, Role.parse(role), tuple(types or ()))
@@ -107,40 +109,57 @@ def _are_texts(value: object) -> bool:
 
 
 class TokenFile:
-    """The tokens in a file, which is read again when it has changed.
+    """The tokens in a file, which is read again when it has changed. For any thread.
+
+    Only a correct line gives rights. So a mistake in one line neither locks out the others, nor
+    keeps a token alive whose line was deleted.
+
+    Args:
+        report: called by ``find`` with what is wrong with the file, once for each change of it.
 
     Raises:
         ConfigurationError: the file cannot be read or has a wrong line.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, report: Callable[[str], None] = lambda _: None) -> None:
         self.path: Final = path
-        self._state = (0, 0, 0)
-        self._tokens = Tokens()
+        self._report: Final = report
+        self._read: tuple[FileState | None, Tokens] = (None, Tokens())
+        self._problem = ""
         self.refresh()
 
     def refresh(self) -> None:
-        """Read the file if it has changed since. If that fails, the tokens stay as they were.
+        """Read the file if it has changed since.
 
         Raises:
-            ConfigurationError: as above.
+            ConfigurationError: as above. The correct lines count all the same.
         """
+        state = file_state(self.path)
+        if state == self._read[0]:
+            return
         try:
-            stat = self.path.stat()
-            state = (stat.st_mtime_ns, stat.st_size, stat.st_ino)
-            if state != self._state:
-                self._tokens = Tokens.parse(self.path.read_text("utf-8"), str(self.path))
-                self._state = state
-        except (OSError, UnicodeError) as error:
+            text = self.path.read_text("utf-8", "replace")
+        except OSError as error:
+            self._read = (None, Tokens())
             raise ConfigurationError(
-                f"the tokens in {self.path} cannot be read: {error}"
+                f"the tokens in {self.path} cannot be read: {error.strerror}"
             ) from error
+        known = []
+        for line in text.splitlines():
+            with suppress(ConfigurationError):
+                known.append(_parse_line(line, ""))
+        self._read, self._problem = (state, Tokens(tuple(known))), ""
+        Tokens.parse(text, str(self.path))
 
     def find(self, token: str) -> Account | None:
-        """The account of a token, or None. A changed file counts at once, unless it is damaged."""
-        with suppress(ConfigurationError):
+        """The account of a token, or None. A changed file counts at once."""
+        try:
             self.refresh()
-        return self._tokens.find(token)
+        except ConfigurationError as error:
+            if str(error) != self._problem:
+                self._problem = str(error)
+                self._report(self._problem)
+        return self._read[1].find(token)
 
 
 def add_token(path: Path, line: str) -> None:

@@ -121,7 +121,7 @@ class _HeadStream(trio.abc.Stream):
         if self._is_client and not self._seen:
             return Unavailable(
                 f"{remote} hung up during the handshake: if it uses TLS, connect with a certificate"
-                " (tls=, --tls)"
+                " (tls=, --tls) that is not revoked"
             )
         kind = Unavailable if self._seen else NothingSaid
         return kind(f"{remote} hung up during the handshake")

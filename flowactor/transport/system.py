@@ -101,10 +101,10 @@ def _limit_silence(sock: trio.socket.SocketType) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, _DROP_TIME_OF_MACOS, SILENCE_SECONDS)
 
 
-def open_tls(directory: Path, *, accepts_plain: bool = False) -> Tls:
+def open_tls(directory: Path, *, accepts_plain: bool = False, is_node: bool = False) -> Tls:
     """TLS with the certificate in a directory, on the clock of this machine.
 
     Raises:
         ConfigurationError: the certificate cannot be used.
     """
-    return Tls(Credentials(directory), time.time_ns, accepts_plain=accepts_plain)
+    return Tls(Credentials(directory, is_node=is_node), time.time_ns, accepts_plain=accepts_plain)

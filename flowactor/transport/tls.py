@@ -8,6 +8,7 @@ of a connection tells which it is.
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -36,8 +37,8 @@ WARNING_SECONDS: Final = 86_400.0
 class TlsStream(trio.abc.Stream):
     """An encrypted stream. One task may send while another receives.
 
-    ``trio.SSLStream`` does the same at 2 to 3 times the cost, because it supports more: older
-    protocols, where receiving may need sending (``docs/design/transport.md`` has the figures).
+    Unlike ``trio.SSLStream`` it needs no locks, because in TLS 1.3 receiving never waits for
+    sending. It breaks in both directions when the other side is no longer trusted.
 
     Attributes:
         certificate: that of the other side, after the handshake.
@@ -56,6 +57,7 @@ class TlsStream(trio.abc.Stream):
         received: bytes = b"",
     ) -> None:
         self.alert = ""
+        self._has_ended = False
         self._stream: Final = stream
         self._incoming: Final = ssl.MemoryBIO()
         self._outgoing: Final = ssl.MemoryBIO()
@@ -77,9 +79,8 @@ class TlsStream(trio.abc.Stream):
             except ssl.SSLWantReadError:
                 is_done = False
             finally:
-                refusal = self._outgoing.read()
-                if refusal:
-                    await self._stream.send_all(refusal)
+                if written := self._outgoing.read():  # also the alert of a refusal
+                    await self._stream.send_all(written)
             if is_done:
                 return
             data = await self._stream.receive_some(RECEIVE_BYTES_MIN)
@@ -90,32 +91,41 @@ class TlsStream(trio.abc.Stream):
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """See ``trio.abc.SendStream``."""
         left = memoryview(data)
-        while left:  # one record each time
-            left = left[self.tls.write(left) :]
+        self._check_trust()
+        try:
+            while left:  # one record each time
+                left = left[self.tls.write(left) :]
+        except ssl.SSLError as error:
+            raise trio.BrokenResourceError(_reason(error)) from error
         await self._stream.send_all(self._outgoing.read())
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """See ``trio.abc.ReceiveStream``. The stream breaks when the other side's certificate has
-        expired or was revoked.
-        """
+        """See ``trio.abc.ReceiveStream``."""
         size = max_bytes or RECEIVE_BYTES_MAX
-        while not (data := self._decrypt(size)):
+        while not (data := self._decrypt(size)) and not self._has_ended:
             received = await self._stream.receive_some(size)
             if not received:
                 return b""
-            if self._is_over(self.certificate):
-                raise trio.BrokenResourceError("the certificate of the other side is over")
+            self._check_trust()
             self._incoming.write(received)
         return data
+
+    def _check_trust(self) -> None:
+        if self._is_over(self.certificate):
+            raise trio.BrokenResourceError("the certificate of the other side is no longer valid")
 
     def _decrypt(self, size: int) -> bytes:
         """All records that have arrived, up to ``size`` bytes."""
         records = []
         try:
-            while size > 0 and (record := self.tls.read(size)):
+            # Asking first is much cheaper than the exception of a read that finds nothing.
+            while size > 0 and (self._incoming.pending or self.tls.pending()):
+                if not (record := self.tls.read(size)):
+                    self._has_ended = True
+                    break
                 records.append(record)
                 size -= len(record)
-        except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
+        except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
             self.alert = _reason(error)
@@ -140,9 +150,9 @@ class FirstBytes(trio.abc.Stream):
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """Return the first bytes, then those of the stream."""
-        if data := self._received:
-            self._received = b""
+        if data := self._received[:max_bytes]:
             await trio.lowlevel.checkpoint()
+            self._received = self._received[len(data) :]
             return data
         return bytes(await self._stream.receive_some(max_bytes))
 
@@ -184,6 +194,7 @@ class Tls:
         self._now_ns: Final = now_ns
         self._handshakes: Final[dict[trio.CancelScope, None]] = {}
         self._warned_ns = 0
+        self._is_watched = False
 
     async def offer(self, stream: trio.abc.Stream, remote: str) -> TlsStream:
         """Perform the client's side of the handshake.
@@ -192,7 +203,10 @@ class Tls:
             Refused: the other side is no node of this cluster.
             ssl.SSLError, trio.BrokenResourceError: it does not speak TLS (``speaks_plain``).
         """
-        tls = self._wrap(stream, self.credentials.client, is_server=False)
+        if not self._is_watched:
+            with suppress(ConfigurationError):  # it is being renewed; the old one may still do
+                self.credentials.refresh()
+        tls = self._wrap(stream, is_server=False)
         try:
             await tls.do_handshake()
         except ssl.SSLError as error:
@@ -215,7 +229,9 @@ class Tls:
         with trio.CancelScope() as scope:
             self._handshakes[scope] = None
             if len(self._handshakes) > HANDSHAKES_MAX:
-                next(iter(self._handshakes)).cancel()
+                oldest = next(iter(self._handshakes))
+                del self._handshakes[oldest]
+                oldest.cancel()
             try:
                 return await self._accept(stream, remote)
             finally:
@@ -231,7 +247,7 @@ class Tls:
         try:
             if self.accepts_plain and not first.startswith(HANDSHAKE):
                 return FirstBytes(stream, first)
-            tls = self._wrap(stream, self.credentials.server, is_server=True, received=first)
+            tls = self._wrap(stream, is_server=True, received=first)
             await tls.do_handshake()
             tls.certificate = self.credentials.check_peer(tls.tls, is_node=False)
         except ssl.SSLError as error:
@@ -243,29 +259,34 @@ class Tls:
         return tls
 
     def _wrap(
-        self,
-        stream: trio.abc.Stream,
-        context: ssl.SSLContext,
-        *,
-        is_server: bool,
-        received: bytes = b"",
+        self, stream: trio.abc.Stream, *, is_server: bool, received: bytes = b""
     ) -> TlsStream:
-        return TlsStream(
-            stream, context, is_server=is_server, is_over=self._is_over, received=received
-        )
+        is_over = partial(self._is_over, self.credentials.generation)  # before the context is read
+        context = self.credentials.server if is_server else self.credentials.client
+        return TlsStream(stream, context, is_server=is_server, is_over=is_over, received=received)
 
-    def _is_over(self, certificate: Certificate) -> bool:
-        return certificate.expires_ns <= self._now_ns() or self.credentials.is_revoked(certificate)
+    def _is_over(self, generation: int, certificate: Certificate) -> bool:
+        return (
+            generation != self.credentials.generation
+            or certificate.expires_ns <= self._now_ns()
+            or self.credentials.is_revoked(certificate)
+        )
 
     async def keep_fresh(self, observe: Observer) -> None:
         """Use changed certificates, and report those that end soon. Never returns."""
+        self._is_watched = True
+        reported, problem = None, ""
         while True:
             try:
-                if await trio.to_thread.run_sync(self.credentials.refresh):
-                    own = self.credentials.own
-                    observe(CertificateChanged(own.account.name, own.expires_ns))
+                await trio.to_thread.run_sync(self.credentials.refresh)
+                problem = ""
             except ConfigurationError as error:
-                observe(CertificateProblem(f"{error}; the certificates of before stay in use"))
+                if str(error) != problem:
+                    problem = str(error)
+                    observe(CertificateProblem(f"{error}; the last good files stay in use"))
+            if self.credentials.own != reported:
+                reported = self.credentials.own
+                observe(CertificateChanged(reported.account.name, reported.expires_ns))
             now_ns = self._now_ns()
             warning = self.credentials.own.expiry_warning(now_ns)
             if warning and now_ns - self._warned_ns >= WARNING_SECONDS * NANOSECONDS:

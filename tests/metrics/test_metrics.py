@@ -4,6 +4,7 @@ import asyncio
 
 import httpx
 import prometheus_client
+import pytest
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -99,6 +100,23 @@ async def test_sums_over_the_nodes_are_right(tmp_path, autojump_clock):
             ready, health = await http.get("/ready"), await http.get("/health")
         assert (ready.status_code, health.status_code) == (503, 200)
         assert 1 in ready.json()["waiting_groups"]
+
+
+async def test_a_node_that_drains_is_not_ready(tmp_path, autojump_clock):
+    """A load balancer sends new clients elsewhere, and no probe restarts the node."""
+    async with cluster(tmp_path, fa.App([]), 1) as group:
+        site = httpx.ASGITransport(fa.metrics.asgi(group.node(1)))
+        async with httpx.AsyncClient(transport=site, base_url="http://node") as http:
+            assert (await http.get("/ready")).status_code == 200
+            await group.node(1).drain()
+            assert (await http.get("/ready")).status_code == 503
+            assert (await http.get("/health")).status_code == 200
+
+
+def test_without_tls_metrics_stay_on_loopback(tmp_path):
+    """As all other addresses of the node do."""
+    with pytest.raises(fa.ConfigurationError, match="its metrics cannot be at"):
+        fa.NodeConfig(data=tmp_path, metrics="0.0.0.0:7481").check()
 
 
 def assert_replicates(nodes: Scrapes, leader: int) -> None:

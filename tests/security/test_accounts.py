@@ -57,10 +57,15 @@ def test_a_file_of_tokens_holds_no_secret(tmp_path):
     path.write_text(Tokens.line_of(OTHER, alice) + "\n")
     assert (tokens.find(TOKEN), tokens.find(OTHER)) == (None, alice)
 
-    path.write_text("{")
-    with pytest.raises(fa.ConfigurationError, match="tokens:1 is not JSON"):
-        tokens.refresh()
-    assert tokens.find(OTHER) == alice
+    problems = []
+    tokens = TokenFile(path, problems.append)
+    path.write_text("{\n" + Tokens.line_of(TOKEN, alice))
+    assert (tokens.find(TOKEN), tokens.find(OTHER)) == (alice, None), "only correct lines count"
+    path.unlink()
+    assert tokens.find(TOKEN) is tokens.find(TOKEN) is None
+    [damaged, missing] = problems
+    assert "tokens:1 is not JSON" in damaged
+    assert "cannot be read" in missing
 
 
 @pytest.mark.parametrize(

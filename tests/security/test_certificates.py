@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import trustme
 from click.testing import CliRunner
+from cryptography.hazmat.primitives.serialization import pkcs12
 
 import flowactor as fa
 from flowactor.cli import main
@@ -56,6 +57,8 @@ def test_certificates_are_made_renewed_and_revoked(cert):
     Path("n1/revoked").write_bytes(Path("ca/revoked").read_bytes())
     assert node.refresh()
     assert node.is_revoked(alice.own)
+    assert node.is_revoked(old), "the key of before the renewal"
+    assert "was revoked" in cert("renew", "alice", code=4)
     assert not node.is_revoked(node.own)
     assert [line.split(": ")[0] for line in cert("show", "n1", "alice").splitlines()] == [
         "n1",
@@ -72,7 +75,46 @@ def test_mistakes_are_explained(cert):
     cert("node", "n1")
     assert "use `flowactor cert renew n1`" in cert("node", "n1", code=4)
     assert "cannot be restricted" in cert("client", "a", "--role", "admin", "--type", "B", code=4)
+    assert "cannot be written" in cert("node", "n1/tls.crt/n2", code=4)
     assert "is no host name" in cert("node", "n2", "--host", "ä", code=4)
+
+
+def test_only_own_certificates_are_renewed(cert):
+    """Otherwise whoever sends in a directory chooses the role."""
+    cert("authority", "ca")
+    cert("authority", "other")
+    cert("client", "eve", "--role", "admin", "--authority", "other")
+    assert "was not made by the authority ca" in cert("renew", "eve", code=4)
+    cert("renew", "eve", "--from", "other")
+    cert("renew", "eve")
+    assert Path("eve/ca.crt").read_text().count("BEGIN") == 2
+
+
+def test_a_revocation_counts_whatever_else_is_damaged(cert):
+    """Neither a wrong line nor a broken key of the node keeps a certificate alive."""
+    cert("authority", "ca")
+    cert("node", "n1")
+    cert("client", "alice")
+    node, key = Credentials(Path("n1")), Path("n1/tls.key").read_bytes()
+    assert "lists no certificate" in cert("revoke", "--name", "alicia", code=4)
+    cert("revoke", "--name", "alice")
+    Path("n1/revoked").write_bytes(b"\xff\n" + Path("ca/revoked").read_bytes())
+    Path("n1/tls.key").write_text("")
+    with pytest.raises(fa.ConfigurationError, match="cannot be used together"):
+        node.refresh()
+    assert node.is_revoked(Credentials(Path("alice")).own)
+    Path("n1/tls.key").write_bytes(key)
+    with pytest.raises(fa.ConfigurationError, match="revoked:1 must begin with a serial number"):
+        node.refresh()
+
+
+def test_a_certificate_is_exported_for_browsers(cert):
+    """The printed password opens the file."""
+    cert("authority", "ca")
+    cert("client", "alice")
+    shown = json.loads(cert("browser", "alice", "--json"))
+    opened = pkcs12.load_pkcs12(Path(shown["file"]).read_bytes(), shown["password"].encode())
+    assert opened.key.public_key() == opened.cert.certificate.public_key()
 
 
 def test_a_token_is_printed_once(cert):

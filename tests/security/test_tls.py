@@ -1,5 +1,6 @@
 """A node with TLS, as clients, browsers and strangers find it."""
 
+import shutil
 import socket
 import ssl
 import time
@@ -13,9 +14,10 @@ import flowactor as fa
 from flowactor.errors import MalformedDataError
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, HANDSHAKES_MAX
 from flowactor.observability.events import AccountActed, AccountRefused
+from flowactor.placement.operations import AdmitNode
 from flowactor.security import Account, Role, Tokens, new_token
 from flowactor.security.authority import Authority
-from flowactor.transport import WebSocketTransport, open_tls
+from flowactor.transport import PEER, Hello, WebSocketTransport, dial_and_greet, open_tls
 
 ACCOUNTS = [
     Account("n1", Role.NODE),
@@ -125,7 +127,7 @@ def test_a_browser_without_a_valid_certificate_gets_nothing(node, certs, expired
     assert get(node, context(certs / "reader")).startswith(b"HTTP/1.1 4")
 
 
-def test_a_client_without_a_valid_certificate_learns_why(node, certs):
+def test_a_client_without_a_valid_certificate_learns_why(node, certs, expired):
     """The message names the certificate, or the setting that is missing."""
     with (
         fa.sync.connect(node.address, connect_timeout=1) as plain,
@@ -164,8 +166,7 @@ def test_roles_and_types_are_enforced(node, certs):
         ):
             with pytest.raises(fa.Forbidden, match=type_missing):
                 refused()
-        with pytest.raises(fa.Forbidden, match="follow events needs a right to all workflow types"):
-            next(iter(clerk.events()))
+        assert next(iter(clerk.events())).workflow_id == "order"
         with pytest.raises(fa.Forbidden, match="needs the role admin, and clerk has the role oper"):
             clerk.cluster.drain(1)
         with pytest.raises(fa.Forbidden, match="needs the role operator, and reader has the role"):
@@ -178,7 +179,7 @@ def test_roles_and_types_are_enforced(node, certs):
     assert [(event.account, event.request, event.target, event.outcome) for event in acted] == [
         ("admin", "start run", "pay", "done"),
         ("clerk", "start run", "order", "done"),
-        ("clerk", "signal run", "order", "done"),
+        ("clerk", "signal run", "order add_note", "done"),
     ]
     assert {event.account for event in refusals} == {"clerk", "reader"}
 
@@ -221,12 +222,78 @@ async def test_certificates_are_reloaded_and_revoked(certs, tmp_path):
     (folder / "revoked").write_text(f"{old.serial.upper()}  n2\n")
     assert server.credentials.refresh()
     await theirs.send_all(b"hello")
-    with pytest.raises(trio.BrokenResourceError, match="is over"):
+    with pytest.raises(trio.BrokenResourceError, match="no longer valid"):
         await ours.receive_some()
+    with pytest.raises(trio.BrokenResourceError, match="no longer valid"):
+        await ours.send_all(b"secret")
     with pytest.raises(fa.Refused, match=r"certificate of n2 .* was revoked"):
         await shake_hands(server, peer)
     _, theirs = await shake_hands(server, open_tls(certs / "admin"))
     assert theirs.certificate.expires_ns > now + 150 * DAY
+
+
+async def test_the_authority_is_replaced(certs, tmp_path):
+    """Connections last while an authority is added, and end when theirs is removed. A client finds
+    its new certificate when it connects.
+    """
+
+    def issue(authority, account):
+        signer = Authority.open(certs / authority)
+        signer.issue(tmp_path / account.name, account, days=9, now_ns=time.time_ns())
+
+    for account in ACCOUNTS[:2]:
+        issue("ca", account)
+    server, peer = open_tls(tmp_path / "n1"), open_tls(tmp_path / "n2")
+    old, _ = await shake_hands(server, peer)
+    for account in ACCOUNTS[:2]:
+        issue("ca2", account)
+    assert server.credentials.refresh()
+    await old.send_all(b"hello")
+    (tmp_path / "n1/ca.crt").write_bytes((certs / "ca2/ca.crt").read_bytes())
+    assert server.credentials.refresh()
+    with pytest.raises(trio.BrokenResourceError, match="no longer valid"):
+        await old.send_all(b"hello")
+    new, _ = await shake_hands(server, peer)
+    assert new.certificate.serial != old.certificate.serial
+
+
+async def test_a_stream_ends_when_tls_is_closed(certs):
+    """Browsers do that. Bytes after it are not collected."""
+    ours, theirs = await shake_hands(open_tls(certs / "n1"), open_tls(certs / "reader"))
+    with pytest.raises(ssl.SSLWantReadError):
+        theirs.tls.unwrap()
+    await theirs.send_all(b"")
+    assert await ours.receive_some() == b""
+
+
+def test_a_node_without_a_valid_certificate_cannot_join(node, certs, expired, tmp_path):
+    """It says why, and the cluster stays as it is."""
+    shutil.copytree(certs / "n2", tmp_path / "foreign")  # so it trusts the cluster
+    Authority.open(certs / "ca2").issue(
+        tmp_path / "foreign", ACCOUNTS[1], days=9, now_ns=time.time_ns()
+    )
+    for tls, why in {
+        None: "connect with a certificate",
+        tmp_path / "foreign": "refuses this side's certificate",
+        certs / "late": "certificate has expired",
+        certs / "admin": "is that of a client",
+    }.items():
+        config = fa.NodeConfig(
+            data=tmp_path / "data", listen="127.0.0.1:0", join=(node.address,), tls=tls
+        )
+        with pytest.raises(fa.FlowactorError, match=why), fa.sync.Node(fa.App([]), config):
+            pass
+    assert len(node.client.status().nodes) == 1
+
+
+async def test_an_admin_cannot_relay_or_admit(node, certs):
+    """Relayed requests are not checked again, so only nodes may open such a connection."""
+    transport = WebSocketTransport(tls=open_tls(certs / "admin"))
+    with pytest.raises(fa.Refused, match="is that of a client, not of a node"):
+        await dial_and_greet(transport, node.address, Hello(node=2, role=PEER))
+    async with fa.connect(node.address, tls=certs / "admin") as admin:
+        with pytest.raises(fa.Forbidden, match="admit node needs the role node"):
+            await admin.manage(AdmitNode("disk", node.address, 1))
 
 
 async def shake_hands(server, peer):

@@ -5,35 +5,28 @@ account: so roles never reach a log, and other nodes need not know them.
 """
 
 from collections.abc import Callable
-from typing import Any, Final
+from functools import cache
+from typing import Final
 
 import attrs
-from attrs import evolve
 
-from flowactor.cluster.protocol.inspection import DescribeHosts
+from flowactor.cluster.api.type_rights import TypeRights
 from flowactor.cluster.protocol.requests import (
     Answer,
     Body,
-    DescribeCluster,
-    DescribeRun,
-    ListRuns,
     Request,
-    RunView,
 )
-from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.cluster.runs.group_service import rejection_of
-from flowactor.errors import Forbidden, InvalidInput
-from flowactor.identity import SessionId
+from flowactor.codec.truncation import shortened
+from flowactor.errors import Forbidden
+from flowactor.limits import TEXT_BYTES_MAX
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
 from flowactor.observability.events import AccountActed, AccountRefused, Observer
 from flowactor.security import Account, Role
 
 __all__ = ["Access"]
-
-_OF_NO_TYPE: Final = (OpenSession, DescribeCluster, DescribeHosts)
-"""Requests that concern no workflow type, and that every account may send."""
 
 
 class Access:
@@ -57,84 +50,55 @@ class Access:
 
     async def request(self, request: Request) -> Answer:
         """Return the answer, or a ``Rejected`` that names the missing right."""
-        body = request.body
+        body, account, serve = request.body, self._account, self._serve
+        what = _name_of(type(body).__name__)
+        if account.types:
+            serve = TypeRights(account, serve, what).request
         try:
-            self._account.check(body.needs, _name_of(body))
-            allowed = await self._restricted(request) if self._account.types else request
-        except (Forbidden, InvalidInput) as error:
+            account.check(body.needs, what)
+            answer = await serve(request)
+        except Forbidden as error:
             self._tell(AccountRefused, body, str(error))
             return rejection_of(error)
-        if isinstance(allowed, Rejected):
-            return allowed
-        answer = await self._serve(allowed)
-        if body.needs is not Role.READER:
-            outcome = answer.code if isinstance(answer, Rejected) else "done"
-            self._tell(AccountActed, body, outcome)
+        except BaseException:
+            self._acted(body, "unknown")  # a change is applied even if its client hangs up
+            raise
+        self._acted(body, _outcome_of(answer))
         return answer
 
-    async def _restricted(self, request: Request) -> Request | Rejected:
-        """The request, if it concerns one of the account's workflow types, and only that.
-
-        Raises:
-            Forbidden: it concerns another type, or all.
-        """
-        body: Any = request.body
-        what, types = _name_of(body), self._account.types
-        if isinstance(body, _OF_NO_TYPE):
-            return request
-        if isinstance(body, SelectRuns):
-            for name in body.criteria.types:
-                self._account.check(body.needs, what, name)
-            criteria = evolve(body.criteria, types=body.criteria.types or types)
-            return evolve(request, body=evolve(body, criteria=criteria))
-        if isinstance(body, ListRuns) and not body.workflow_type:
-            if len(types) > 1:
-                raise Forbidden(
-                    f"{what} needs a right to all workflow types, and {self._account.name} has"
-                    f" rights to some: name one of them, {' or '.join(types)}"
-                )
-            return evolve(request, body=evolve(body, workflow_type=types[0]))
-        # A request with a start is refused if its id has a run of another type.
-        if workflow_type := getattr(getattr(body, "start", None) or body, "workflow_type", ""):
-            self._account.check(body.needs, what, workflow_type)
-            return request
-        names = attrs.fields_dict(type(body))
-        if not names.keys() >= {"workflow_id", "run_id"}:
-            raise Forbidden(
-                f"{what} needs a right to all workflow types, and {self._account.name} has rights"
-                f" to {', '.join(types)} only"
-            )
-        find = DescribeRun(body.workflow_id, body.run_id)
-        found = await self._serve(
-            Request(0, request.timeout_ms, SessionId(""), 0, 0, find, group=request.group)
-        )
-        if not isinstance(found, RunView):
-            return found if isinstance(found, Rejected) else rejection_of(InvalidInput(what))
-        self._account.check(body.needs, what, found.workflow_type)
-        # The id may belong to another run by the time the request is applied.
-        return evolve(request, body=evolve(body, run_id=found.run_id))
+    def _acted(self, body: Body, outcome: str) -> None:
+        if body.needs is not Role.READER and not isinstance(body, OpenSession):
+            self._tell(AccountActed, body, outcome)
 
     def _tell(
         self, event: Callable[..., AccountActed | AccountRefused], body: Body, outcome: str
     ) -> None:
-        if isinstance(body, OpenSession) and event is AccountActed:
-            return
-        account = self._account
-        target = getattr(body, "workflow_id", "") or getattr(body, "name", "") or _rest_of(body)
-        self._observer(
-            event(account.name, account.role.value, self._remote, _name_of(body), target, outcome)
-        )
+        account, what = self._account, _name_of(type(body).__name__)
+        texts = (shortened(text, TEXT_BYTES_MAX) for text in (_target_of(body), outcome))
+        self._observer(event(account.name, account.role.value, self._remote, what, *texts))
 
 
-def _name_of(body: Body) -> str:
+def _outcome_of(answer: Answer) -> str:
+    if not isinstance(answer, Rejected):
+        return "done"
+    return "unknown" if answer.outcome_unknown else answer.code
+
+
+@cache
+def _name_of(kind: str) -> str:
     """What the request does, for people: ``signal run``."""
-    if isinstance(body, OpenSession):
+    if kind == OpenSession.__name__:
         return "changing anything"
-    name = type(body).__name__.removesuffix("Json")
+    name = kind.removesuffix("Json")
     return "".join(f" {letter.lower()}" if letter.isupper() else letter for letter in name).strip()
 
 
-def _rest_of(body: Body) -> str:
-    """The fields of a request about the cluster."""
-    fields = attrs.asdict(body, recurse=False)
-    return " ".join(f"{name}={value}" for name, value in fields.items())[:200]
+def _target_of(body: Body) -> str:
+    """The run or variable with the name of a handler, or the fields of a request about the cluster.
+    Never a user's value.
+    """
+    if body.needs.includes(Role.ADMIN):
+        fields = attrs.asdict(body, recurse=False)
+        return " ".join(f"{name}={value}" for name, value in fields.items())
+    run = getattr(body, "workflow_id", "") or getattr(body, "run_id", "")
+    return f"{run} {getattr(body, 'name', '')}".strip()

@@ -14,10 +14,11 @@ from flowactor.cluster.protocol.requests import (
     SelectedRuns,
 )
 from flowactor.cluster.protocol.selection import Criteria, SelectRuns
+from flowactor.cluster.protocol.validation import Serve
 from flowactor.identity import GroupId, RunId
 from flowactor.limits import PAGE_ITEMS_MAX
 
-__all__ = ["list_everywhere", "select_everywhere"]
+__all__ = ["join_pages", "list_everywhere", "select_everywhere"]
 
 Ask = Callable[[Request, GroupId], Awaitable[Answer]]
 
@@ -46,14 +47,21 @@ async def list_everywhere(
     """Return the page at an offset. Each group must name all of its runs up to there."""
     if len(groups) == 1:
         return await ask(request, groups[0])
+    parts = [evolve(request, group=group) for group in groups]
+    return await join_pages(body, parts, lambda part: ask(part, GroupId(part.group)))
+
+
+async def join_pages(body: ListRuns, parts: Sequence[Request], serve: Serve) -> Answer:
+    """Return the page that ``body`` selects from the lists of ``parts`` together."""
     wanted, total = body.offset + body.limit, 0
     found: dict[RunId, RunView] = {}
-    for group in groups:
+    for part in parts:
+        assert isinstance(part.body, ListRuns)
         offset, is_last = 0, False
         while not is_last:
             limit = min(PAGE_ITEMS_MAX, wanted - offset)
-            page = evolve(body, offset=offset, limit=limit)
-            answer = await ask(evolve(request, group=group, body=page), group)
+            page = evolve(part.body, offset=offset, limit=limit)
+            answer = await serve(evolve(part, body=page))
             if not isinstance(answer, RunPage):
                 return answer
             found.update((run.run_id, run) for run in answer.runs)

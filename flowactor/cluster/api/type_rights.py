@@ -1,0 +1,110 @@
+"""Confines the requests of an account to its workflow types.
+
+Lists and events are filtered. A request about one run is checked against the type of that run.
+Every other request is refused, so a new kind is closed to such accounts until it is handled here.
+"""
+
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.cluster.api.run_lists import join_pages
+from flowactor.cluster.protocol.inspection import DescribeHosts
+from flowactor.cluster.protocol.requests import (
+    Answer,
+    DescribeCluster,
+    DescribeRun,
+    FollowedEvents,
+    FollowEvents,
+    ListRuns,
+    Request,
+    RunView,
+    StartJson,
+)
+from flowactor.cluster.protocol.selection import SelectRuns
+from flowactor.cluster.protocol.validation import Serve
+from flowactor.errors import Forbidden, NotFound
+from flowactor.identity import SessionId
+from flowactor.machine.operations import OpenSession
+from flowactor.machine.replies import Rejected
+from flowactor.machine.requests import StartRun
+from flowactor.security import Account
+
+__all__ = ["TypeRights"]
+
+_OF_NO_TYPE: Final = (OpenSession, DescribeCluster, DescribeHosts)
+"""Requests that concern no workflow type, and that every account may send."""
+
+
+class TypeRights:
+    """Serves a request of an account that has ``types``. ``what`` names the request in errors."""
+
+    def __init__(self, account: Account, serve: Serve, what: str) -> None:
+        self._account: Final = account
+        self._serve: Final = serve
+        self._what: Final = what
+
+    async def request(self, request: Request) -> Answer:
+        """Return the answer, without anything of other types.
+
+        Raises:
+            Forbidden: the request concerns another type, or all.
+        """
+        body, types = request.body, self._account.types
+        match body:
+            case SelectRuns():
+                self._check(request, *body.criteria.types)
+                criteria = evolve(body.criteria, types=body.criteria.types or types)
+                request = evolve(request, body=evolve(body, criteria=criteria))
+            case ListRuns() if not body.workflow_type:
+                parts = [evolve(request, body=evolve(body, workflow_type=name)) for name in types]
+                return await join_pages(body, parts, self._serve)
+            case ListRuns() | StartRun() | StartJson():
+                self._check(request, body.workflow_type)
+            case FollowEvents():
+                return await self._events(request)
+            case _ if hasattr(body, "workflow_id") and hasattr(body, "run_id"):
+                return await self._about_a_run(request, body)
+            case _ if not isinstance(body, _OF_NO_TYPE):
+                raise Forbidden(
+                    f"{self._what} needs a right to all workflow types, and {self._account.name}"
+                    f" has rights to {', '.join(types)} only"
+                )
+        return await self._serve(request)
+
+    def _check(self, request: Request, *workflow_types: str) -> None:
+        for name in workflow_types:
+            self._account.check(request.body.needs, self._what, name)
+
+    async def _about_a_run(self, request: Request, body: Any) -> Answer:
+        if start := getattr(body, "start", None):
+            # The machine refuses it if the id has a run of another type.
+            self._check(request, start.workflow_type)
+            return await self._serve(request)
+        found = await self._describe(request, body.workflow_id, body.run_id)
+        if not isinstance(found, RunView):
+            return found
+        self._check(request, found.workflow_type)
+        # The id may belong to another run by the time the request is applied.
+        return await self._serve(evolve(request, body=evolve(body, run_id=found.run_id)))
+
+    async def _events(self, request: Request) -> Answer:
+        """A page of events without those of other types. Its places pass over them."""
+        page = await self._serve(request)
+        if not isinstance(page, FollowedEvents):
+            return page
+        visible = set()
+        for ids in dict.fromkeys((event.workflow_id, event.run_id) for event in page.events):
+            found = await self._describe(request, *ids)
+            if isinstance(found, RunView) and found.workflow_type in self._account.types:
+                visible.add(ids)
+            elif isinstance(found, Rejected) and found.code != NotFound.__name__:
+                return found  # the client asks for the page again
+        events = (event for event in page.events if (event.workflow_id, event.run_id) in visible)
+        return evolve(page, events=tuple(events))
+
+    async def _describe(self, request: Request, workflow_id: str, run_id: str) -> Answer:
+        find = DescribeRun(workflow_id, run_id)
+        return await self._serve(
+            Request(0, request.timeout_ms, SessionId(""), 0, 0, find, group=request.group)
+        )

@@ -1,0 +1,40 @@
+"""Files of keys, certificates and tokens: written atomically, and watched for changes."""
+
+import os
+from pathlib import Path
+
+from flowactor.errors import ConfigurationError
+
+__all__ = ["FileState", "file_state", "write_file"]
+
+FileState = tuple[int, ...]
+
+
+def file_state(path: Path) -> FileState:
+    """Changes when the file is written or replaced. Empty if there is none."""
+    try:
+        stat = path.stat()
+    except OSError:
+        return ()
+    return (stat.st_ctime_ns, stat.st_mtime_ns, stat.st_size, stat.st_ino)
+
+
+def write_file(path: Path, data: bytes, *, is_secret: bool = False) -> None:
+    """Write a file so that a reader sees all of it or the one before. Only its owner can read a
+    secret, from the first byte on.
+
+    Raises:
+        ConfigurationError: it cannot be written.
+    """
+    temporary = path.with_name(path.name + ".new")
+    flags, mode = os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if is_secret else 0o644
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        temporary.unlink(missing_ok=True)
+        with os.fdopen(os.open(temporary, flags, mode), "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(path)
+    except OSError as error:
+        raise ConfigurationError(f"{path} cannot be written: {error.strerror}") from error

@@ -1,0 +1,112 @@
+"""Rights to workflow types for every kind of request, and what the audit log learns."""
+
+import json
+from typing import get_args
+
+import attrs
+import pytest
+import trio
+
+import flowactor as fa
+from flowactor.cluster.api.access import Access
+from flowactor.cluster.protocol.requests import Body, Request
+from flowactor.identity import slot_of
+from flowactor.observability import ignore
+from flowactor.observability.audit_file import AuditFile
+from flowactor.observability.events import AccountActed
+from flowactor.security import Account, Role
+from tests.cluster.harness import cluster
+
+
+@fa.workflow
+class Order:
+    async def run(self) -> None:
+        await fa.sleep(3600)
+
+    @fa.signal
+    def note(self, text: str) -> None:
+        pass
+
+
+@fa.workflow
+class Refund(Order):
+    pass
+
+
+@fa.workflow
+class Payroll(Order):
+    pass
+
+
+APP = fa.App([Order, Refund, Payroll])
+CLERK = Account("clerk", Role.OPERATOR, ("Order", "Refund"))
+
+
+def access(node: fa.Node, observer=ignore) -> Access:
+    return Access(CLERK, node.client._sender._channel.request, observer)
+
+
+async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock):
+    """Each kind is tried, by workflow id and by run id, on a node that must relay it."""
+    filtered = {"FollowEvents", "SelectRuns"}
+    harmless = {"OpenSession", "DescribeCluster", "DescribeHosts"}
+    async with cluster(tmp_path, APP, 4) as group:
+        admin = group.client(1)
+        target = await admin.cluster.create([1, 3, 4])
+        await admin.cluster.move([slot_of("pay"), slot_of("b")], target)
+        await trio.sleep(5)
+        pay = await admin.start(Payroll, id="pay")
+        assert pay.run_id in group.node(1).groups[target].machine.runs
+        assert target not in group.node(2).groups
+        for kind in (k for k in get_args(Body) if k.__name__ not in filtered | harmless):
+            for workflow_id, run_id in (("pay", ""), ("", pay.run_id)):
+                known = {"workflow_id": workflow_id, "run_id": run_id, "workflow_type": "Payroll"}
+                names = [each.name for each in attrs.fields(kind) if each.default is attrs.NOTHING]
+                body = kind(**{name: known.get(name, "") for name in names})
+                answer = await access(group.node(2)).request(Request(0, 5000, "s", 1, 0, body))
+                assert answer.code == "Forbidden", body
+
+        clerk = fa.Client(access(group.node(2)))
+        for name, kind in {"a": Order, "b": Refund, "c": Order}.items():
+            await trio.sleep(1)
+            await clerk.start(kind, id=name)
+        page = await clerk.list(offset=1)
+        assert ([run.workflow_id for run in page.runs], page.total) == (["b", "a"], 3)
+        seen = set()
+        with trio.move_on_after(5):
+            async for event in clerk.events():
+                seen.add(event.workflow_id)
+        assert seen == {"a", "b", "c"}
+
+
+async def test_hanging_up_does_not_hide_a_change(tmp_path, autojump_clock):
+    """It is applied all the same, so it is in the audit log. Values never are."""
+    events = []
+    async with cluster(tmp_path, APP, 3) as group:
+        leader = group.leader()
+        clerk = fa.Client(access(group.node(leader), events.append))
+        run = await clerk.start(Order, id="a")
+        await clerk.get_handle("", run.run_id).signal("note", "a secret")
+        group.isolate(leader)
+        with trio.move_on_after(0.05):
+            await clerk.start(Order, id="b")
+        group.heal()
+        await trio.sleep(1)
+        await clerk.get_handle("b").describe()
+    assert [(event.target, event.outcome) for event in events] == [
+        ("a", "done"),
+        (f"{run.run_id} note", "done"),
+        ("b", "unknown"),
+    ]
+
+
+def test_the_audit_file_can_be_rotated(tmp_path):
+    """Each event is one line, whatever is in it."""
+    path = tmp_path / "audit"
+    audit = AuditFile(path, lambda: 0)
+    path.rename(tmp_path / "audit.1")
+    audit(AccountActed("eve", "operator", "", "start run", "a\n{}", "done"))
+    audit.close()
+    assert [json.loads(line)["target"] for line in path.read_text().splitlines()] == ["a\n{}"]
+    with pytest.raises(fa.ConfigurationError, match="cannot be written"):
+        AuditFile(tmp_path / "missing/audit", lambda: 0)
