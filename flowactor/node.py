@@ -73,19 +73,11 @@ from flowactor.node_config import (
     open_world,
 )
 from flowactor.node_identity import identify_node
-from flowactor.observability.events import (
-    NodeStarted,
-    NodeStopped,
-    StorageFailed,
-)
+from flowactor.observability.events import NodeStarted, NodeStopped, StorageFailed
 from flowactor.placement import MANAGEMENT_GROUP, NodeState, Topology
 from flowactor.ports import Connection, Disk
 from flowactor.steps import StepExecutor, open_steps
-from flowactor.storage import (
-    OUTDATED,
-    Mark,
-    remember,
-)
+from flowactor.storage import OUTDATED, Mark, remember
 from flowactor.transport import PEER, Hello, WebSocketTransport, with_facts
 from flowactor.web import bind_dashboard, bind_metrics
 from flowactor.workflow import App, Resources

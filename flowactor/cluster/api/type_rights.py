@@ -77,11 +77,11 @@ class TypeRights:
             self._account.check(request.body.needs, self._what, name)
 
     async def _about_a_run(self, request: Request, body: Any) -> Answer:
-        if start := getattr(body, "start", None):
-            # The machine refuses it if the id has a run of another type.
-            self._check(request, start.workflow_type)
-            return await self._serve(request)
         found = await self._describe(request, body.workflow_id, body.run_id)
+        if start := getattr(body, "start", None):
+            self._check(request, start.workflow_type)
+            if isinstance(found, Rejected) and found.code == NotFound.__name__:
+                return await self._serve(request)  # refused if another type takes the id first
         if not isinstance(found, RunView):
             return found
         self._check(request, found.workflow_type)
