@@ -47,12 +47,15 @@ from flowactor.simulation.outcome import Outcome
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Act, Depth, Scenario
 from flowactor.simulation.strike import Strike
+from simulations.calls import draw_calls
 from simulations.workflows import app
 from simulations.workloads import INVARIANTS, WORKLOADS, registers, workload
 
 HEALING_SECONDS = 90.0
 ORDERS_SHARE = 0.7
 """Probability that a cluster with membership changes also creates groups and moves slots."""
+CALLS_SHARE = 0.35
+"""Share of runs that also have workloads of ``simulations.calls``."""
 IDLE_SHARE = 0.2
 """Share of runs in which all work is done early, so that faults hit quiet groups."""
 IDLE_RUN_SECONDS = 20.0
@@ -117,6 +120,8 @@ def _draw(
     if chance.random() < 0.5:
         every = chance.choice((0.05, 0.2))
         acts += registers(IDLE_AFTER_SECONDS if is_idle_soon else seconds, every=every)
+    if (calling := Random(f"calls {seed}")).random() < CALLS_SHARE:
+        acts += draw_calls(calling, IDLE_AFTER_SECONDS if is_idle_soon else seconds)
     seconds = max(seconds, *(act.at for act in acts))
     changes: tuple[Change, ...] = ()
     faults = drawn.faults

@@ -8,6 +8,7 @@ from attrs import field, frozen
 
 import flowactor as fa
 from flowactor.simulation.world import current_world
+from simulations import calls
 
 __all__ = [
     "MONTH_SECONDS",
@@ -535,6 +536,7 @@ class Poller:
 
 app: Final = fa.App(
     [
+        *calls.WORKFLOWS,
         Branches,
         Cart,
         Checkpoints,

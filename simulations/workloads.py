@@ -23,6 +23,7 @@ from flowactor.simulation.scenario import (
     Write,
 )
 from flowactor.simulation.world import Effect, World
+from simulations.calls import check_calls
 from simulations.workflows import Computed, Declined, Receipt, Tally
 
 __all__ = [
@@ -359,6 +360,7 @@ def check_bookings(world: World) -> None:
 INVARIANTS: Final[tuple[Invariant, ...]] = (
     check_ends,
     check_results,
+    check_calls,
     check_deeds,
     check_one_effect_a_step,
     check_attempts,

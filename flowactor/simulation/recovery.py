@@ -18,6 +18,7 @@ from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState, RunSummary, StepState
+from flowactor.simulation.checks.answers import Observed, check_answers
 from flowactor.simulation.checks.checkers import FIRST_GROUP, Checkers
 from flowactor.simulation.checks.clients import (
     Held,
@@ -91,6 +92,10 @@ class WaitingClients(Protocol):
     @property
     def accepted(self) -> Sequence[Accepted]:
         """All acknowledged signals and cancellation requests."""
+
+    @property
+    def calls(self) -> Sequence[Observed]:
+        """All updates, and the acknowledged answers to promises."""
 
     def probe(self, served: Callable[[], None], *, changes: bool) -> None:
         """Start a new client that reads a variable, and call ``served`` when it has its answer.
@@ -314,6 +319,7 @@ class Recovery:
             for replica in list(ours.values())[:1]:  # the other replicas have equal states
                 for run in replica.machine.runs.values():
                     self._checkers.runs.check_awaited(run)
+                check_answers(self._clients.calls, replica)
                 check_deliveries(
                     self._checkers.app,
                     self._clients.accepted,

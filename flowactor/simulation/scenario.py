@@ -38,10 +38,12 @@ __all__ = [
     "Depth",
     "Invariant",
     "Read",
+    "Resolve",
     "Scenario",
     "Signal",
     "Start",
     "Terminate",
+    "Update",
     "Write",
     "check_invariants",
     "run_invariants",
@@ -84,6 +86,30 @@ class Signal:
     id: str
     name: str
     arguments: tuple[Any, ...] = ()
+    client: int = 1
+
+
+@frozen
+class Update:
+    """Update the current run of a workflow id, and wait for the answer. Without ``update_id`` the
+    client chooses a new one.
+    """
+
+    at: float
+    id: str
+    name: str
+    arguments: tuple[Any, ...] = ()
+    update_id: str = ""
+    client: int = 1
+
+
+@frozen
+class Resolve:
+    """Resolve the oldest open promise of a run with a JSON-like value, once the run has one."""
+
+    at: float
+    id: str
+    value: Any = None
     client: int = 1
 
 
@@ -145,7 +171,9 @@ class Read:
     client: int = 1
 
 
-Act = Start | Signal | AskQuery | Cancel | Terminate | Write | CompareAndSet | Read
+Act = (
+    Start | Signal | Update | Resolve | AskQuery | Cancel | Terminate | Write | CompareAndSet | Read
+)
 
 Invariant = Callable[["World"], None]
 """A user's check, called once at the end of each run. Raises ``AssertionError`` if the world is

@@ -17,9 +17,11 @@ from flowactor.simulation.scenario import (
     Cancel,
     CompareAndSet,
     Read,
+    Resolve,
     Signal,
     Start,
     Terminate,
+    Update,
     Write,
 )
 
@@ -52,6 +54,10 @@ def word_of_act(act: Act) -> str:
             return f"start {workflow} {workflow_id}"
         case Signal(id=workflow_id, name=name):
             return f"signal {workflow_id} {name}"
+        case Update(id=workflow_id, name=name):
+            return f"update {workflow_id} {name}"
+        case Resolve(id=workflow_id):
+            return f"resolve {workflow_id}"
         case AskQuery(id=workflow_id, name=name):
             return f"query {workflow_id} {name}"
         case Cancel(id=workflow_id):

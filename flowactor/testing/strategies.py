@@ -24,7 +24,16 @@ from flowactor.simulation import faults as f
 from flowactor.simulation.faults import DOWN, KINDS, Fault, end_of, nodes_of, parse_kinds
 from flowactor.simulation.generate.client_load import made_up_arguments
 from flowactor.simulation.generate.scenarios import draw_partition, lost_nodes
-from flowactor.simulation.scenario import NODES_MAX, Act, Depth, Invariant, Scenario, Signal, Start
+from flowactor.simulation.scenario import (
+    NODES_MAX,
+    Act,
+    Depth,
+    Invariant,
+    Scenario,
+    Signal,
+    Start,
+    Update,
+)
 from flowactor.workflow import App, WorkflowDefinition
 
 __all__ = [
@@ -359,8 +368,9 @@ def _run(
 ) -> list[Act]:
     begin = draw(_seconds(seconds, 0.0))
     acts: list[Act] = [Start(begin, definition.name, workflow_id, arguments)]
-    for name, handler in definition.signals.items():
+    for name, handler in (*definition.signals.items(), *definition.updates.items()):
+        kind = Signal if name in definition.signals else Update
         made_up = made_up_arguments(handler.signature, Random(draw(st.integers(0, 99))))
         if made_up is not None:
-            acts.append(Signal(draw(_seconds(seconds, begin)), workflow_id, name, made_up))
+            acts.append(kind(draw(_seconds(seconds, begin)), workflow_id, name, made_up))
     return acts

@@ -33,7 +33,7 @@ _RENAMED: Final[Mapping[str, str]] = {
     "key": "step",
     "error_type": "type",
 }
-_PENDING: Final = ("variables", "large", "steps", "timers", "inbox", "diverged")
+_PENDING: Final = ("variables", "large", "steps", "timers", "inbox", "diverged", "calls")
 """Fields that only the description of a single run contains."""
 
 

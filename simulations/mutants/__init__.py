@@ -3,7 +3,7 @@
 from types import ModuleType
 from typing import Final
 
-from simulations.mutants import cluster, elections, replication, runs, storage, workflows
+from simulations.mutants import calls, cluster, elections, replication, runs, storage, workflows
 from simulations.mutants.mutant import Mutant
 from simulations.mutants.workload import (
     CHANGING_CLUSTER,
@@ -24,7 +24,7 @@ def _mutants_of(module: ModuleType) -> tuple[Mutant, ...]:
 
 MUTANTS: Final = tuple(
     mutant
-    for module in (elections, replication, storage, runs, workflows, cluster)
+    for module in (elections, replication, storage, runs, workflows, calls, cluster)
     for mutant in _mutants_of(module)
 )
 
@@ -38,6 +38,8 @@ CONTROLS: Final = (
     _control("changing-voters", CHANGING_VOTERS, 40),
     _control("split-membership", SPLIT_MEMBERSHIP, 20),
     _control("swarm", SWARM, 20),
+    _control("calls", calls.CALLS, 20),
+    _control("moving-calls", calls.MOVING_CALLS, 4),
     _control("changing-cluster", CHANGING_CLUSTER, 8),
     _control("failing-disks", FAILING_DISKS, 12),
 )
@@ -99,6 +101,9 @@ RULES: Final = (
     "endless_loop_ends",
     "busy_code_receives_events",
     "closed_code_never_runs",
+    "update_answered_once",
+    "validator_guards_handler",
+    "first_answer_counts",
     "slot_hand_off",
     "two_joiners",
     "voter_is_its_disk",

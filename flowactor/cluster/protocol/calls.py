@@ -11,6 +11,7 @@ from flowactor.security import Role
 __all__ = [
     "CallAnswer",
     "CallRead",
+    "CallsView",
     "GetUpdate",
     "PromiseView",
     "SettlePromiseJson",
@@ -94,6 +95,15 @@ class PromiseView:
     expects: str
     created_ns: int
     site: str
+
+
+@record(559)
+@frozen
+class CallsView:
+    """What a run exchanges with the outside world. Of many items it has the oldest ones."""
+
+    updates: tuple[UpdateView, ...] = ()
+    promises: tuple[PromiseView, ...] = ()
 
 
 CallRead = GetUpdate

@@ -12,7 +12,13 @@ from typing import get_args
 
 from attrs import evolve, frozen
 
-from flowactor.cluster.protocol.calls import CallAnswer, CallRead, SettlePromiseJson, UpdateRunJson
+from flowactor.cluster.protocol.calls import (
+    CallAnswer,
+    CallRead,
+    CallsView,
+    SettlePromiseJson,
+    UpdateRunJson,
+)
 from flowactor.cluster.protocol.inspection import Hosts, Inspection, RunLogs
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
@@ -433,6 +439,7 @@ class RunView:
     inbox: int = 0
     diverged: str = ""
     large: tuple[tuple[str, int], ...] = ()
+    calls: CallsView = since(4, default=CallsView())  # noqa: RUF009  # a field
 
 
 @record(234)

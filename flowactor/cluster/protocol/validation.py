@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import attrs
 
+from flowactor.cluster.protocol.calls import CallsView
 from flowactor.cluster.protocol.requests import (
     Answer,
     Body,
@@ -48,7 +49,7 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.events import Failure
-from flowactor.machine.level import EXACT_VALUES
+from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.observability.events import Observer, RequestFailed
@@ -222,11 +223,13 @@ def query_error(name: str, error: BaseException) -> FlowactorError:
 
 def readable_at(level: int, serve: Serve) -> Serve:
     """``serve`` for a client that knows ``level``: with payloads in a form that it can read."""
-    if level >= EXACT_VALUES:
+    if level >= UPDATES:
         return serve
 
     async def serve_readable(request: Request) -> Answer:
         answer = await serve(request)
+        if isinstance(answer, RunView):
+            answer = attrs.evolve(answer, calls=CallsView())
         return at_level(answer, level) if isinstance(answer, _WITH_PAYLOADS) else answer
 
     return serve_readable

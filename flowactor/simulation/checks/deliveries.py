@@ -176,7 +176,7 @@ def _unread_count(
         interpreter.close()
         return 0
     for number, event in enumerate(last.events, 1):
-        interpreter.activate(last.now_ns, (event,))
+        interpreter.activate(last.now_ns, (event,), recorded=last.commands)
         if interpreter.closed:
             return len(last.events) - number
     interpreter.close()

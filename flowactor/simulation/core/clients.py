@@ -1,7 +1,7 @@
 """Clients at core depth: sessions, requests and retries, recorded for the checkers."""
 
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from functools import partial
 from random import Random
 from typing import Any, Final, assert_never
@@ -22,14 +22,18 @@ from flowactor.machine.requests import (
     CancelRun,
     ClientRequest,
     CompareAndSetVariable,
+    SettlePromise,
     SignalRun,
     StartRun,
     TerminateRun,
+    UpdateRun,
     WriteVariable,
 )
 from flowactor.simulation import scenario
+from flowactor.simulation.checks.answers import Heard, Observed, ObservedResolve, ObservedUpdate
 from flowactor.simulation.checks.clients import Deleted, Held, Mismatched, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
+from flowactor.simulation.core import calls
 from flowactor.simulation.core.cluster import CoreCluster
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.core.node_process import NodeProcess
@@ -38,15 +42,13 @@ from flowactor.simulation.trace import Kind, Trace
 from flowactor.simulation.trace_labels import word_of_act
 from flowactor.workflow import App, WorkflowDefinition
 
-__all__ = ["CoreClient", "CoreClients"]
+__all__ = ["CoreClient"]
 
 LATENCY_NS_MAX: Final = 1_000_000
 ATTEMPT_NS: Final = 2 * NANOSECONDS
 PATIENCE_NS: Final = 30 * NANOSECONDS
 FOR_EVER_SECONDS: Final = 365 * 86_400.0
 PAUSE_NS: Final = 100_000_000
-PROBE: Final = 99
-"""Number of the client that probes whether the cluster has recovered."""
 NO_SESSION: Final = SessionId("")
 _RETRIED: Final = ("Unavailable", "Overloaded", "DeadlineExceeded")
 
@@ -67,6 +69,7 @@ class _Request:
         session: session in which it was sent.
         life: the process that received it.
         done: called after success. With it, the client repeats the request until it succeeds.
+        settle: the answer to a promise, once its value is checked.
     """
 
     number: int
@@ -80,6 +83,7 @@ class _Request:
     session: SessionId = NO_SESSION
     life: NodeProcess | None = None
     done: Callable[[], None] | None = None
+    settle: SettlePromise | None = None
 
 
 class CoreClient:
@@ -117,6 +121,7 @@ class CoreClient:
         self.acknowledged: Final[list[tuple[SessionId, int]]] = []
         self.started: Final[dict[str, RunId]] = {}
         self.accepted: Final[list[Accepted]] = []
+        self.calls: Final[list[Observed]] = []
         self._number: Final = number
         self._cluster: Final = cluster
         self._app: Final = app
@@ -254,12 +259,24 @@ class CoreClient:
             case scenario.AskQuery():
                 barrier = life.group.ask_barrier()
                 life.watch(barrier, lambda _: self._query(life, request, answer))
+            case scenario.Resolve() if request.settle is None:
+                checked = partial(self._checked, request, request.attempt, life.node)
+                calls.check_value(life, request.act, checked, answer)
             case _:
                 body = self._body(life, request)
+                if isinstance(body, UpdateRun):
+                    answer = partial(calls.await_answer, self._heap, life, body, answer)
                 request.reached += 1
                 floor = next(iter(self._unsettled), request.sequence)
                 operation = ClientOperation(request.session, request.sequence, floor, body)
                 self._propose(life, operation, answer)
+
+    def _checked(self, request: _Request, attempt: int, node: int, settle: SettlePromise) -> None:
+        request.settle = request.settle or settle
+        self._heap.post(self._later(), self._arrive, request, attempt, node)
+
+    def _update_id(self, request: _Request, act: scenario.Update) -> str:
+        return act.update_id or f"{self._number}-{request.number}"
 
     def _propose(
         self,
@@ -317,6 +334,12 @@ class CoreClient:
             case scenario.Signal():
                 signature = self._definition(life, act.id).signal_named(act.name).signature
                 return SignalRun(act.id, "", act.name, signature.encode_json(list(act.arguments)))
+            case scenario.Update():
+                definition = self._definition(life, act.id)
+                return calls.update_of(life, definition, act, self._update_id(request, act))
+            case scenario.Resolve():
+                assert request.settle is not None, "its value is checked first"
+                return request.settle
             case scenario.Cancel():
                 return CancelRun(act.id, "", "asked by the simulation")
             case scenario.Terminate():
@@ -409,6 +432,7 @@ class CoreClient:
         if isinstance(answer, Done) and isinstance(request.act, scenario.Signal | scenario.Cancel):
             self.accepted.append(request.act)
         self._record(request, answer)
+        self._record_call(request, answer)
         if request.done is not None and request.act is not None:
             if answer is None or isinstance(answer, Rejected):
                 self.perform(request.act, request.done)
@@ -425,6 +449,14 @@ class CoreClient:
             else:
                 self._outstanding[request.number] = request
                 self._settle(request, Rejected("Unavailable", "no session could be opened"))
+
+    def _record_call(self, request: _Request, answer: Any) -> None:
+        act = request.act
+        if isinstance(act, scenario.Update) and not isinstance(answer, Rejected):
+            times = (request.asked_ns, self._heap.now_ns)
+            self.calls.append(ObservedUpdate(act, self._update_id(request, act), *times, answer))
+        elif isinstance(act, scenario.Resolve) and isinstance(answer, Done) and request.settle:
+            self.calls.append(ObservedResolve(act, request.settle.key, answer.changed))
 
     def _record(self, request: _Request, answer: Any) -> None:
         """Record a call on a variable, unless it certainly had no effect."""
@@ -481,88 +513,6 @@ class CoreClient:
         self._trace.add(self._heap.now_ns, 0, kind, self._number, request.number, what, node)
 
 
-class CoreClients:
-    """All clients of a run. See ``run_phases.SimulatedClients``.
-
-    Args:
-        cluster: the nodes.
-        app: the workflows.
-        heap: virtual time.
-        random: returns a random stream by name.
-        trace: receives requests and answers.
-    """
-
-    def __init__(
-        self,
-        cluster: CoreCluster,
-        app: App,
-        heap: Heap,
-        random: Callable[[str], Random],
-        trace: Trace,
-    ) -> None:
-        self._cluster: Final = cluster
-        self._app: Final = app
-        self._heap: Final = heap
-        self._random: Final = random
-        self._trace: Final = trace
-        self._numbered: Final[dict[int, CoreClient]] = {}
-
-    def begin(self, acts: Sequence[Act]) -> None:
-        """See ``SimulatedClients``."""
-        for number in sorted({act.client for act in acts} | {PROBE}):
-            self._numbered[number] = self._client(number)
-        for act in acts:
-            client = self._numbered[act.client]
-            self._heap.post(round(act.at * NANOSECONDS), client.perform, act)
-
-    def heal(self, nodes: Collection[int]) -> None:
-        """See ``SimulatedClients``."""
-        for client in self._clients:
-            client.heal(nodes)
-
-    def probe(self, served: Callable[[], None], *, changes: bool) -> None:
-        """See ``WaitingClients``."""
-        client, at = self._numbered[PROBE], self._heap.now_ns / NANOSECONDS
-        read = partial(client.perform, scenario.Read(at, "probe", PROBE), served)
-        if changes:
-            client.perform(scenario.Write(at, "probe", 1, PROBE), read)
-        else:
-            read()
-
-    def _client(self, number: int) -> CoreClient:
-        chance = self._random(f"client {number}")
-        return CoreClient(number, self._cluster, self._app, self._heap, chance, self._trace)
-
-    @property
-    def _clients(self) -> Collection[CoreClient]:
-        return self._numbered.values()
-
-    @property
-    def waiting(self) -> int:
-        """See ``WaitingClients``."""
-        return sum(client.waiting for client in self._clients)
-
-    @property
-    def operations(self) -> list[ObservedCall]:
-        """See ``WaitingClients``."""
-        return [operation for client in self._clients for operation in client.operations]
-
-    @property
-    def acknowledged(self) -> list[tuple[SessionId, int]]:
-        """See ``WaitingClients``."""
-        return [command for client in self._clients for command in client.acknowledged]
-
-    @property
-    def started(self) -> dict[str, RunId]:
-        """See ``WaitingClients``."""
-        return {name: run for client in self._clients for name, run in client.started.items()}
-
-    @property
-    def accepted(self) -> list[Accepted]:
-        """See ``WaitingClients``."""
-        return [act for client in self._clients for act in client.accepted]
-
-
 def _described(answer: Any) -> str:
     """Label of an answer for the trace, the same in every process."""
     match answer:
@@ -576,5 +526,7 @@ def _described(answer: Any) -> str:
             return f"version {version}"
         case Done():
             return "done"
+        case Heard(outcome):
+            return outcome
         case _:
             return f"{answer!r:.60}"

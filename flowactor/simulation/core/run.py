@@ -6,7 +6,7 @@ import trio
 
 from flowactor.errors import ConfigurationError
 from flowactor.simulation.changes import Reshape
-from flowactor.simulation.core.clients import CoreClients
+from flowactor.simulation.core.all_clients import CoreClients
 from flowactor.simulation.core.cluster import CoreCluster
 from flowactor.simulation.core.heap import SLOTS_NS, Heap
 from flowactor.simulation.core.step_tasks import StepTasks

@@ -1,5 +1,5 @@
-"""Random client requests: starts, signals and queries for one workflow, and accesses to a few
-variables.
+"""Random client requests: starts, signals, updates and queries for one workflow, and accesses to a
+few variables.
 
 The variables serve the linearizability checker. It needs values that are written only once, so
 every write has its own value.
@@ -22,6 +22,7 @@ from flowactor.simulation.scenario import (
     Signal,
     Start,
     Terminate,
+    Update,
     Write,
 )
 from flowactor.workflow import Signature, WorkflowDefinition
@@ -60,7 +61,7 @@ def draw_acts(
 def draw_run(
     chance: Random, definition: WorkflowDefinition, arguments: tuple[Any, ...], seconds: float
 ) -> tuple[Act, ...]:
-    """One run, started at time 0, and one signal of each kind whose arguments can be generated.
+    """One run, started at time 0, with each signal and update whose arguments can be generated.
 
     Args:
         chance: generates the arguments of signals.
@@ -73,6 +74,10 @@ def draw_run(
         made_up = made_up_arguments(handler.signature, chance)
         if made_up is not None:
             acts.append(Signal(seconds / 2, "run-1", name, made_up))
+    for name, handler in definition.updates.items():
+        made_up = made_up_arguments(handler.signature, chance)
+        if made_up is not None:
+            acts.append(Update(seconds / 4, "run-1", name, made_up))
     return tuple(acts)
 
 
@@ -101,6 +106,11 @@ def _one_run(
             made_up = made_up_arguments(handler.signature, chance)
             if made_up is not None:
                 yield AskQuery(at, workflow_id, name, made_up, chance.choice(CLIENTS))
+    for name, handler in definition.updates.items():
+        for at in _moments(chance, begin, seconds, least=1):
+            made_up = made_up_arguments(handler.signature, chance)
+            if made_up is not None:
+                yield Update(at, workflow_id, name, made_up, client=chance.choice(CLIENTS))
     if cancels and chance.random() < 1 / 6:
         kind = chance.choice((Cancel, Cancel, Terminate))
         yield kind(_between(chance, begin, seconds), workflow_id, chance.choice(CLIENTS))

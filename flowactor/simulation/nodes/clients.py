@@ -14,10 +14,12 @@ from flowactor.client import Client, connect
 from flowactor.errors import AlreadyExists, FlowactorError, NotFound, Unavailable
 from flowactor.identity import NodeId, RunId, SessionId
 from flowactor.placement.operations import ManagementBody, RemoveNode
+from flowactor.simulation.checks.answers import Observed
 from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.checks.clients import Deleted, Held, Mismatched, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
 from flowactor.simulation.network import Network
+from flowactor.simulation.nodes import calls
 from flowactor.simulation.nodes.cluster import transport_of
 from flowactor.simulation.orders import Order, request_of
 from flowactor.simulation.runtime import Runtime, SeededEntropy
@@ -27,9 +29,11 @@ from flowactor.simulation.scenario import (
     Cancel,
     CompareAndSet,
     Read,
+    Resolve,
     Signal,
     Start,
     Terminate,
+    Update,
     Write,
 )
 from flowactor.simulation.trace import Kind
@@ -48,6 +52,7 @@ VARIABLE_SECONDS: Final = 5.0
 """Time limit for a call on a variable. After that its outcome is recorded as unknown."""
 RETRY_SECONDS: Final = 0.1
 
+_RunAct = Start | Signal | Update | Resolve | AskQuery | Cancel | Terminate
 _Known = Held | Wrote | Deleted | Mismatched
 
 
@@ -87,6 +92,7 @@ class NodeClients:
         self.started: Final[dict[str, RunId]] = {}
         self.accepted: Final[list[Accepted]] = []
         self.acknowledged: Final[tuple[tuple[SessionId, int], ...]] = ()
+        self.calls: Final[list[Observed]] = []
         self.waiting = 0
         self._probes: Final = count(PROBE)
         self._operators: Final = count(OPERATOR)
@@ -248,7 +254,7 @@ class _Client:
             if isinstance(act, Read | Write | CompareAndSet):
                 heard = await self._use_variable(number, act)
             else:
-                heard = await self._ask_about_run(act)
+                heard = await self._ask_about_run(number, act)
         except FlowactorError as error:
             heard = type(error).__name__
         self._all.told(Kind.ANSWERED, self._number, number, heard)
@@ -256,20 +262,20 @@ class _Client:
 
     # -- runs -------------------------------------------------------------------------------------
 
-    async def _ask_about_run(self, act: Start | Signal | AskQuery | Cancel | Terminate) -> str:
+    async def _ask_about_run(self, number: int, act: _RunAct) -> str:
         """Send a request about a run and return the answer as a label. Retries while the run is not
         found, because it may still be started.
         """
         deadline = trio.current_time() + self._all.patience_seconds
         while True:
             try:
-                return await self._ask_once(act)
+                return await self._ask_once(number, act)
             except NotFound:
                 if trio.current_time() >= deadline:
                     raise
             await trio.sleep(RETRY_SECONDS)
 
-    async def _ask_once(self, act: Start | Signal | AskQuery | Cancel | Terminate) -> str:
+    async def _ask_once(self, number: int, act: _RunAct) -> str:
         handle = self._client.get_handle(act.id)
         match act:
             case Start():
@@ -282,6 +288,14 @@ class _Client:
             case Signal():
                 await handle.signal_json(act.name, json.dumps(list(act.arguments)))
                 self._all.accepted.append(act)
+                return "done"
+            case Update():
+                new_id = f"{self._number}-{number}"
+                update = await calls.update(self._client, act, new_id, lambda: self._all.now_ns)
+                self._all.calls.append(update)
+                return "unknown" if update.answer is None else update.answer.outcome
+            case Resolve():
+                self._all.calls.append(await calls.resolve(self._client, act))
                 return "done"
             case AskQuery():
                 answer = await handle.query_json(act.name, json.dumps(list(act.arguments)))

@@ -1,0 +1,88 @@
+"""Updates and promises at core depth: what a node does for a client.
+
+Updates enter the log without the first validation, as those of other runs do.
+"""
+
+import json
+from collections.abc import Callable
+from typing import Any, Final
+
+from flowactor.actors import Promise
+from flowactor.cluster.runs.call_views import calls_view
+from flowactor.codec import records
+from flowactor.errors import AlreadyClosed, FlowactorError, Unavailable
+from flowactor.machine.level import UPDATES
+from flowactor.machine.promises import parse_token
+from flowactor.machine.replies import Done, Rejected, Reply
+from flowactor.machine.requests import SettlePromise, UpdateRun
+from flowactor.simulation.checks.answers import heard_of
+from flowactor.simulation.core.heap import Heap
+from flowactor.simulation.core.node_process import NodeProcess
+from flowactor.simulation.scenario import Resolve, Update
+from flowactor.workflow import WorkflowDefinition
+from flowactor.workflow.prechecks import PRECHECK, CheckPromise
+
+__all__ = ["await_answer", "check_value", "update_of"]
+
+_FIRST_LOOK_NS: Final = 2_000_000
+_LAST_LOOK_NS: Final = 600_000_000
+
+
+def update_of(
+    life: NodeProcess, definition: WorkflowDefinition, act: Update, update_id: str
+) -> UpdateRun:
+    """The request. Raises ``Unavailable`` if the group cannot take it yet."""
+    if life.group.machine.level < UPDATES:
+        raise Unavailable("the level of the group is too low")
+    arguments = definition.update_named(act.name).signature.encode_json(list(act.arguments))
+    return UpdateRun(act.id, "", update_id, act.name, arguments)
+
+
+def await_answer(
+    heap: Heap, life: NodeProcess, update: UpdateRun, answer: Callable[[Any], None], reply: Reply
+) -> None:
+    """Look for the answer of an accepted update, for about a second. Then the client asks again."""
+
+    def look(pause_ns: int) -> None:
+        machine = life.group.machine
+        run = machine.find(update.workflow_id, "") if life.alive else None
+        if run is not None and (found := machine.updates.answer_of(run.run_id, update.id)):
+            answer(heard_of(found))
+        elif pause_ns > _LAST_LOOK_NS:
+            answer(Rejected("DeadlineExceeded", "no answer yet", outcome_unknown=True))
+        else:
+            heap.post(heap.now_ns + pause_ns, look, 2 * pause_ns)
+
+    if isinstance(reply, Done):
+        look(_FIRST_LOOK_NS)
+    else:
+        answer(reply)
+
+
+def check_value(
+    life: NodeProcess,
+    act: Resolve,
+    checked: Callable[[SettlePromise], None],
+    rejected: Callable[[Rejected], None],
+) -> None:
+    """Let the run's code convert the value for its oldest open promise.
+
+    Raises:
+        Unavailable, AlreadyClosed: the run has no such promise yet, or has ended.
+    """
+    run = life.group.machine.find(act.id, "")
+    if run is not None and not run.status.is_open:
+        raise AlreadyClosed(f"{act.id} has ended")
+    promises = () if run is None else calls_view(life.group.machine, run).promises
+    if run is None or not promises:
+        raise Unavailable(f"{act.id} has no open promise")
+    _, key = parse_token(promises[0].token)
+
+    def settled(value: Promise[bytes]) -> None:
+        try:
+            checked(SettlePromise(act.id, "", key, value.result()))
+        except FlowactorError as error:
+            rejected(Rejected(type(error).__name__, str(error)))
+
+    check = records.encode(CheckPromise(key, b"", json.dumps(act.value)))
+    life.watch(life.query(run.run_id, PRECHECK, check), settled)

@@ -1,0 +1,68 @@
+"""Mutants of updates and promises."""
+
+from collections.abc import Iterator
+from random import Random
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.identity import RunId
+from flowactor.machine import slot_rows
+from flowactor.machine.promises import Promises
+from flowactor.machine.run_records import ResidentTable
+from flowactor.machine.updates import Updates
+from flowactor.simulation.scenario import Depth, Scenario
+from flowactor.workflow import run_updates
+from simulations import swarm
+from simulations.calls import check_calls, draw_calls
+from simulations.mutants.mutant import Original, mutant
+from simulations.mutants.workload import CHANGING_CLUSTER, Workload
+from simulations.workflows import app
+
+
+def _with_calls(scenario: Scenario) -> Scenario:
+    acts = draw_calls(Random(f"only calls {scenario.seed}"), scenario.seconds / 2)
+    in_time = tuple(sorted(acts, key=lambda act: act.at))
+    return evolve(scenario, app=app, acts=in_time, old=(), invariants=(check_calls,))
+
+
+CALLS: Final = Workload(lambda seed: _with_calls(swarm.draw(seed)))
+MOVING_CALLS: Final = Workload(lambda seed: _with_calls(CHANGING_CLUSTER.draw(seed)), Depth.NODE)
+
+
+@mutant(Updates.find, rule="update_answered_once", workload=CALLS)
+def pending_id_is_new(original: Original, updates: Updates, run_id: RunId, update: str) -> Any:
+    """An update that is sent again before its answer is handled again."""
+    return updates.answer_of(run_id, update)
+
+
+@mutant(Updates.close, rule="update_answered_once", workload=CALLS)
+def callers_outlast_the_run(original: Original, *arguments: Any) -> None:
+    """The updates of a run that has ended stay without an answer."""
+
+
+@mutant(ResidentTable.load, rule="update_answered_once", workload=CALLS)
+def restart_forgets_updates(original: Original, *arguments: Any) -> None:
+    """A restarted node does not know pending updates and open promises."""
+
+
+@mutant(slot_rows.copies, rule="update_answered_once", workload=MOVING_CALLS)
+def answers_stay_behind(original: Original, *arguments: Any) -> Iterator[Any]:
+    """A run moves to another group without the answers of its updates."""
+    return (item for item in original(*arguments) if item[1].table != "update_answers")
+
+
+@mutant(run_updates.refusal_of, rule="validator_guards_handler", workload=CALLS)
+def validator_is_skipped(original: Original, *arguments: Any) -> None:
+    """An update that is in the log counts as valid."""
+
+
+@mutant(run_updates.refusals_in, rule="validator_guards_handler", workload=CALLS)
+def replay_handles_refused_updates(original: Original, *arguments: Any) -> dict[str, Any]:
+    """Standbys call the handlers of updates that the owner has refused."""
+    return {}
+
+
+@mutant(Promises.settle, rule="first_answer_counts", workload=CALLS)
+def promise_stays_open(original: Original, *arguments: Any) -> None:
+    """Every answer to a promise counts as the first."""
