@@ -78,6 +78,7 @@ def _fixed_voters(seed: int) -> Scenario:
         nodes=Random(f"nodes {seed}").choice(SIZES),
         seconds=SECONDS,
         cancels=True,
+        upgrades=True,
         invariants=(check_receipts,),
     )
     if not scenario.faults:
@@ -94,6 +95,7 @@ def _changing_voters(seed: int) -> Scenario:
         workflow="Errand",
         arguments=(PARTS,),
         nodes=nodes,
+        upgrades=True,
         seconds=SECONDS,
         invariants=(check_receipts,),
     )

@@ -93,6 +93,7 @@ def draw_scenario(
     cancels: bool = False,
     invariants: tuple[Invariant, ...] = (),
     sockets: bool = True,
+    upgrades: bool = False,
 ) -> Scenario:
     """Draw the scenario of a seed. Equal arguments give the same scenario in every process.
 
@@ -111,6 +112,7 @@ def draw_scenario(
         cancels: also cancel or terminate some runs.
         invariants: the user's own checks.
         sockets: see ``Scenario``.
+        upgrades: in some runs nodes begin with the previous version, which lacks newer features.
 
     Raises:
         UnknownWorkflowType: the app has no such workflow.
@@ -129,7 +131,7 @@ def draw_scenario(
         seconds=seconds,
         healing_seconds=healing_seconds,
         core=day.core,
-        old=draw_old(Random(f"versions {seed}"), nodes),
+        old=draw_old(Random(f"versions {seed}"), nodes) if upgrades else (),
         idle_runs=draw_idle_runs(Random(f"idle runs {seed}")),
         late_code=draw_late_code(Random(f"late code {seed}")),
         warm_seconds=draw_warm_seconds(Random(f"warm standbys {seed}")),
