@@ -40,8 +40,8 @@ from flowactor.cluster.bootstrap import (
     old_copy,
 )
 from flowactor.cluster.controller import NodeController
-from flowactor.cluster.discovery import discover_peers
-from flowactor.cluster.group.actor import ExecutionGroup, GroupActor, ManagementGroup
+from flowactor.cluster.discovery import discover_peers, hears_leader
+from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
 from flowactor.cluster.group.replicas import NodeContext, Replica, Replicas
 from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.peers.disk_marks import MARK_DIGITS, OLD_COPY, DiskMarks
@@ -62,7 +62,7 @@ from flowactor.cluster.system_clock import SystemClock
 from flowactor.cluster.user_code import UserCode
 from flowactor.errors import Refused, StorageError, StorageFull, StorageRefused
 from flowactor.identity import ClusterId, GroupId, NodeId
-from flowactor.limits import LOOK_SECONDS, RESEND_SECONDS, TICK_SECONDS
+from flowactor.limits import LOOK_SECONDS, RESEND_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node_config import (
     NodeConfig,
@@ -236,7 +236,7 @@ class Node:
         disk = self._world.disk(self.config.data)
         with ExitStack() as closing:
             closing.callback(disk.close)
-            dashboard = bind_dashboard(self.config.web, closing)
+            dashboard = bind_dashboard(self.config, self._observe, closing)
             probes = bind_metrics(self.config.metrics, closing)
             async with trio.open_nursery() as nursery:
                 self.address = await nursery.start(
@@ -257,11 +257,11 @@ class Node:
                 if self.app.lifespan is not None and not self._has_resources:
                     await self.steps.open_resources(self.app.lifespan, self._resources, nursery)
                 self._recorder = closing.enter_context(open_recorder(disk, self._observe))
-                self._assemble(nursery, disk, closing)
+                router, home = self._assemble(nursery, disk, closing)
                 nursery.start_soon(self._failure.wait, name="failure of the node")
                 self._observe(NodeStarted(self.node_id, self.cluster_id, self.address))
                 async with (
-                    dashboard(self) as self.web_address,
+                    dashboard(self, router.request, home) as self.web_address,
                     probes(self) as self.metrics_address,
                 ):
                     yield
@@ -274,7 +274,9 @@ class Node:
             self._hosting.hand_over_rows()
         self._observe(NodeStopped(self.node_id))
 
-    def _assemble(self, nursery: trio.Nursery, disk: Disk, closing: ExitStack) -> None:
+    def _assemble(
+        self, nursery: trio.Nursery, disk: Disk, closing: ExitStack
+    ) -> tuple[Router, Home | None]:
         """Recover from disk, connect all parts, and start their tasks."""
         world, membership, node = self._world, self.membership, self.membership.node
         detector = FailureDetector(
@@ -339,6 +341,7 @@ class Node:
         )
         self.metrics.attach(membership, replicas, links, acceptor, self.steps, self._code, home)
         self._ready.set(acceptor)
+        return router, home
 
     def _connect_peers(
         self, disk: Disk, detector: FailureDetector, closing: ExitStack
@@ -448,13 +451,6 @@ class Node:
             code=self._code,
         )
 
-    def _is_led(self, management: ManagementGroup) -> bool:
-        """True if a leader was heard recently. (A learner keeps its last leader for ever.)"""
-        status = management.progress()
-        silent_seconds = status.leader_ticks_silent * TICK_SECONDS
-        is_heard = silent_seconds < self.config.owner_lease_seconds
-        return management.is_leader or bool(status.leader and is_heard)
-
     def _ticked(self, group: GroupActor[Any]) -> None:
         """Called after each tick of a group."""
         self.steward.on_tick(group)
@@ -495,7 +491,7 @@ class Node:
         return True
 
     async def _discover_peers(self, links: PeerConnections, replicas: Replicas) -> None:
-        is_led = partial(self._is_led, replicas.management)
+        is_led = partial(hears_leader, replicas.management, self.config.owner_lease_seconds)
         known = lambda: self.membership.addresses  # noqa: E731  # it changes
         await discover_peers(self._world.clock, links, known, is_led, self._learn_members)
 

@@ -72,7 +72,8 @@ class NodeConfig:
         code_seconds: how long code of a workflow may run without an ``await`` before it is
             interrupted.
         code_cpu_seconds: the same in processor time.
-        web: ``HOST:PORT`` of the dashboard; None serves none. Port 0 picks a free port.
+        web: ``HOST:PORT`` of the dashboard; None serves none. Port 0 picks a free port. With
+            ``tls`` browsers need a certificate, and with ``tokens`` there is a login.
         metrics: ``HOST:PORT`` of ``/metrics``, ``/health`` and ``/ready`` alone, without TLS or a
             login. The dashboard has them, too.
         on_event: called with each event of the node, in order (see
@@ -119,10 +120,12 @@ class NodeConfig:
                 " encrypted: use certificates (--tls), listen on a loopback address, or accept the"
                 " risk with --insecure"
             )
-        if self.web is not None and not is_loopback(self.web):
+        is_guarded = is_encrypted or (self.insecure and self.tokens is not None)
+        if self.web is not None and not (is_guarded or is_loopback(self.web)):
             raise ConfigurationError(
-                f"the dashboard has no login, so it listens on a loopback address only, such as"
-                f" 127.0.0.1:7480; it cannot be {self.web!r}"
+                f"the dashboard has no login or no encryption, so it cannot listen on {self.web}:"
+                " use a loopback address, such as 127.0.0.1:7480, or certificates (--tls), or"
+                " behind a proxy that encrypts, --tokens with --insecure"
             )
         if self.metrics and not (is_encrypted or self.insecure or is_loopback(self.metrics)):
             raise ConfigurationError(

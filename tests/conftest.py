@@ -31,7 +31,7 @@ SHARING = frozenset(
     {
         "simulation/timeline/test_page.py",
         "testing/test_replay.py",
-        "web/test_browser.py",
+        "web/test_access.py",
         "web/test_pages.py",
     }
 )

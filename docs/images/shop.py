@@ -31,7 +31,9 @@ async def reserve_stock(order: Order) -> str:
 @fa.step(retry=QUICK)
 async def charge_card(order: Order) -> str:
     await trio.sleep(0.3)
+    fa.logger.info("charging %.2f EUR", order.cents / 100)
     if fa.step_info().attempt < order.cents % 4:
+        fa.logger.warning("the payment provider is overloaded")
         raise ConnectionError("payments.example: 503 Service Unavailable")
     if not order.cents:
         raise CardDeclined(f"the card of {order.customer} has expired")

@@ -338,7 +338,8 @@ def announce(running: Node, config: NodeConfig, output: Output) -> None:
             f"listening on {running.address}, data in {where}"
         )
         if running.web_address is not None:
-            output.text(f"dashboard at http://{running.web_address}/")
+            scheme = "http" if running.config.tls is None else "https"
+            output.text(f"dashboard at {scheme}://{running.web_address}/")
         if running.metrics_address is not None:
             output.text(f"metrics at http://{running.metrics_address}/metrics")
 

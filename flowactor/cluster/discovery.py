@@ -12,15 +12,23 @@ from collections.abc import Callable, Iterable
 
 import trio
 
+from flowactor.cluster.group.actor import ManagementGroup
 from flowactor.cluster.protocol.requests import DescribeCluster, Request
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.cluster.runs.group_service import Peers
 from flowactor.errors import FlowactorError
 from flowactor.identity import NodeId, SessionId
-from flowactor.limits import RESEND_SECONDS
+from flowactor.limits import RESEND_SECONDS, TICK_SECONDS
 from flowactor.ports import Clock
 
-__all__ = ["discover_peers"]
+__all__ = ["discover_peers", "hears_leader"]
+
+
+def hears_leader(management: ManagementGroup, lease_seconds: float) -> bool:
+    """True if a leader was heard recently. (A learner keeps its last leader for ever.)"""
+    status = management.progress()
+    is_heard = status.leader_ticks_silent * TICK_SECONDS < lease_seconds
+    return management.is_leader or bool(status.leader and is_heard)
 
 
 async def discover_peers(

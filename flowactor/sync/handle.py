@@ -319,9 +319,10 @@ class WorkflowHandle(Generic[R]):
         facts = tuple(map(records.decode, rows[:total]))  # the last part may end within a row
         return ExportedHistory(RunId(run_id), started_ns, facts)
 
-    def events(self) -> RunEventStream:
+    def events(self, *, follow: bool = True) -> RunEventStream:
         """The events of the run from its start, then new ones as they happen, until it has ended.
 
-        A slow reader misses nothing, because the events stay in the history.
+        A slow reader misses nothing, because the events stay in the history. Without ``follow``,
+        the stream ends with the last event so far.
         """
-        return RunEventStream(self._sender, self.id, self.run_id, follow=True)
+        return RunEventStream(self._sender, self.id, self.run_id, follow=follow)

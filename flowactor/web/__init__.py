@@ -9,8 +9,14 @@ from contextlib import AbstractAsyncContextManager, ExitStack, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
-from flowactor.bridge import in_own_thread
+from flowactor.bridge import Home, in_own_thread
 from flowactor.client import Client
+from flowactor.cluster.protocol.validation import Serve
+from flowactor.errors import ConfigurationError
+from flowactor.node_config import NodeConfig
+from flowactor.observability import Observer
+from flowactor.security import TokenFile
+from flowactor.transport import open_tls
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -25,35 +31,48 @@ def asgi(client: Client) -> "ASGIApp":
 
         service.mount("/flowactor", fa.web.asgi(client))
 
-    It runs under Trio and asyncio. Everybody who gets through to it may do everything: put it
-    behind the login of the service.
+    It runs under Trio and asyncio. Everybody who gets through to it has the rights of the client:
+    put it behind the login of the service.
     """
     from flowactor.web.site import build_site
-    from flowactor.web.visitors import TRUSTED
+    from flowactor.web.visitors import TrustedVisitors
 
-    return build_site(client, TRUSTED)
+    return build_site(TrustedVisitors(client))
 
 
 def bind_dashboard(
-    address: str | None, closing: ExitStack
-) -> Callable[["MeasuredNode"], AbstractAsyncContextManager[str | None]]:
+    config: NodeConfig, observe: Observer, closing: ExitStack
+) -> Callable[["MeasuredNode", Serve, Home | None], AbstractAsyncContextManager[str | None]]:
     """Bind the address of a node's dashboard, and import its libraries before anything is urgent.
 
     Returns a function that serves it during a block, whose value is the address with its port,
-    together with the metrics and probes of the node. With None there is no dashboard.
+    together with the metrics and probes of the node. It takes the node, what answers its requests,
+    and the event loop of that.
 
     Raises:
         ConfigurationError: the address cannot be used.
     """
-    if address is None:
-        return lambda _: nullcontext()
+    if config.web is None:
+        return lambda *_: nullcontext()
     from flowactor.metrics.routes import routes
-    from flowactor.web.server import SiteServer
-    from flowactor.web.visitors import LOCAL
+    from flowactor.web.server import bind, serving
+    from flowactor.web.site import build_site
+    from flowactor.web.visitors import NodeVisitors
 
-    server = SiteServer(address, LOCAL)
-    closing.callback(server.close)
-    return lambda node: server.serve(node.client, routes(node))
+    listener = closing.enter_context(bind(config.web, "the dashboard"))
+    # The thread of the dashboard shares no objects with that of the node.
+    tls = None if config.tls is None else open_tls(config.tls, accepts_plain=config.tls_optional)
+    tokens = None if config.tokens is None else TokenFile(config.tokens)
+
+    def serve_pages(
+        node: "MeasuredNode", serve: Serve, home: Home | None
+    ) -> AbstractAsyncContextManager[str]:
+        if home is None:
+            raise ConfigurationError("a node in virtual time cannot serve a dashboard: unset web")
+        build = partial(build_site, NodeVisitors(serve, home, observe, tokens), routes(node))
+        return in_own_thread(partial(serving, build, listener, tls), "flowactor web")
+
+    return serve_pages
 
 
 def bind_metrics(

@@ -23,9 +23,10 @@ from flowactor.machine.requests import (
 )
 from flowactor.security import Role
 
-__all__ = ["ACTIONS", "Action", "Field", "action_named"]
+__all__ = ["ACTIONS", "OPEN", "Action", "Field", "action_named"]
 
 Form = Mapping[str, str]
+OPEN: Final = tuple(status for status in RunStatus if status.is_open)
 
 
 @frozen
@@ -53,6 +54,7 @@ class Action:
         fields: what must be filled in first.
         is_harsh: it cannot be undone.
         needs: the role that may do it.
+        statuses: the runs of a filter that it reaches.
     """
 
     name: str
@@ -65,6 +67,7 @@ class Action:
     fields: tuple[Field, ...] = ()
     is_harsh: bool = False
     needs: Role = Role.OPERATOR
+    statuses: tuple[RunStatus, ...] = OPEN
 
 
 async def _signal(handle: WorkflowHandle[Any], form: Form) -> bool:
@@ -90,7 +93,9 @@ SIGNAL: Final = Action(
 _TITLES: Final[Mapping[type, str]] = {RetryRun: "Retry now"}
 _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
     ResumeRun: lambda run: run.status is RunStatus.PARKED,
-    RetryRun: lambda run: any(step.due_ns for step in run.steps),
+    RetryRun: lambda run: (
+        run.status is RunStatus.RUNNING and any(step.due_ns for step in run.steps)
+    ),
 }
 _HARSH: Final = frozenset({CancelRun, TerminateRun})
 _REASON: Final = Field("reason", "Reason", "for the history of the run")
@@ -118,6 +123,7 @@ def _of_control(control: type[RunControl]) -> Action:
         (_REASON,) if _takes_reason(control) else (),
         control in _HARSH,
         control.needs,
+        (RunStatus.PARKED,) if control is ResumeRun else OPEN,
     )
 
 

@@ -53,7 +53,7 @@ class Axis:
         points = [(start_ns, 0.0)]
         squeezed = []
         for (start, end), (next_start, _) in pairwise([*busy, (end_ns, end_ns)]):
-            points.append((end, points[-1][1] + end - start))
+            points.append((end, points[-1][1] + (end - start)))  # a float cannot hold ``end``
             idle = next_start - end
             drawn = idle_max if idle > idle_max * _WIDE else idle
             if drawn < idle:

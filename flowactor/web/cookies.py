@@ -6,14 +6,10 @@ from starlette.responses import Response
 
 from flowactor.web.visit import Visit
 
-__all__ = ["FORM_COOKIE", "LOGIN_COOKIE", "set_cookie"]
+__all__ = ["FORM_COOKIE", "set_cookie"]
 
 FORM_COOKIE: Final = "flowactor_form"
 """A random text that forms repeat."""
-LOGIN_COOKIE: Final = "flowactor_token"
-"""The token of the visitor, so every node of the cluster knows him, and no longer than the token is
-valid.
-"""
 
 
 def set_cookie(visit: Visit, response: Response, name: str, value: str) -> None:

@@ -10,7 +10,7 @@ from hmac import compare_digest
 from typing import Final
 from urllib.parse import urlsplit
 
-from starlette.datastructures import Headers, MutableHeaders
+from starlette.datastructures import MutableHeaders
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -40,16 +40,16 @@ _FOREIGN_HOST: Final = (
 class Guard:
     """Middleware around all pages."""
 
-    def __init__(self, app: ASGIApp, *, only_local: bool) -> None:
+    def __init__(self, app: ASGIApp, must_be_local: Callable[[Request], bool]) -> None:
         self._app: Final = app
-        self._only_local: Final = only_local
+        self._must_be_local: Final = must_be_local
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
-        answer = self._app
-        if self._only_local and not is_this_machine(Headers(scope=scope).get("host", "")):
+        answer, request = self._app, Request(scope)
+        if self._must_be_local(request) and not is_this_machine(request.headers.get("host", "")):
             answer = PlainTextResponse(_FOREIGN_HOST, 421)
         await answer(scope, receive, _with_headers(send))
 
@@ -68,18 +68,20 @@ def _with_headers(send: Send) -> Callable[[Message], Awaitable[None]]:
 
 def is_this_machine(host: str) -> bool:
     """True if the ``Host`` header names a loopback address."""
-    name = urlsplit(f"//{host}").hostname or ""
-    if name == "localhost" or name.endswith(".localhost"):
-        return True
     try:
-        return ipaddress.ip_address(name).is_loopback
+        name = urlsplit(f"//{host}").hostname or ""
+        return f".{name}".endswith(".localhost") or ipaddress.ip_address(name).is_loopback
     except ValueError:
         return False
 
 
 def is_from_this_site(request: Request, cookie: str, field: str) -> bool:
     """True if a page of this site has sent the form."""
-    origin = request.headers.get("origin")
-    if origin is not None and urlsplit(origin).netloc != request.headers.get("host", ""):
-        return False
-    return bool(cookie) and compare_digest(cookie.encode(), field.encode())
+    headers = request.headers
+    if site := headers.get("sec-fetch-site"):  # also right behind a proxy that changes the host
+        is_own = site == "same-origin"
+    else:
+        is_own = "origin" not in headers or headers["origin"].partition("//")[2] == headers.get(
+            "host"
+        )
+    return is_own and bool(cookie) and compare_digest(cookie.encode(), field.encode())

@@ -22,8 +22,8 @@ class RunPage:
 
     Attributes:
         ended: how it ended, if it has.
-        events: its history, or if that is long the first events and the newest ones.
-        hidden: events are missing between them.
+        events: its history, or if that is long the newest events.
+        hidden: there are earlier events.
     """
 
     visit: Visit
@@ -33,6 +33,9 @@ class RunPage:
     events: tuple[EventView, ...]
     hidden: bool = False
 
+
+_FIRST_EVENTS: Final = 5
+"""The input of a run is among them."""
 
 Values = Mapping[str, Any]
 
@@ -63,11 +66,17 @@ async def _failure(page: RunPage) -> Values | None:
 
 async def _timeline(page: RunPage) -> Values | None:
     timeline = build_timeline(page.events, page.visit.site.clock.now_ns())
-    return None if timeline is None or not timeline.rows else {"timeline": timeline}
+    if timeline is None or not timeline.rows:
+        return None
+    return {"timeline": timeline, "hidden": page.hidden}
 
 
 async def _data(page: RunPage) -> Values | None:
-    inputs = (event.payload for event in page.events if event.kind == "input")
+    events = page.events
+    if page.hidden:
+        first = page.handle.events(follow=False)
+        events = tuple([event for _ in range(_FIRST_EVENTS) if (event := await anext(first, None))])
+    inputs = (event.payload for event in events if event.kind == "input")
     result = b"" if page.ended is None else page.ended.result
     return {"input": next(inputs, b""), "result": result}
 
@@ -86,6 +95,11 @@ async def _graph(page: RunPage) -> Values | None:
     return None if graph is None else {"graph": graph}
 
 
+async def _logs(page: RunPage) -> Values | None:
+    logs = await page.handle.logs()
+    return {"logs": logs} if logs.lines else None
+
+
 async def _history(page: RunPage) -> Values | None:
     return {"events": page.events, "start_ns": page.run.started_ns, "hidden": page.hidden}
 
@@ -97,5 +111,6 @@ PANELS: Final = (
     Panel("graph", "Graph", _graph),
     Panel("data", "Input and result", _data),
     Panel("variables", "Variables", _variables),
+    Panel("logs", "Log", _logs),
     Panel("history", "History", _history),
 )

@@ -36,6 +36,7 @@ PAGES: Final = (
     Page("/", run_list.show, title="Runs"),
     Page("/run", run.show),
     Page("/run", run.act, "POST"),
+    Page("/history", run.history),
     Page("/apply", apply.confirm),
     Page("/apply", apply.act, "POST"),
     Page("/login", login.show, needs=None),

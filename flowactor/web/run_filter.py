@@ -1,125 +1,109 @@
-"""Which runs a page is about, and how they are found."""
+"""Which runs a page is about, as it stands in its address. A field of ``RunFilter`` is a parameter
+of the list and of the actions on it.
+"""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
+import attrs
 from attrs import evolve, frozen
 
-from flowactor.cluster.protocol.requests import RunView
-from flowactor.errors import InvalidInput, NotFound
+from flowactor.client import Selection
+from flowactor.cluster.protocol.requests import SelectedRuns
+from flowactor.errors import InvalidInput
 from flowactor.machine.replies import RunStatus
 from flowactor.web.visit import Visit
 
-__all__ = ["CHOICES", "Choice", "Found", "RunFilter"]
+__all__ = ["FAILING", "PERIODS", "STATUSES", "RunFilter"]
 
 FAILING: Final = "failing"
-
-
-@frozen
-class Choice:
-    """A status in the menu."""
-
-    status: str
-    title: str
-
-
-CHOICES: Final = (
-    Choice("", "All"),
-    Choice(RunStatus.RUNNING.value, "Running"),
-    Choice(FAILING, "Failing"),
-    Choice(RunStatus.PARKED.value, "Parked"),
-    Choice(RunStatus.COMPLETED.value, "Completed"),
-    Choice(RunStatus.FAILED.value, "Failed"),
-    Choice(RunStatus.TIMED_OUT.value, "Timed out"),
-    Choice(RunStatus.CANCELLED.value, "Cancelled"),
-    Choice(RunStatus.TERMINATED.value, "Terminated"),
+STATUSES: Final = tuple(
+    dict.fromkeys(("", "running", FAILING, *(status.value for status in RunStatus)))
 )
-
-
-@frozen
-class Found:
-    """Some runs, newest first, and the place of the next ones, if there are more."""
-
-    runs: tuple[RunView, ...]
-    total: int
-    older: str = ""
+PERIODS: Final = {
+    "1h": ("last hour", timedelta(hours=1)),
+    "24h": ("last 24 hours", timedelta(days=1)),
+    "7d": ("last 7 days", timedelta(days=7)),
+}
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
 
 
 @frozen
 class RunFilter:
-    """A choice of runs, as it stands in the address of a page.
+    """A choice of runs.
 
     Attributes:
-        status: one of ``CHOICES``.
-        q: an id.
-        after: the place in the list to continue from.
+        status: one of ``STATUSES``.
+        q: the beginning of an id.
+        since: one of ``PERIODS``.
     """
 
     status: str = ""
     type: str = ""
     q: str = ""
-    after: str = ""
+    since: str = ""
 
     @classmethod
     def of(cls, visit: Visit) -> "RunFilter":
-        """The filter in the address of this page. A visitor with rights to some workflow types sees
-        one of them at a time.
+        """The filter in the address of this page.
+
+        Raises:
+            InvalidInput: it has an unknown status or period.
         """
-        given = cls(*(visit.asked(name).strip() for name in ("status", "type", "q", "after")))
-        types = visit.user.types
-        return given if not types or given.type in types else evolve(given, type=types[0])
+        given = cls(*(visit.asked(field.name).strip() for field in attrs.fields(cls)))
+        _check("status", given.status, STATUSES)
+        _check("period", given.since, PERIODS)
+        return given
 
     @property
     def query(self) -> Mapping[str, str]:
-        """The filter without the place, for an address."""
-        return {"status": self.status, "type": self.type, "q": self.q}
-
-    @property
-    def first(self) -> Mapping[str, str]:
-        return self.query
-
-    def at(self, after: str) -> "RunFilter":
-        """The same runs, from another place on."""
-        return evolve(self, after=after)
-
-    def describe(self, found: Found) -> str:
-        """The choice in words: ``1,204 failed runs of Order``."""
-        status = f"{self.status.replace('_', ' ')} " if self.status else ""
-        of_type = f" of {self.type}" if self.type else ""
-        return f"{found.total:,} {status}{'run' if found.total == 1 else 'runs'}{of_type}"
-
-    def with_status(self, status: str) -> Mapping[str, str]:
-        return evolve(self, status=status).query
-
-    def from_place(self, after: str) -> Mapping[str, str]:
-        return {**self.query, "after": after}
+        """The filter for an address."""
+        return attrs.asdict(self)
 
     @property
     def is_empty(self) -> bool:
         return not any(self.query.values())
 
-    async def find(self, visit: Visit, limit: int) -> Found:
-        """The next runs that the visitor may see."""
-        client = visit.client
-        if self.q:
-            return await self._by_id(visit)
-        offset = int(self.after) if self.after.isdecimal() else 0
-        known = [choice.status for choice in CHOICES]
-        if self.status not in known:
-            raise InvalidInput(
-                f"no status {self.status!r}; there are: {', '.join(filter(None, known))}"
-            )
-        failing = self.status == FAILING
-        status = RunStatus(self.status) if self.status and not failing else None
-        page = await client.list(
-            status=status, type=self.type or None, limit=limit, offset=offset, failing=failing
-        )
-        end = offset + len(page.runs)
-        return Found(page.runs, page.total, str(end) if end < page.total else "")
+    def with_status(self, status: str) -> "RunFilter":
+        return evolve(self, status=status)
 
-    async def _by_id(self, visit: Visit) -> Found:
-        try:
-            run = await visit.client.get_handle(self.q).describe()
-        except NotFound:
-            return Found((), 0)
-        return Found((run,), 1) if visit.may_see(run.workflow_type) else Found((), 0)
+    def among(self, statuses: Collection[RunStatus]) -> list[RunStatus]:
+        """Those of the statuses that a chosen run may have."""
+        return [each for each in statuses if self.status in {"", FAILING, each.value}]
+
+    def select(
+        self, visit: Visit, statuses: Collection[RunStatus] = tuple(RunStatus), until_ns: int = 0
+    ) -> Selection:
+        """The runs that the visitor may see, have one of ``statuses``, and started up to then."""
+        now = _moment(visit.site.clock.now_ns())
+        return visit.client.select(
+            type=self.type or None,
+            status=self.among(statuses),
+            failing=self.status == FAILING,
+            id_prefix=self.q,
+            started_since=now - PERIODS[self.since][1] if self.since else None,
+            started_before=_moment(until_ns + 1000) if until_ns else None,
+        )
+
+    def describe(self, found: SelectedRuns, kind: str = "") -> str:
+        """The choice in words: ``1,204 failed runs of Order``. ``kind`` stands for no status."""
+        words = [
+            "" if found.is_exact else "More than",
+            f"{found.total:,}",
+            self.status.replace("_", " ") or kind,
+            "run" if found.total == 1 else "runs",
+            self.type and f"of {self.type}",
+            self.since and f"from the {PERIODS[self.since][0]}",
+            self.q and f"whose id begins with “{self.q}”",
+        ]
+        return " ".join(filter(None, words))
+
+
+def _check(what: str, given: str, known: Collection[str]) -> None:
+    if given and given not in known:
+        raise InvalidInput(f"no {what} {given!r}; there are: {', '.join(filter(None, known))}")
+
+
+def _moment(stamp_ns: int) -> datetime:
+    return _EPOCH + timedelta(microseconds=stamp_ns // 1000)

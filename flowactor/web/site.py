@@ -11,23 +11,22 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp
 
-from flowactor.client import Client
-from flowactor.errors import ConfigurationError, FlowactorError, Forbidden, NotFound, WorldError
-from flowactor.security import Account
-from flowactor.web.cookies import FORM_COOKIE, LOGIN_COOKIE, set_cookie
+from flowactor.errors import FlowactorError, Forbidden, NotFound, WorldError
+from flowactor.web.cookies import FORM_COOKIE, set_cookie
 from flowactor.web.guard import FORM_FIELD, Guard, is_from_this_site
 from flowactor.web.routes import PAGES, Page
 from flowactor.web.visit import Site, Visit, read_form
-from flowactor.web.visitors import ANYBODY, Visitors
+from flowactor.web.visitors import Visitors
 
 __all__ = ["build_site"]
 
 _log: Final = logging.getLogger("flowactor.web")
+_FOREIGN_FORM: Final = "this form is out of date, or comes from another site: load it again"
 
 
-def build_site(client: Client, visitors: Visitors, more: tuple[BaseRoute, ...] = ()) -> ASGIApp:
+def build_site(visitors: Visitors, more: tuple[BaseRoute, ...] = ()) -> ASGIApp:
     """The application. ``more`` are routes that need no visitor, such as those for probes."""
-    site = Site(client, visitors, [page for page in PAGES if page.title])
+    site = Site(visitors, [page for page in PAGES if page.title])
 
     async def asset(request: Request) -> Response:
         return site.assets.answer(request.path_params["name"])
@@ -40,7 +39,7 @@ def build_site(client: Client, visitors: Visitors, more: tuple[BaseRoute, ...] =
     application = Starlette(
         routes=routes, exception_handlers={HTTPStatus.NOT_FOUND: missing.failed}
     )
-    return Guard(application, only_local=visitors.only_local)
+    return Guard(application, visitors.must_be_local)
 
 
 async def _missing(_: Visit) -> Response:
@@ -62,7 +61,7 @@ class _Answering:
         """Check the request, then call the page."""
         token = request.cookies.get(FORM_COOKIE, "")
         form_token = token or self._site.entropy.token_hex(16)
-        visit = Visit(self._site, request, self._account(request), form_token)
+        visit = Visit(self._site, request, self._site.visitors.account_of(request), form_token)
         try:
             response = await self._checked(visit, token)
         except ClientDisconnect:
@@ -83,22 +82,11 @@ class _Answering:
         if self._page.method == "POST":
             visit = evolve(visit, form=await read_form(request))
             if not is_from_this_site(request, token, visit.form.get(FORM_FIELD, "")):
-                raise Forbidden(
-                    "this form is out of date, or comes from another site: load it again"
-                )
-        if needs is not None and visit.account is not None:
-            visit.account.check(needs, "this page")
+                await visit.report_refusal("send form", _FOREIGN_FORM)
+                raise Forbidden(_FOREIGN_FORM)
+        if needs is not None:
+            await visit.require(needs, "this page")
         return await self._page.answer(visit)
-
-    def _account(self, request: Request) -> Account | None:
-        login = self._site.visitors.login
-        if login is None:
-            return ANYBODY
-        try:
-            login.refresh()
-        except ConfigurationError as error:  # the tokens of before stay valid
-            _log.error("%s", error)
-        return login.find(request.cookies.get(LOGIN_COOKIE, ""))
 
 
 def _own_address(visit: Visit) -> str:

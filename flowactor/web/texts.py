@@ -75,6 +75,13 @@ def one_line(data: bytes) -> str:
     return json.dumps(payload(data), ensure_ascii=False)
 
 
+def size(count: int) -> str:
+    """Bytes in the largest unit that fits: ``3.4 GB``."""
+    power = min(4, (len(str(count)) - 1) // 3)
+    number = count / 1000**power
+    return f"{number:.{1 if power and number < 10 else 0}f} {('B', 'kB', 'MB', 'GB', 'TB')[power]}"
+
+
 def words(name: str) -> str:
     """``timed_out`` as ``timed out``."""
     return name.replace("_", " ")
@@ -110,6 +117,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "node_state": node_state,
     "one_line": one_line,
     "pretty": pretty,
+    "size": size,
     "summary": summary,
     "traceback": traceback,
     "words": words,

@@ -14,14 +14,15 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from flowactor.client import Client
 from flowactor.client.system import SystemEntropy
 from flowactor.cluster.system_clock import SystemClock
-from flowactor.errors import InvalidInput
-from flowactor.limits import WEB_FORM_BYTES_MAX
+from flowactor.errors import Forbidden, InvalidInput
+from flowactor.limits import REQUEST_NUMBER_MAX, WEB_FORM_BYTES_MAX
+from flowactor.observability.events import AccountRefused
 from flowactor.ports import Clock, Entropy
 from flowactor.security import Account, Role
 from flowactor.web import texts
 from flowactor.web.assets import Assets
 from flowactor.web.guard import FORM_FIELD
-from flowactor.web.visitors import Visitors
+from flowactor.web.visitors import ANYBODY, LOGIN_COOKIE, Visitors, remote_of
 
 __all__ = ["MenuItem", "Site", "Visit", "read_form"]
 
@@ -41,7 +42,6 @@ class MenuItem(Protocol):
 class Site:
     """What all pages share."""
 
-    client: Client
     visitors: Visitors
     menu: Sequence[MenuItem]
     assets: Assets = field(factory=lambda: Assets(_FOLDER / "static"))
@@ -59,6 +59,7 @@ class Site:
             undefined=jinja2.StrictUndefined,
             trim_blocks=True,
             lstrip_blocks=True,
+            auto_reload=False,
         )
         environment.filters |= texts.FILTERS
         return environment
@@ -69,7 +70,7 @@ class Visit:
     """A request for a page.
 
     Attributes:
-        account: the visitor, if he is known. Pages that need one use ``user``.
+        account: the visitor, if known. Pages that need one use ``user``.
         form_token: the text that forms of this page must repeat.
         form: the fields of the form that was sent.
     """
@@ -98,7 +99,34 @@ class Visit:
 
     @property
     def client(self) -> Client:
-        return self.site.client
+        """A client that has the rights of the visitor, and whose changes are audited."""
+        return self.site.visitors.client_of(self.user, remote_of(self.request))
+
+    @property
+    def has_token(self) -> bool:
+        """Whether the browser has logged in."""
+        return self.site.visitors.tokens is not None and LOGIN_COOKIE in self.request.cookies
+
+    async def require(self, needs: Role, what: str) -> None:
+        """Raise ``Forbidden``, and report that, unless the visitor has this role."""
+        try:
+            self.user.check(needs, what)
+        except Forbidden as error:
+            await self.report_refusal(what, str(error))
+            raise
+
+    async def report_refusal(self, what: str, reason: str) -> None:
+        """Tell the audit log what the dashboard itself has refused."""
+        name, role = (self.user.name, self.user.role.value) if self.account else ("unknown", "none")
+        event = AccountRefused(name, role, remote_of(self.request), what, self.here, reason)
+        await self.site.visitors.report(event)
+
+    def number(self, name: str) -> int:
+        """A parameter of the address that is a whole number; 0 if it is missing."""
+        text = self.asked(name) or "0"
+        if not text.isdecimal() or len(text) > len(str(REQUEST_NUMBER_MAX)):
+            raise InvalidInput(f"{name} in the address must be a whole number, not {text!r:.40}")
+        return int(text)
 
     def asked(self, name: str, default: str = "") -> str:
         """A parameter of the address."""
@@ -121,6 +149,7 @@ class Visit:
             url=self.url,
             assets=self.site.assets,
             form_field=FORM_FIELD,
+            is_named=self.account not in {None, ANYBODY},
             menu=self.site.menu,
             now_ns=self.site.clock.now_ns(),
             **values,

@@ -1,39 +1,123 @@
-"""Who visits the dashboard. What an account may do is in ``flowactor.security``."""
+"""Who visits the dashboard, and the client with the rights of each.
 
+Pages need not check roles to be safe: each request of ``Visit.client`` passes the same ``Access``
+as that of a client on the network, which also writes the audit log.
+"""
+
+from functools import lru_cache
 from typing import Final, Protocol
 
 from attrs import frozen
+from starlette.requests import Request
 
-from flowactor.security import Account, Role
+from flowactor.bridge import Home
+from flowactor.client import Client
+from flowactor.cluster.api.access import Access
+from flowactor.cluster.protocol.validation import Serve
+from flowactor.observability.events import AccountActed, AccountRefused, Observer
+from flowactor.security import Account, Role, TokenFile
 
-__all__ = ["ANYBODY", "LOCAL", "TRUSTED", "Login", "Visitors"]
+__all__ = [
+    "ANYBODY",
+    "CERTIFIED",
+    "LOGIN_COOKIE",
+    "NodeVisitors",
+    "TrustedVisitors",
+    "Visitors",
+    "remote_of",
+]
+
+ANYBODY: Final = Account("anonymous", Role.ADMIN)
+"""The visitor of a dashboard without a login."""
+CERTIFIED: Final = "flowactor.account"
+"""The key in the ASGI scope under which a node's server puts the account of a certificate."""
+LOGIN_COOKIE: Final = "flowactor_token"
+"""The token of the visitor: so every node knows who it is, and only while the token is valid."""
+
+_CLIENTS_MAX: Final = 256
 
 
-class Login(Protocol):
-    """Knows tokens, such as a ``TokenFile``."""
+def remote_of(request: Request) -> str:
+    """Where a request comes from, for the audit log."""
+    return f"{request.client.host if request.client else 'unknown'} (dashboard)"
 
-    def refresh(self) -> None:
-        """Look whether tokens have changed."""
 
-    def find(self, token: str) -> Account | None:
-        """The account of a token."""
+class Visitors(Protocol):
+    """Decides who may come in, and as whom."""
+
+    @property
+    def tokens(self) -> TokenFile | None:
+        """Those with which visitors can log in."""
+
+    def account_of(self, request: Request, /) -> Account | None:
+        """Who asks, or None for somebody who must log in."""
+
+    def must_be_local(self, request: Request, /) -> bool:
+        """Whether the request must name this machine as its host. Without a login, a page of
+        another site could otherwise use the browser to read this one (DNS rebinding).
+        """
+
+    def client_of(self, account: Account, remote: str, /) -> Client:
+        """A client with the rights of an account."""
+
+    async def report(self, event: AccountActed | AccountRefused, /) -> None:
+        """Add to the audit log what no request to the cluster tells."""
 
 
 @frozen
-class Visitors:
-    """Decides who may come in.
+class TrustedVisitors:
+    """Lets everybody in, with the rights of one client: for a service with a login of its own."""
 
-    Attributes:
-        login: checks tokens; None lets everybody in.
-        only_local: accept only requests that name this machine as their host. Without a login, a
-            page of another site could otherwise use the browser to read this one (DNS rebinding).
+    client: Client
+    tokens: None = None
+
+    def account_of(self, _: Request, /) -> Account:
+        return ANYBODY
+
+    def must_be_local(self, _: Request, /) -> bool:
+        return False
+
+    def client_of(self, _account: Account, _remote: str, /) -> Client:
+        return self.client
+
+    async def report(self, _: AccountActed | AccountRefused, /) -> None:
+        """The audit log is that of the service."""
+
+
+class NodeVisitors:
+    """Knows visitors by their token, or else by their certificate.
+
+    Args:
+        serve, observe: answer requests and take events, in the event loop ``home`` of the node.
     """
 
-    login: Login | None = None
-    only_local: bool = False
+    def __init__(
+        self, serve: Serve, home: Home, observe: Observer, tokens: TokenFile | None
+    ) -> None:
+        self.tokens = tokens
+        self._serve: Final = serve
+        self._home: Final = home
+        self._observe: Final = observe
+        self._clients: Final = lru_cache(_CLIENTS_MAX)(self._new_client)  # each has a session
 
+    def account_of(self, request: Request, /) -> Account | None:
+        certified: Account | None = request.scope.get(CERTIFIED)
+        if self.tokens is None:
+            return certified or ANYBODY
+        token = request.cookies.get(LOGIN_COOKIE)
+        return self.tokens.find(token) if token else certified
 
-ANYBODY: Final = Account("", Role.ADMIN)
-"""The visitor of a dashboard without a login."""
-LOCAL: Final = Visitors(only_local=True)
-TRUSTED: Final = Visitors()
+    def must_be_local(self, request: Request, /) -> bool:
+        return self.tokens is None and CERTIFIED not in request.scope
+
+    def client_of(self, account: Account, remote: str, /) -> Client:
+        return self._clients(account, remote)
+
+    def _new_client(self, account: Account, remote: str) -> Client:
+        return Client(Access(account, self._serve, self._observe, remote), home=self._home)
+
+    async def report(self, event: AccountActed | AccountRefused, /) -> None:
+        async def observe() -> None:
+            self._observe(event)
+
+        await self._home.call(observe)

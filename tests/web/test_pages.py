@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.web.workflows import MARKUP, Broken, Order, Sum
+from tests.web.workflows import MARKUP, Broken, Long, Order, Sum
 
 
 def test_texts_of_users_stay_texts(node, visitor):
@@ -71,11 +71,15 @@ def test_forms_of_other_sites_are_refused(node, visitor):
 
 def test_the_list_is_filtered_and_has_pages(node, visitor):
     """Status and type narrow the list, an id leads to its run, and older runs have a page."""
-    node.client.start(Broken.run, "1", id="broken-1").wait(30)
+    run = node.client.start(Broken.run, "1", id="broken-1")
+    run.wait(30)
     failed = visitor.get("/?status=failed&type=Broken").text
     assert "broken-1" in failed
-    assert "ProcessOrder" not in failed
-    assert visitor.get("/?q=broken-1").headers["location"] == "/run?id=broken-1"
+    assert 'class="type">Order' not in failed
+    for name in (run.id, run.run_id):
+        assert (
+            visitor.get(f"/?q={name}").headers["location"] == f"/run?id=broken-1&run={run.run_id}"
+        )
     assert "No run fits" in visitor.get("/?q=no-such-run").text
     for number in range(51):
         node.client.start(Broken.run, str(number), id=f"many-{number}")
@@ -98,6 +102,28 @@ def test_an_action_on_all_runs_of_a_filter(node, visitor):
     assert not any(order.describe().status.is_open for order in orders)
 
 
+def test_an_action_on_all_runs_says_which_refused_it(node, visitor):
+    """A misspelt signal is an error, and not a run that has gone."""
+    node.client.start(Order.run, "good", id="deaf")
+    done = visitor.send_form("/apply?action=signal&q=deaf", action="signal", signal="nope").text
+    assert "1 failed" in done
+    assert "nope" in done
+
+
+def test_a_long_history_has_pages(node, visitor):
+    """The run shows its input and its newest steps; the pages have every event once."""
+    run = node.client.start(Long.run, 213, id="long")
+    run.wait(60)
+    page = visitor.get("/run?id=long").text
+    assert "<h3>Input</h3><pre>213</pre>" in page
+    assert "Show all from the beginning" in page
+    assert "bar cancelled" not in page
+    first, last = (visitor.get(f"/history?id=long&skip={skip}").text for skip in (0, 400))
+    assert (first + last).count('class="kind"') == len(run.history())
+    assert "skip=400" in first
+    assert 'rel="next"' not in last
+
+
 def test_a_graph_is_drawn(node, visitor):
     """Its nodes are there with their state; the page of another run has no drawing."""
     node.client.start(Sum.run, 4, id="sum").wait(30)
@@ -107,7 +133,17 @@ def test_a_graph_is_drawn(node, visitor):
 
 
 @pytest.mark.parametrize(
-    ("page", "status"), [("/cluster", 200), ("/nowhere", 404), ("/?status=odd", 400)]
+    ("page", "status"),
+    [
+        ("/cluster", 200),
+        ("/nowhere", 404),
+        ("/?status=odd", 400),
+        ("/?since=ever", 400),
+        ("/?run=1&after=x", 400),
+        ("/?run=1&after=9999999999999999999", 400),
+        ("/run", 404),
+        ("/apply?action=cancel&status=failed", 400),
+    ],
 )
 def test_other_pages(visitor, page, status):
     """The cluster has a page, and wrong addresses get one that leads back."""

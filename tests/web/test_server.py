@@ -1,7 +1,11 @@
 """The server of the dashboard: where it listens, and whom it answers."""
 
+import asyncio
+import re
+
 import httpx
 import pytest
+from fastapi import FastAPI
 
 import flowactor as fa
 
@@ -39,3 +43,23 @@ async def test_addresses_that_cannot_be_used_are_refused(tmp_path):
         with pytest.raises(fa.ConfigurationError, match=f"cannot listen on {taken}"):
             async with fa.Node(fa.App([Greet]), config(tmp_path / "2", taken)):
                 pass
+
+
+def test_a_service_mounts_the_dashboard(tmp_path):
+    """Under asyncio and below a path: all links stay there, and forms work."""
+
+    async def visit():
+        async with fa.Node(fa.App([Greet]), config(tmp_path, None)) as node:
+            await node.client.execute(Greet.run, "you", id="greeting")
+            service = FastAPI()
+            service.mount("/flows", fa.web.asgi(node.client))
+            transport = httpx.ASGITransport(service)
+            async with httpx.AsyncClient(transport=transport, base_url="http://shop.test") as http:
+                links = re.findall(r'(?:href|src)="(/[^"]*)"', (await http.get("/flows/")).text)
+                assert any("id=greeting" in link for link in links)
+                for link in links:
+                    assert (await http.get(link.replace("&amp;", "&"))).status_code == 200, link
+                form = {"action": "cancel", "form_token": http.cookies["flowactor_form"]}
+                assert "Done: 0 of 0" in (await http.post("/flows/apply", data=form)).text
+
+    asyncio.run(visit())

@@ -2,7 +2,7 @@
 
 from itertools import pairwise
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from flowactor.cluster.protocol.requests import EventView
@@ -73,6 +73,7 @@ def test_idle_time_is_squeezed():
     ),
     st.lists(st.integers(0, 10**18), min_size=2, max_size=8),
 )
+@example(work=[(0, 2)], times=[0, 2])
 def test_the_axis_keeps_the_order_of_times(work, times):
     """Later times are further to the right, between 0 and 100, and ticks do not collide."""
     axis = Axis(0, 10**18, work)

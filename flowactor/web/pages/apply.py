@@ -5,6 +5,7 @@ loading.
 """
 
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 from typing import Final
 
 import anyio
@@ -12,10 +13,10 @@ from attrs import Factory, define
 from starlette.responses import Response, StreamingResponse
 
 from flowactor.cluster.protocol.requests import RunView
-from flowactor.errors import AlreadyClosed, FlowactorError, NotFound
-from flowactor.limits import PAGE_ITEMS_MAX
-from flowactor.web.actions import Action, action_named
-from flowactor.web.run_filter import Found, RunFilter
+from flowactor.errors import AlreadyClosed, FlowactorError, Forbidden, InvalidInput
+from flowactor.limits import REQUEST_NUMBER_MAX
+from flowactor.web.actions import OPEN, Action, action_named
+from flowactor.web.run_filter import RunFilter
 from flowactor.web.visit import Visit
 
 __all__ = ["act", "confirm"]
@@ -23,55 +24,67 @@ __all__ = ["act", "confirm"]
 _AT_ONCE: Final = 32
 _SHOWN: Final = 5
 _ERRORS_SHOWN: Final = 10
-_PLACE: Final = "(progress)"
+_PLACE: Final = "<!-- progress -->"
 """Where the template has the progress."""
 
 
 async def confirm(visit: Visit) -> Response:
-    """Say what would be done, and to how many runs."""
-    action, wanted = action_named(visit.asked("action")), RunFilter.of(visit)
-    visit.user.check(action.needs, action.name)
-    found = await wanted.find(visit, _SHOWN)
+    """Say what would be done, and to how many runs. Runs that start later are left alone."""
+    action, wanted = await _asked(visit, visit.asked("action"))
+    newest = await visit.client.select().page(1)
+    until_ns = max((run.started_ns for run in newest.runs), default=1)
+    selection = wanted.select(visit, action.statuses, until_ns)
+    found = await selection.page(_SHOWN, count_max=REQUEST_NUMBER_MAX)
+    choice = wanted.describe(found, _kind_of(action))
     return visit.page(
-        "apply.html", action=action, wanted=wanted, found=found, choice=wanted.describe(found)
+        "apply.html", action=action, wanted=wanted, found=found, choice=choice, until_ns=until_ns
     )
 
 
 async def act(visit: Visit) -> Response:
     """Do it, and tell how far it is."""
-    action, wanted = action_named(visit.form.get("action", "")), RunFilter.of(visit)
-    visit.user.check(action.needs, action.name)
-    runs = await _all_runs(visit, wanted)
-    page = visit.render("applied.html", action=action, wanted=wanted, place=_PLACE)
-    before, _, after = page.partition(_PLACE)
+    action, wanted = await _asked(visit, visit.form.get("action", ""))
+    selection = wanted.select(visit, action.statuses, visit.number("until"))
+    progress = _Progress(await selection.count())
+    before, _, after = visit.render("applied.html", action=action, wanted=wanted).partition(_PLACE)
+    tell = partial(visit.render, "progress.html", progress=progress, action=action)
 
     async def parts() -> AsyncIterator[str]:
-        yield before
-        progress = _Progress(len(runs))
-        for start in range(0, len(runs), _AT_ONCE):
-            yield visit.render("progress.html", progress=progress, action=action, is_over=False)
-            await _act_on(visit, action, runs[start : start + _AT_ONCE], progress)
-        yield visit.render("progress.html", progress=progress, action=action, is_over=True)
-        yield after
+        yield before + tell(end="")
+        last, end = None, "Done"
+        try:
+            while runs := (await selection.page(_AT_ONCE, after=last, count_max=0)).runs:
+                if visit.site.visitors.account_of(visit.request) != visit.account:
+                    raise Forbidden("the token was taken back")
+                await _act_on(visit, action, runs, progress)
+                last = runs[-1]
+                yield tell(end="")
+            progress.missed += max(0, progress.total - progress.done)
+        except FlowactorError as error:
+            end = "Stopped"
+            progress.errors.append(str(error))
+        yield tell(end=end) + after
 
-    return StreamingResponse(parts(), media_type="text/html")
+    return StreamingResponse(parts(), media_type="text/html", headers={"x-accel-buffering": "no"})
 
 
-async def _all_runs(visit: Visit, wanted: RunFilter) -> Sequence[RunView]:
-    """All runs of the filter, before the action moves them out of it."""
-    runs: dict[str, RunView] = {}
-    found = Found((), 0, older=wanted.after)
-    while not runs or found.older:
-        found = await wanted.at(found.older).find(visit, PAGE_ITEMS_MAX)
-        runs |= {run.run_id: run for run in found.runs}
-        if not found.runs:
-            break
-    return tuple(runs.values())
+async def _asked(visit: Visit, name: str) -> tuple[Action, RunFilter]:
+    action, wanted = action_named(name), RunFilter.of(visit)
+    await visit.require(action.needs, action.name)
+    if not wanted.among(action.statuses):
+        raise InvalidInput(
+            f"{action.name} is for {_kind_of(action)} runs, not {wanted.status} ones"
+        )
+    return action, wanted
+
+
+def _kind_of(action: Action) -> str:
+    return "open" if action.statuses == OPEN else " or ".join(s.value for s in action.statuses)
 
 
 @define
 class _Progress:
-    """``missed`` runs had ended or gone before it was their turn."""
+    """``missed`` runs had ended or left the filter before it was their turn."""
 
     total: int
     changed: int = 0
@@ -91,9 +104,8 @@ async def _act_on(
     async def one(run: RunView) -> None:
         handle = visit.client.get_handle(run.workflow_id, run.run_id)
         try:
-            visit.user.check(action.needs, action.name, run.workflow_type)
             changed = await action.do(handle, visit.form)
-        except (AlreadyClosed, NotFound):
+        except AlreadyClosed:
             progress.missed += 1
         except FlowactorError as error:
             progress.failed += 1

@@ -1,4 +1,4 @@
-"""The cluster: nodes, groups, and moves of slots."""
+"""The cluster: nodes with their clocks and disks, groups, and moves of slots."""
 
 from starlette.responses import Response
 
@@ -15,6 +15,7 @@ async def show(visit: Visit) -> Response:
     return visit.page(
         "cluster.html",
         view=view,
+        hosts={host.node: host for host in await visit.client.cluster.hosts()},
         nodes=[(node, is_silent(node)) for node in view.nodes],
         groups=[(group, health[group.group]) for group in view.groups if group.group in health],
         warnings=list(warnings(view)),

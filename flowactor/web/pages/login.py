@@ -4,25 +4,33 @@ from http import HTTPStatus
 
 from starlette.responses import RedirectResponse, Response
 
-from flowactor.web.cookies import LOGIN_COOKIE, set_cookie
+from flowactor.observability.events import AccountActed
+from flowactor.web.cookies import set_cookie
 from flowactor.web.visit import Visit
+from flowactor.web.visitors import LOGIN_COOKIE, remote_of
 
 __all__ = ["log_in", "log_out", "show"]
 
 
 async def show(visit: Visit) -> Response:
     """The form for the token."""
-    if visit.account is not None:
+    if visit.site.visitors.tokens is None:
         return visit.redirect("/")
     return visit.page("login.html", wrong=False, next=visit.asked("next"))
 
 
 async def log_in(visit: Visit) -> Response:
     """Check the token, and go to the page that was asked for."""
-    login, token = visit.site.visitors.login, visit.form.get("token", "").strip()
+    tokens, token = visit.site.visitors.tokens, visit.form.get("token", "").strip()
     target = visit.form.get("next", "")
-    if login is None or login.find(token) is None:
+    account = None if tokens is None else tokens.find(token)
+    if account is None:
+        await visit.report_refusal("log in", "no account has this token")
         return visit.page("login.html", HTTPStatus.FORBIDDEN, wrong=True, next=target)
+    remote = remote_of(visit.request)
+    await visit.site.visitors.report(
+        AccountActed(account.name, account.role.value, remote, "log in", visit.here, "done")
+    )
     # A second slash or a backslash would lead to another site.
     is_own = target.startswith("/") and target[1:2] not in {"/", "\\"}
     response = RedirectResponse(
@@ -34,6 +42,6 @@ async def log_in(visit: Visit) -> Response:
 
 async def log_out(visit: Visit) -> Response:
     """Forget the token."""
-    response = visit.redirect("/login")
+    response = visit.redirect("/")
     set_cookie(visit, response, LOGIN_COOKIE, "")
     return response

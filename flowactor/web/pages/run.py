@@ -6,25 +6,23 @@ from starlette.responses import Response
 
 from flowactor.client import WorkflowHandle
 from flowactor.cluster.protocol.requests import EventView, RunView
-from flowactor.security import Role
 from flowactor.web.actions import ACTIONS, action_named
 from flowactor.web.panels import PANELS, RunPage
 from flowactor.web.visit import Visit
 
-__all__ = ["act", "show"]
+__all__ = ["act", "history", "show"]
 
 _EVENTS_MAX: Final = 400
-"""Of a longer history the page shows the beginning and this many of the newest events."""
-_FIRST_EVENTS: Final = 20
+"""Events in one page."""
 
 
 async def show(visit: Visit) -> Response:
     """All panels that have something to show."""
-    handle = visit.client.get_handle(visit.asked("id"), visit.asked("run"))
-    run = await handle.describe()
-    visit.user.check(Role.READER, "this run", run.workflow_type)
+    run = await _handle(visit).describe()
+    handle = visit.client.get_handle(run.workflow_id, run.run_id)
     ended = None if run.status.is_open else await handle.wait(0)
-    events, hidden = await _events(handle)
+    events = await handle.history(_EVENTS_MAX)
+    hidden = bool(events) and events[0].kind != "started"
     page = RunPage(visit, handle, run, ended, events, hidden)
     panels = [(panel, await panel.load(page)) for panel in PANELS]
     return visit.page(
@@ -40,19 +38,27 @@ async def show(visit: Visit) -> Response:
     )
 
 
-async def _events(handle: WorkflowHandle[Any]) -> tuple[tuple[EventView, ...], bool]:
-    """The history, and whether events are missing in its middle."""
-    newest = await handle.history(_EVENTS_MAX)
-    if len(newest) < _EVENTS_MAX:
-        return newest, False
-    first: list[EventView] = []
-    async for event in handle.events():
-        if event in newest:
-            return (*first, *newest), False
-        first.append(event)
-        if len(first) == _FIRST_EVENTS:
+async def history(visit: Visit) -> Response:
+    """A long history from its beginning, page by page."""
+    handle, skip = _handle(visit), visit.number("skip")
+    run = await handle.describe()
+    events: list[EventView] = []
+    read = 0
+    async for event in handle.events(follow=False):
+        read += 1
+        if len(events) == _EVENTS_MAX:
             break
-    return (*first, *newest), True
+        if read > skip:
+            events.append(event)
+    values = {"events": events, "start_ns": run.started_ns, "hidden": False}
+    has_more = read > skip + _EVENTS_MAX
+    return visit.page(
+        "history.html", run=run, values=values, skip=skip, size=_EVENTS_MAX, has_more=has_more
+    )
+
+
+def _handle(visit: Visit) -> WorkflowHandle[Any]:
+    return visit.client.get_handle(visit.asked("id"), visit.asked("run"))
 
 
 def _said(visit: Visit, run: RunView) -> str:
@@ -67,9 +73,8 @@ def _said(visit: Visit, run: RunView) -> str:
 async def act(visit: Visit) -> Response:
     """Do something to a run, and go back to its page."""
     action = action_named(visit.form.get("action", ""))
-    handle = visit.client.get_handle(visit.asked("id"), visit.asked("run"))
-    run = await handle.describe()
-    visit.user.check(action.needs, action.name, run.workflow_type)
+    handle = _handle(visit)
+    await visit.require(action.needs, action.name)
     changed = await action.do(handle, visit.form)
     did = f"{action.name}:{'1' if changed else ''}"
     return visit.redirect("/run", id=handle.id, run=handle.run_id, did=did)

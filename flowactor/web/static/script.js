@@ -3,9 +3,10 @@
 
 document.documentElement.classList.add("scripted");
 
-// -- live updates: load the page again, and replace the sections that differ ---------------------
+// -- live updates: load the page again, and change what differs ----------------------------------
 
 const OFFLINE_AFTER = 2; // failed requests
+const ANSWER_MS = 15000;
 let failures = 0;
 
 function interval() {
@@ -13,45 +14,57 @@ function interval() {
   return given ? Number(given.dataset.live) : 0;
 }
 
-function isInUse(section) {
-  // Somebody fills in a form here, or has marked text.
-  const menu = section.querySelector(".menu[open]");
+function isInUse(node) {
+  // Somebody fills in a form here, or has marked this text.
+  if (node instanceof Element) return node.matches(".menu[open], select:focus");
   const selection = getSelection();
-  return menu || (!selection.isCollapsed && section.contains(selection.anchorNode));
+  return !selection.isCollapsed && selection.containsNode(node, true);
 }
 
-function replace(old, fresh) {
-  if (old.innerHTML === fresh.innerHTML || isInUse(old)) return;
-  const open = [...old.querySelectorAll("details[id][open]")].map((each) => each.id);
-  const focused = old.contains(document.activeElement) ? pathTo(document.activeElement) : null;
-  const next = document.importNode(fresh, true);
-  for (const id of open) next.querySelector(`#${CSS.escape(id)}`)?.setAttribute("open", "");
-  old.replaceWith(next);
-  if (focused) next.querySelector(focused)?.focus({ preventScroll: true });
+const keyOf = (node) => `${node.nodeName}#${node.getAttribute?.("id") ?? ""}`;
+
+// Elements stay what they are, and so do focus, scroll positions, open details and typed text.
+function update(old, fresh) {
+  if (old.isEqualNode(fresh) || isInUse(old)) return;
+  if (!(old instanceof Element)) {
+    old.nodeValue = fresh.nodeValue;
+    return;
+  }
+  for (const name of new Set([...old.getAttributeNames(), ...fresh.getAttributeNames()])) {
+    const value = fresh.getAttribute(name);
+    if (name === "open" || value === old.getAttribute(name)) continue;
+    if (value === null) old.removeAttribute(name);
+    else old.setAttribute(name, value);
+  }
+  updateChildren(old, fresh);
 }
 
-function pathTo(element) {
-  if (element.id) return `#${CSS.escape(element.id)}`;
-  if (element.matches("a[href]")) return `a[href="${CSS.escape(element.getAttribute("href"))}"]`;
-  const owner = element.closest("[id]");
-  return `#${CSS.escape(owner.id)} > ${element.localName}`;
+function updateChildren(old, fresh) {
+  const isBlank = (node) => node instanceof Text && /^\n+$/.test(node.data);
+  const counts = (node) => !isBlank(node) && !node.hasAttribute?.("data-keep");
+  const left = [...old.childNodes].filter(counts);
+  for (const child of [...fresh.childNodes].filter(counts)) {
+    const key = keyOf(child);
+    const at = left.findIndex((each) => keyOf(each) === key);
+    if (at < 0) {
+      const space = isBlank(child.previousSibling) ? ["\n"] : [];
+      if (left.length) left[0].before(...space, child);
+      else old.append(...space, child);
+    } else {
+      for (const gone of left.splice(0, at)) gone.remove();
+      update(left.shift(), child);
+    }
+  }
+  for (const gone of left) gone.remove();
+  old.normalize();
 }
 
 async function refresh() {
-  const response = await fetch(location.href, { headers: { accept: "text/html" } });
-  if (response.redirected || !response.ok) throw new Error(response.statusText);
+  const response = await fetch(location.href, { signal: AbortSignal.timeout(ANSWER_MS) });
+  if (response.redirected) return location.replace(response.url); // such as to the login
+  if (!response.ok) throw new Error(response.statusText);
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
-  const main = document.getElementById("main");
-  let before = null;
-  for (const fresh of page.querySelectorAll("#main > section")) {
-    const old = document.getElementById(fresh.id);
-    if (old) replace(old, fresh);
-    else if (before) before.after(document.importNode(fresh, true));
-    before = document.getElementById(fresh.id);
-  }
-  for (const old of main.querySelectorAll(":scope > section")) {
-    if (!page.getElementById(old.id)) old.remove();
-  }
+  update(document.getElementById("main"), page.getElementById("main"));
 }
 
 async function follow() {
@@ -88,7 +101,7 @@ document.addEventListener("keydown", (event) => {
   if (event.target.matches("input, textarea, select")) return;
   if (event.key === "/") {
     event.preventDefault();
-    document.querySelector(".search input").focus();
+    document.querySelector(".search input")?.focus();
   }
   if (event.key === "j") move(1);
   if (event.key === "k") move(-1);
@@ -109,6 +122,10 @@ document.addEventListener("click", (event) => {
 document.addEventListener("toggle", (event) => {
   if (event.target.matches(".menu[open]")) event.target.querySelector("form input:not([type=hidden]), textarea")?.focus();
 }, true);
+
+document.addEventListener("mouseover", ({ target }) => {
+  if (target.matches("time")) target.title = new Date(target.dateTime).toLocaleString([], { timeZoneName: "short" });
+});
 
 // What an action did is said once.
 const address = new URL(location.href);

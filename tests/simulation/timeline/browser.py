@@ -14,7 +14,7 @@ import time
 NAMES = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable", "chrome")
 FLAGS = (
     "--headless=new",
-    "--no-sandbox",  # required as root; it only opens files written by these tests
+    "--no-sandbox",  # required as root; it only opens pages of these tests
     "--disable-gpu",
     "--disable-dev-shm-usage",
     "--disable-extensions",
@@ -24,7 +24,7 @@ FLAGS = (
 )
 HAND_OVER = 'exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1'
 """The browser reads commands from file descriptor 3 and answers on 4."""
-ANSWER_SECONDS = 10.0
+ANSWER_SECONDS = 20.0
 
 
 def find_browser():

@@ -1,0 +1,200 @@
+"""Who gets to see the dashboard of a node with certificates and tokens, and to do what."""
+
+import json
+import shutil
+import ssl
+import subprocess
+import time
+from types import SimpleNamespace
+
+import httpx
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.serialization import pkcs12
+
+import flowactor as fa
+from flowactor.observability.events import AccountActed, AccountRefused
+from flowactor.security import Account, Role
+from flowactor.security.authority import Authority, read_certificate
+from flowactor.security.certificates import AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, REVOKED_FILE
+from flowactor.security.tokens import Tokens
+from flowactor.web.routes import PAGES
+from tests.web.conftest import Visitor
+from tests.web.tab import Tab, needs_browser
+from tests.web.workflows import Fickle, Order, app
+
+OPERATOR = Account("otto", Role.OPERATOR, ["Order", "Sum"])
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    folder, then_ns = tmp_path_factory.mktemp("site"), time.time_ns() - 3 * 86_400 * 10**9
+    # With the same name, browsers offer a certificate of the other authority, too.
+    ours, other = (Authority.create(folder / name, "shop", 900, then_ns) for name in ("ca", "ca2"))
+    for name, authority, account, days in (
+        ("node", ours, Account("node", Role.NODE), 365),
+        ("reader", ours, Account("rita", Role.READER), 365),
+        ("operator", ours, OPERATOR, 365),
+        ("revoked", ours, OPERATOR, 365),
+        ("expired", ours, OPERATOR, 1),
+        ("wrong", other, OPERATOR, 365),
+    ):
+        authority.issue(folder / name, account, days=days, now_ns=then_ns)
+    (folder / "tokens").touch()
+    events = []
+    config = fa.NodeConfig(
+        data=folder / "data",
+        listen="127.0.0.1:0",
+        bootstrap=True,
+        web="127.0.0.1:0",
+        tls=folder / "node",
+        tokens=folder / "tokens",
+        on_event=events.append,
+    )
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("flowactor.transport.tls.CERTIFICATE_LOOK_SECONDS", 0.1)
+        with fa.sync.Node(app, config) as node:
+            secret = node.client.start(Fickle.run, str(folder / "none"), id="secret")
+            url = f"https://{node.web_address}"
+            yield SimpleNamespace(folder=folder, node=node, events=events, url=url, secret=secret)
+
+
+def visit(site, name):
+    context = ssl.create_default_context(cafile=site.folder / "node" / AUTHORITY_FILE)
+    if name:
+        context.load_cert_chain(
+            site.folder / name / CERTIFICATE_FILE, site.folder / name / KEY_FILE
+        )
+    return Visitor(base_url=site.url, verify=context, timeout=30, trust_env=False)
+
+
+def audited(site, kind, account, request):
+    for _ in range(500):  # events are delivered in the background
+        if any(
+            type(e) is kind and (e.account, e.request) == (account, request) for e in site.events
+        ):
+            return True
+        time.sleep(0.01)
+    return False
+
+
+@pytest.mark.parametrize("name", ["", "wrong", "expired"])
+def test_no_valid_certificate_gets_no_answer(site, name):
+    """Neither does a request without TLS."""
+    with visit(site, name) as visitor:
+        for address in ("/login", "/metrics", site.url.replace("https", "http")):
+            with pytest.raises(httpx.TransportError):
+                visitor.get(address)
+
+
+def test_a_revoked_certificate_ends_a_visit(site):
+    """The node needs no restart."""
+
+    def keep_looking():
+        for _ in range(200):
+            visitor.get("/login")
+            time.sleep(0.05)
+
+    with visit(site, "revoked") as visitor:
+        assert visitor.get("/").status_code == 200
+        certificate, _ = read_certificate(site.folder / "revoked")
+        (site.folder / "node" / REVOKED_FILE).write_text(certificate.serial)
+        with pytest.raises(httpx.TransportError):
+            keep_looking()
+
+
+def test_a_reader_changes_nothing(site):
+    """Also with a form that no page offers. The audit log has the attempt."""
+    with visit(site, "reader") as visitor:
+        for target in ("/run?id=secret", "/apply"):
+            refused = visitor.send_form("/run?id=secret", target, action="terminate")
+            assert refused.status_code == 403
+            assert "needs the role operator" in refused.text
+    assert site.secret.describe().status.is_open
+    assert audited(site, AccountRefused, "rita", "terminate")
+
+
+def test_an_operator_of_some_types_meets_no_others(site):
+    """Not in lists, counts, searches, nor in an action on all runs."""
+    order = site.node.client.start(Order.run, "good", id="own")
+    with visit(site, "operator") as visitor:
+        assert "<h1>1 run</h1>" in visitor.get("/").text
+        assert "No run fits" in visitor.get("/?q=secret").text
+        assert visitor.get("/cluster").status_code == visitor.get("/run?id=own").status_code == 200
+        hidden = f"run={site.secret.run_id}"
+        for page in ("/?type=Fickle", "/run?id=secret", f"/run?{hidden}", f"/history?{hidden}"):
+            assert visitor.get(page).status_code == 403
+        assert visitor.get(f"/run?id=own&{hidden}").status_code in {403, 404}
+        assert visitor.send_form("/", "/run?id=secret", action="cancel").status_code == 403
+        assert "Done: 1 of 1" in visitor.send_form("/", "/apply", action="terminate").text
+    assert site.secret.describe().status.is_open
+    assert not order.describe().status.is_open
+    assert audited(site, AccountActed, "otto", "terminate run")
+
+
+def test_a_token_counts_until_it_is_taken_back(site):
+    """It replaces the account of the certificate. Afterwards every page asks for a login."""
+    (site.folder / "tokens").write_text(Tokens.line_of("word", Account("ada", Role.ADMIN)))
+    with visit(site, "reader") as visitor:
+        assert visitor.send_form("/login", token="other").status_code == 403
+        form = {
+            "form_token": visitor.cookies["flowactor_form"],
+            "token": "word",
+            "next": "//x.test",
+        }
+        foreign = {"sec-fetch-site": "same-site"}
+        assert visitor.post("/login", data=form, headers=foreign).status_code == 403
+        answer = visitor.post("/login", data=form)
+        assert answer.headers["location"] == "/"
+        assert {"HttpOnly", "Secure", "SameSite=strict"} <= {
+            *answer.headers["set-cookie"].split("; ")
+        }
+        assert "ada · admin" in visitor.get("/").text
+        (site.folder / "tokens").write_text("")
+        for page in filter(lambda page: page.needs, PAGES):
+            assert visitor.request(page.method, page.path).headers["location"].startswith("/login")
+        assert "rita · reader" in visitor.send_form("/login", "/logout").text
+    assert audited(site, AccountRefused, "rita", "log in")
+    assert audited(site, AccountRefused, "rita", "send form")
+    assert audited(site, AccountActed, "ada", "log in")
+
+
+def install(site, name, home):
+    """Let the browser of this home directory trust the authority, and present a certificate."""
+    store, profile = home / ".pki/nssdb", home / "profile/Default"
+    for folder in (store, profile):
+        folder.mkdir(parents=True)
+    commands = [
+        ["certutil", "-N", "--empty-password"],
+        ["certutil", "-A", "-n", "shop", "-t", "C,,", "-i", site.folder / "node" / AUTHORITY_FILE],
+    ]
+    if name:
+        key = serialization.load_pem_private_key((site.folder / name / KEY_FILE).read_bytes(), None)
+        own = x509.load_pem_x509_certificate((site.folder / name / CERTIFICATE_FILE).read_bytes())
+        locked = serialization.BestAvailableEncryption(b"word")
+        (home / "own.p12").write_bytes(
+            pkcs12.serialize_key_and_certificates(b"own", key, own, None, locked)
+        )
+        commands.append(["pk12util", "-i", home / "own.p12", "-W", "word"])
+    for command in commands:
+        subprocess.run([*command, "-d", f"sql:{store}"], check=True, capture_output=True)
+    choice = {"auto_select_certificate": {f"{site.url},*": {"setting": {"filters": [{}]}}}}
+    settings = {"profile": {"content_settings": {"exceptions": choice}}}
+    (profile / "Preferences").write_text(json.dumps(settings))
+
+
+@pytest.mark.long
+@needs_browser
+@pytest.mark.skipif(not shutil.which("certutil"), reason="install libnss3-tools")
+@pytest.mark.parametrize("name", ["reader", "", "wrong", "expired"])
+def test_a_real_browser_needs_a_valid_certificate(site, name, tmp_path, monkeypatch):
+    """With one, it has the role that the certificate states."""
+    install(site, name, tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    with Tab(tmp_path / "profile") as tab:
+        answer = tab.command("Page.navigate", url=f"{site.url}/apply?action=cancel")
+        if name == "reader":
+            tab.see("cancel needs the role operator, and rita has the role reader")
+        else:
+            assert answer["errorText"] == "net::ERR_BAD_SSL_CLIENT_AUTH_CERT"
