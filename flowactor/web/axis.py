@@ -22,10 +22,13 @@ _SECOND: Final = 1_000_000_000
 
 @frozen
 class Tick:
-    """A mark on the axis: its position in percent, and the time since the run began."""
+    """A mark on the axis: its position in percent, and the time since the run began or, if it
+    ``is_relative``, since the last break.
+    """
 
     left: float
     offset_ns: int
+    is_relative: bool = False
 
 
 @frozen
@@ -84,18 +87,18 @@ class Axis:
         """Round times that are not too close to each other, and none within a break."""
         step = _round_step(self._length / _TICKS_MAX)
         ticks: list[Tick] = []
+        zero = self._start
         for first, last in pairwise(self._times):
             if last > first and first in self._squeezed:
+                zero = last  # after days of waiting, all ticks would read the same
                 continue
-            for offset in range(
-                -(-(first - self._start) // step) * step, last - self._start + 1, step
-            ):
-                left = self.position(self._start + offset)
+            for offset in range(-(-(first - zero) // step) * step, last - zero + 1, step):
+                left = self.position(zero + offset)
                 labels = (abs(each.left + each.width / 2 - left) for each in self.breaks)
                 is_free = min(labels, default=100.0) >= _TICK_DISTANCE
                 is_far = not ticks or left - ticks[-1].left >= _TICK_DISTANCE
                 if is_free and is_far:
-                    ticks.append(Tick(left, offset))
+                    ticks.append(Tick(left, offset, zero != self._start))
         return ticks
 
 

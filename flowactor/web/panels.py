@@ -96,8 +96,7 @@ async def _graph(page: RunPage) -> Values | None:
 
 
 async def _logs(page: RunPage) -> Values | None:
-    logs = await page.handle.logs()
-    return {"logs": logs} if logs.lines else None
+    return {"logs": await page.handle.logs()}
 
 
 async def _history(page: RunPage) -> Values | None:

@@ -37,6 +37,13 @@ def duration(length_ns: float) -> str:
     raise AssertionError("shorter than a minute")
 
 
+def stopwatch(length_ns: int) -> str:
+    """To the millisecond: ``0:13.204``, ``26:05:13.204``."""
+    minutes, milliseconds = divmod(max(0, length_ns) // 1_000_000, 60_000)
+    head = f"{minutes // 60}:{minutes % 60:02}" if minutes >= 60 else minutes
+    return f"{head}:{milliseconds / 1000:06.3f}"
+
+
 def ago(stamp_ns: int, now_ns: int) -> str:
     """``just now``, ``12 s ago``, ``3 min ago``, ``in 5 s``."""
     seconds = round((now_ns - stamp_ns) / _SECOND)
@@ -118,6 +125,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "one_line": one_line,
     "pretty": pretty,
     "size": size,
+    "stopwatch": stopwatch,
     "summary": summary,
     "traceback": traceback,
     "words": words,

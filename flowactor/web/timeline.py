@@ -19,6 +19,16 @@ _ENDED: Final = re.compile(r"(.+?) after (\d+): (.*)", re.DOTALL)
 _OWNER: Final = re.compile(r"node (\d+), epoch (\d+)")
 _WIDTH_MIN: Final = 0.25
 """In percent: a shorter step would be invisible."""
+_LEGEND: Final = {
+    "done": "done",
+    "running": "running",
+    "failed": "failed",
+    "backoff": "waits for a retry",
+    "lost": "lost with its node",
+    "cancelled": "cancelled",
+    "timer": "timer",
+    "signal": "signal",
+}
 _INSTANTS: Final = {"signal_received": "signal", "cancel_requested": "cancel"}
 
 
@@ -93,6 +103,12 @@ class Timeline:
     rows: Sequence[Row]
     ticks: Sequence[Tick]
     breaks: Sequence[Break]
+
+    @property
+    def legend(self) -> dict[str, str]:
+        """The kinds of bars that occur, with their meaning."""
+        kinds = {bar.kind for row in self.rows for bar in row.bars}
+        return {kind: text for kind, text in _LEGEND.items() if kind in kinds}
 
 
 def build_timeline(events: Iterable[EventView], now_ns: int) -> Timeline | None:

@@ -10,7 +10,7 @@ import flowactor as fa
 from flowactor.security import Account, Role
 from flowactor.security.tokens import Tokens
 from tests.processes.cluster import Cluster
-from tests.web.tab import Tab, needs_browser
+from tests.processes.tab import Tab, needs_browser
 from tests.web.workflows import MARKUP, Broken, Fickle, Order, Sum
 
 pytestmark = [pytest.mark.processes, needs_browser]

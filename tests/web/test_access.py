@@ -5,6 +5,7 @@ import shutil
 import ssl
 import subprocess
 import time
+from queue import SimpleQueue
 from types import SimpleNamespace
 
 import httpx
@@ -20,8 +21,8 @@ from flowactor.security.authority import Authority, read_certificate
 from flowactor.security.certificates import AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, REVOKED_FILE
 from flowactor.security.tokens import Tokens
 from flowactor.web.routes import PAGES
+from tests.processes.tab import Tab, needs_browser
 from tests.web.conftest import Visitor
-from tests.web.tab import Tab, needs_browser
 from tests.web.workflows import Fickle, Order, app
 
 OPERATOR = Account("otto", Role.OPERATOR, ["Order", "Sum"])
@@ -42,7 +43,7 @@ def site(tmp_path_factory):
     ):
         authority.issue(folder / name, account, days=days, now_ns=then_ns)
     (folder / "tokens").touch()
-    events = []
+    events = SimpleQueue()
     config = fa.NodeConfig(
         data=folder / "data",
         listen="127.0.0.1:0",
@@ -50,7 +51,7 @@ def site(tmp_path_factory):
         web="127.0.0.1:0",
         tls=folder / "node",
         tokens=folder / "tokens",
-        on_event=events.append,
+        on_event=events.put,
     )
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("flowactor.transport.tls.CERTIFICATE_LOOK_SECONDS", 0.1)
@@ -70,13 +71,9 @@ def visit(site, name):
 
 
 def audited(site, kind, account, request):
-    for _ in range(500):  # events are delivered in the background
-        if any(
-            type(e) is kind and (e.account, e.request) == (account, request) for e in site.events
-        ):
-            return True
-        time.sleep(0.01)
-    return False
+    """Wait for the next such event."""
+    events = iter(lambda: site.events.get(timeout=10), None)
+    return any(type(e) is kind and (e.account, e.request) == (account, request) for e in events)
 
 
 @pytest.mark.parametrize("name", ["", "wrong", "expired"])
@@ -92,9 +89,8 @@ def test_a_revoked_certificate_ends_a_visit(site):
     """The node needs no restart."""
 
     def keep_looking():
-        for _ in range(200):
+        for _ in range(3000):
             visitor.get("/login")
-            time.sleep(0.05)
 
     with visit(site, "revoked") as visitor:
         assert visitor.get("/").status_code == 200
