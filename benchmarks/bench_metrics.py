@@ -83,7 +83,7 @@ async def measure(seconds: float) -> tuple[Row, Row]:
         async with fa.Node(fa.App([Sum]), config, embedded=False) as node:
             await node.client.execute(Sum.run, 10)
             timing.seconds = timing.calls = steps = 0
-            begun = time.perf_counter()
+            begun, cpu = time.perf_counter(), time.process_time()
 
             async def work() -> None:
                 nonlocal steps
@@ -96,14 +96,16 @@ async def measure(seconds: float) -> tuple[Row, Row]:
                     nursery.start_soon(work)
             elapsed = time.perf_counter() - begun
             share = timing.net_seconds / elapsed
-            name = f"counting, {share:.2%} of a core"
+            of_node = timing.net_seconds / (time.process_time() - cpu)
+            name = f"counting: {share:.2%} of a core, {of_node:.2%} of the node's CPU"
             counting = Row(name, AT_ONCE, steps / elapsed, 0, 0, timing.net_seconds / steps * 1e6)
-            times = []
+            times, cpu = [], time.process_time()
             for _ in range(100):
                 start = time.perf_counter()
                 node.metrics.text(await node.metrics.read())
                 times.append(time.perf_counter() - start)
-    return counting, row("scrape", 1, times, sum(times), None)
+            cpu = time.process_time() - cpu
+    return counting, row("scrape", 1, times, sum(times), cpu)
 
 
 if __name__ == "__main__":

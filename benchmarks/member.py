@@ -44,10 +44,14 @@ async def say(answer: dict[str, Any], output: TextIO) -> None:
 
 
 def member_main(
-    app: fa.App, orders: dict[str, Order], on_event: Observer = ignore, **options: Any
+    app: fa.App,
+    orders: dict[str, Order],
+    on_event: Observer = ignore,
+    settings: dict[str, Any] | None = None,
+    **options: Any,
 ) -> None:
     """Run as the member that the command line describes, until standard input ends. ``options`` are
-    those of ``fa.Node``.
+    those of ``fa.Node``, ``settings`` those of its configuration.
     """
     listen, peers, data = sys.argv[2:5]
     config = fa.NodeConfig(
@@ -56,6 +60,7 @@ def member_main(
         bootstrap=True,
         data=Path(data),
         on_event=on_event,
+        **(settings or {}),
     )
 
     async def leads(node: fa.Node, _: dict[str, Any]) -> dict[str, Any]:

@@ -1,0 +1,173 @@
+"""The command lines of the files in ``docs/deploy``, as real processes with TLS."""
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+from contextlib import closing
+from string import Template
+
+import pytest
+import yaml
+
+import flowactor as fa
+from flowactor.limits import STOP_SECONDS
+from flowactor.security import Role
+from tests.deploy.hosts import PATIENCE_SECONDS, ROOT, Hosts, kubernetes_api
+
+pytestmark = pytest.mark.processes
+
+
+def read(name: str) -> str:
+    return (ROOT / "docs" / name).read_text().replace("\\\n", " ")
+
+
+PAGE, DOCKERFILE = read("deploy.md"), read("deploy/Dockerfile")
+IMAGE = dict(re.findall(r"^([A-Z]+) (.*)", DOCKERFILE, re.MULTILINE))
+IMAGE_VARIABLES = dict(pair.split("=") for pair in IMAGE["ENV"].split() if "$" not in pair)
+UNIT = dict(re.findall(r"^(\w+)=(.*)", read("deploy/flowactor.service"), re.MULTILINE))
+SET, NODES, SERVICE, *_ = yaml.safe_load_all(read("deploy/kubernetes.yml"))
+POD = SET["spec"]["template"]["spec"]
+[CONTAINER] = POD["containers"]
+OPTIONS = dict(word.split("=") for word in CONTAINER["args"] if "=" in word)
+
+
+@pytest.fixture
+def hosts(tmp_path):
+    with closing(Hosts(tmp_path)) as made:
+        yield made
+
+
+@pytest.fixture
+def admin(hosts):
+    certs = hosts.certify(hosts.folder / "admin", Role.ADMIN)
+    with fa.sync.connect(hosts.address(1), tls=certs) as client:
+        yield client
+
+
+def start_container(hosts, host, command, variables=()):
+    *files, target = IMAGE["COPY"].split()
+    for name in files:
+        shutil.copy(ROOT / name, hosts.path(host, target))
+    hosts.certify(hosts.path(host, "/certs"))
+    variables = IMAGE_VARIABLES | dict(variables)
+    hosts.processes[host] = hosts.spawn(host, command, IMAGE["WORKDIR"], variables)
+
+
+def start_unit(hosts, host):
+    shutil.copy(ROOT / "docs/examples/orders.py", hosts.path(host, UNIT["WorkingDirectory"]))
+    hosts.certify(hosts.path(host, "/etc/flowactor/certs"))
+    hosts.path(host, f"/var/log/{UNIT['LogsDirectory']}")
+    cluster = re.search(r"^CLUSTER=(.*)", PAGE, re.MULTILINE)[1]
+    command = Template(UNIT["ExecStart"]).substitute(HOST=f"10.0.0.{host}", CLUSTER=cluster)
+    variables = dict([UNIT["Environment"].split("=")])
+    hosts.processes[host] = hosts.spawn(host, command.split(), UNIT["WorkingDirectory"], variables)
+
+
+def start_pods(hosts, api, *ordinals):
+    variables = {each["name"]: each["value"] for each in CONTAINER["env"] if "value" in each}
+    variables["KUBERNETES_SERVICE_HOST"] = "127.0.0.1"
+    variables["KUBERNETES_SERVICE_PORT"] = str(api.server_port)
+    for ordinal in ordinals:
+        for name, content in api.account.items():
+            (hosts.path(ordinal, OPTIONS["--account"]) / name).write_bytes(content)
+        name = f"{SET['metadata']['name']}-{ordinal}"
+        arguments = [word.replace("$(POD_NAME)", name) for word in CONTAINER["args"]]
+        start_container(hosts, ordinal, CONTAINER["command"] + arguments, variables)
+    for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
+        hosts.wait_probe(CONTAINER[probe]["httpGet"]["path"])
+
+
+def place_orders(admin):
+    order = json.dumps({"order_id": "o", "item": "tea", "amount": 1})
+    return [admin.start_json("ProcessOrder", order).workflow_id for _ in range(8)]
+
+
+def assert_confirmed(admin, orders):
+    for run in map(admin.get_handle, orders):
+        run.signal("approve")
+        assert run.result(PATIENCE_SECONDS) == "confirmed"
+
+
+@pytest.mark.long
+def test_a_container_and_two_units_make_a_cluster(hosts, admin):
+    """Their runs survive a restart of all, and a removed node ends with code 0."""
+
+    def start():
+        arguments = re.search(r"orders:1 (--advertise .*)", PAGE)[1].split()
+        start_container(hosts, 1, json.loads(IMAGE["ENTRYPOINT"]) + arguments)
+        start_unit(hosts, 2)
+        start_unit(hosts, 3)
+        hosts.wait_probe("/ready")
+
+    start()
+    check = json.loads(IMAGE["HEALTHCHECK"].partition("CMD")[2])
+    assert hosts.spawn(1, check, IMAGE["WORKDIR"], IMAGE_VARIABLES).wait() == 0
+    orders = place_orders(admin)
+    hosts.stop(1, 2, 3)
+    start()
+    assert_confirmed(admin, orders)
+    hosts.until(lambda: all(node.liveness == "alive" for node in admin.status().nodes))
+    admin.cluster.remove(3)
+    assert hosts.processes[3].wait(PATIENCE_SECONDS) == 0
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_a_stateful_set_is_founded_restarted_and_scaled(hosts, admin):
+    """A restart keeps a member, a scale-down removes it, and a lost volume makes a new one."""
+
+    def members_are(*wanted):
+        hosts.until(lambda: tuple(node.node for node in admin.status().nodes) == wanted)
+
+    with kubernetes_api() as api:
+        start_pods(hosts, api, 0, 1, 2)
+        orders = place_orders(admin)
+        api.replicas = 5
+        start_pods(hosts, api, 3, 4)
+        hosts.stop(4)
+        start_pods(hosts, api, 4)
+        members_are(1, 2, 3, 4, 5)
+
+        api.replicas = 3
+        hosts.stop(3, 4)
+        members_are(1, 2, 3)
+
+        hosts.stop(0)
+        shutil.rmtree(hosts.path(0, "/data"))
+        hosts.until(lambda: admin.status().nodes[0].liveness != "alive")
+        start_pods(hosts, api, 0)
+        start_pods(hosts, api, 3)  # with the volume that it left behind
+        api.replicas = 0
+        hosts.stop(3)
+        members_are(2, 3, 6, 7)
+        assert_confirmed(admin, orders)
+
+
+def test_the_files_agree_with_each_other():
+    """Names, ports, and enough time to stop."""
+    name, nodes = SET["metadata"]["name"], NODES["metadata"]["name"]
+    assert (OPTIONS["--address"], SET["spec"]["serviceName"]) == (
+        f"{name}-{{}}.{nodes}:7400",
+        nodes,
+    )
+    assert OPTIONS["--service"] == f"{SERVICE['metadata']['name']}:7400"
+    ports = {each["name"]: each["containerPort"] for each in CONTAINER["ports"]}
+    for probe in (value for key, value in CONTAINER.items() if key.endswith("Probe")):
+        assert OPTIONS["--metrics"].endswith(f":{ports[probe['httpGet']['port']]}")
+    stop = int(OPTIONS["--drain"]) + STOP_SECONDS
+    assert POD["terminationGracePeriodSeconds"] > int(OPTIONS["--leave-seconds"]) + stop
+    assert int(UNIT["TimeoutStopSec"]) > stop
+    for sources in re.findall(r"^COPY (\w.*) \S+$", DOCKERFILE, re.MULTILINE):
+        assert all((ROOT / source).exists() for source in sources.split())
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
+def test_systemd_accepts_the_unit(tmp_path):
+    """It has no complaint, given a program that exists."""
+    unit = tmp_path / "flowactor.service"
+    text = (ROOT / "docs/deploy" / unit.name).read_text()
+    unit.write_text(text.replace(UNIT["ExecStart"].split()[0], sys.executable))
+    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=True)
+    assert unit.name.encode() not in done.stderr
