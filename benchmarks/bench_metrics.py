@@ -15,16 +15,15 @@ import trio
 from common import Row, options, report, row
 
 import flowactor as fa
-from flowactor.metrics.exposition import Counter, Durations
 from flowactor.metrics.group_metrics import GroupMetrics
 from flowactor.metrics.node_metrics import NodeMetrics
+from flowactor.metrics.step_metrics import StepTotals
 
 COUNTING = (
     (GroupMetrics, "stepped"),
     (GroupMetrics, "applied"),
     (NodeMetrics, "observe"),
-    (Counter, "add"),
-    (Durations, "add"),
+    (StepTotals, "count"),
 )
 AT_ONCE = 32
 CALIBRATING_CALLS = 100_000

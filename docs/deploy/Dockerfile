@@ -1,19 +1,19 @@
 # A node with your workflows. From the root of the repository:
 #   docker build -f docs/deploy/Dockerfile -t orders:1 .
 FROM python:3.13-slim AS build
-RUN python -m venv /opt/flowactor
+RUN python -m venv /srv/flowactor
 COPY pyproject.toml README.md LICENSE /src/
 COPY flowactor /src/flowactor
 # Add the dependencies of your steps here.
-RUN /opt/flowactor/bin/pip install --no-cache-dir /src
+RUN /srv/flowactor/bin/pip install --no-cache-dir /src
 
 FROM python:3.13-slim
 RUN useradd --uid 10001 --no-create-home flowactor && install -d -o 10001 -m 700 /data
-COPY --from=build /opt/flowactor /opt/flowactor
+COPY --from=build /srv/flowactor /srv/flowactor
 WORKDIR /app
 # Replace orders.py by your code. Only Kubernetes needs pod.py.
 COPY docs/examples/orders.py docs/deploy/pod.py /app/
-ENV PATH=/opt/flowactor/bin:$PATH PYTHONHASHSEED=0 FLOWACTOR_TLS=/certs
+ENV PATH=/srv/flowactor/bin:$PATH PYTHONHASHSEED=0 FLOWACTOR_TLS=/certs
 USER 10001
 VOLUME /data
 EXPOSE 7400 7481

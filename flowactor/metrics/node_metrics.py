@@ -58,6 +58,7 @@ _PROBLEMS: Final = {
     event for event, level in EVENT_LEVELS.items() if level in {"warning", "error"}
 } - _OF_USERS
 _SNAPSHOTS: Final = {SnapshotSent: "sent", SnapshotInstalled: "installed", SnapshotFailed: "failed"}
+_COUNTED: Final = frozenset({*_PROBLEMS, *_SNAPSHOTS, CertificateChanged})
 
 
 @frozen(eq=False)
@@ -107,6 +108,8 @@ class NodeMetrics:
     def observe(self, event: ObservedEvent) -> None:
         """Count an event of the node."""
         kind = type(event)
+        if kind not in _COUNTED:
+            return
         if kind in _PROBLEMS:
             self._problems.add(kind.__name__)
         if type(event) is CertificateChanged:
@@ -177,7 +180,7 @@ class NodeMetrics:
         return {
             "flowactor_runs_started_total": groups.started.values,
             "flowactor_runs_closed_total": groups.closed.values,
-            "flowactor_step_attempts_total": steps.attempts.values,
+            "flowactor_step_attempts_total": steps.attempts(),
             "flowactor_step_retries_total": steps.retries.values,
             "flowactor_proposals_total": groups.proposals.values,
             "flowactor_entries_applied_total": groups.applied.values,
@@ -194,7 +197,7 @@ class NodeMetrics:
         if parts is not None:
             writes[()] = parts.replicas.writer.durations
         return {
-            "flowactor_step_duration_seconds": self._steps.durations.values,
+            "flowactor_step_duration_seconds": self._steps.durations(),
             "flowactor_commit_duration_seconds": self._groups.commits.values,
             "flowactor_log_write_duration_seconds": writes,
         }

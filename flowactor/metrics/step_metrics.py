@@ -4,26 +4,50 @@ from collections.abc import Callable
 from typing import Final
 
 import trio
-from attrs import define, field
 
-from flowactor.limits import NANOSECONDS
+from flowactor.limits import METRIC_SERIES_MAX, NANOSECONDS
 from flowactor.machine.events import Failure
-from flowactor.metrics.exposition import Counter, Durations
-from flowactor.observability.histogram import SLOW_SECONDS
+from flowactor.metrics.exposition import OTHER, Counter, Sample
+from flowactor.observability.histogram import SLOW_SECONDS, Histogram
 from flowactor.ports import Clock
 from flowactor.steps import Outcome, StepExecutor
 from flowactor.workflow import Lifespan, Resources, StepCall, StepInfo
 
 __all__ = ["MeasuredSteps", "StepTotals"]
 
+_OUTCOMES: Final = {bytes: "completed", Failure: "failed", type(None): "timed_out"}
 
-@define(eq=False)
+
 class StepTotals:
-    """What is counted of steps."""
+    """What is counted of steps. Names beyond the limit count as ``OTHER``."""
 
-    attempts: Counter = field(factory=Counter)
-    retries: Counter = field(factory=Counter)
-    durations: Durations = field(factory=lambda: Durations(SLOW_SECONDS))
+    def __init__(self) -> None:
+        self._by_name: Final[dict[str, tuple[dict[str, int], Histogram]]] = {}
+        self.retries: Final = Counter()
+
+    def count(self, info: StepInfo, outcome: str, duration_ns: int) -> None:
+        """Count an attempt that has ended."""
+        name = info.step[1]
+        outcomes, durations = self._by_name.get(name) or self._admit(name)
+        outcomes[outcome] += 1
+        durations.add(duration_ns / NANOSECONDS)
+        if info.attempt > 1:
+            self.retries.add(name)
+
+    def _admit(self, name: str) -> tuple[dict[str, int], Histogram]:
+        # All outcomes begin at 0, or increase() would miss the first failure.
+        new = dict.fromkeys((*_OUTCOMES.values(), "cancelled"), 0), Histogram(SLOW_SECONDS)
+        has_room = len(self._by_name) < METRIC_SERIES_MAX
+        return self._by_name.setdefault(name if has_room else OTHER, new)
+
+    def attempts(self) -> Sample:
+        """By step and outcome. For any thread."""
+        steps = self._by_name.copy().items()
+        return {(name, how): count for name, (counts, _) in steps for how, count in counts.items()}
+
+    def durations(self) -> dict[tuple[str, ...], Histogram]:
+        """By step. For any thread."""
+        return {(name,): histogram for name, (_, histogram) in self._by_name.copy().items()}
 
 
 class MeasuredSteps:
@@ -45,20 +69,10 @@ class MeasuredSteps:
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:
         """See ``StepExecutor``."""
-        begun_ns, outcome_name = self._clock.monotonic_ns(), "cancelled"
+        begun_ns, name = self._clock.monotonic_ns(), "cancelled"
         try:
             outcome = await self._inner.run(call, info, seconds, ended)
-            outcome_name = _name(outcome)
+            name = _OUTCOMES[type(outcome)]
             return outcome
         finally:
-            name, totals = info.step[1], self._totals
-            totals.attempts.add(name, outcome_name)
-            if info.attempt > 1:
-                totals.retries.add(name)
-            totals.durations.add((self._clock.monotonic_ns() - begun_ns) / NANOSECONDS, name)
-
-
-def _name(outcome: Outcome | None) -> str:
-    if outcome is None:
-        return "timed_out"
-    return "failed" if isinstance(outcome, Failure) else "completed"
+            self._totals.count(info, name, self._clock.monotonic_ns() - begun_ns)

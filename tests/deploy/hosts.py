@@ -43,7 +43,7 @@ class Hosts:
 
     def local(self, host: int, word: str) -> str:
         """A word of a command line, with the paths and addresses of a host."""
-        if word in {"python", "flowactor", "/opt/flowactor/bin/flowactor"}:
+        if word in {"python", "flowactor", "/srv/flowactor/bin/flowactor"}:
             return str(Path(sys.executable).with_name(Path(word).name))
         for pattern, replacement in (
             (r"(0\.0\.0\.0|127\.0\.0\.1):", f"127.0.0.1{host}:"),

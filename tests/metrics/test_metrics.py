@@ -12,6 +12,8 @@ import flowactor as fa
 from flowactor.limits import METRIC_SERIES_MAX
 from flowactor.metrics.catalog import CATALOG
 from flowactor.metrics.exposition import Counter, Durations, Metric, histogram_lines, number_lines
+from flowactor.metrics.step_metrics import StepTotals
+from flowactor.workflow import StepInfo
 from tests.cluster.harness import Cluster, cluster
 
 
@@ -117,6 +119,15 @@ def test_without_tls_metrics_stay_on_loopback(tmp_path):
     """As all other addresses of the node do."""
     with pytest.raises(fa.ConfigurationError, match="its metrics cannot be at"):
         fa.NodeConfig(data=tmp_path, metrics="0.0.0.0:7481").check()
+
+
+def test_names_of_steps_are_bounded():
+    """Failures of further steps still count as failures."""
+    totals = StepTotals()
+    for number in range(METRIC_SERIES_MAX + 7):
+        totals.count(StepInfo("w", "r", ((), f"step {number}", 0), 1, ""), "failed", 1)
+    assert len(totals.durations()) == METRIC_SERIES_MAX + 1
+    assert totals.attempts()["other", "failed"] == 7
 
 
 def assert_replicates(nodes: Scrapes, leader: int) -> None:

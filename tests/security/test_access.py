@@ -11,6 +11,7 @@ import flowactor as fa
 from flowactor.cluster.api.access import Access
 from flowactor.cluster.protocol.requests import Body, Request
 from flowactor.identity import slot_of
+from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.observability import ignore
 from flowactor.observability.audit_file import AuditFile
 from flowactor.observability.events import AccountActed
@@ -67,6 +68,10 @@ async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock
                 assert answer.code == "Forbidden", body
 
         clerk = fa.Client(access(group.node(2)))
+        for name, kind in {"pay": "Order", "new": "Payroll"}.items():
+            start = StartRun(name, "run", kind, 0, b"", 0)
+            with pytest.raises(fa.Forbidden, match="workflow type Payroll"):
+                await clerk._sender.change(SignalRun(name, "", "note", b"", start=start))
         for name, kind in {"a": Order, "b": Refund, "c": Order}.items():
             await trio.sleep(1)
             await clerk.start(kind, id=name)

@@ -17,10 +17,12 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 import flowactor as fa
 from flowactor.client.system import SystemEntropy
+from flowactor.cluster.api.router import Router
 from flowactor.identity import slot_of
+from flowactor.machine.requests import StartRun
 from flowactor.machine.traces import TraceContext
 from tests.cluster import harness
-from tests.tracing.traced import WORKFLOWS, Order, Report, Stuck
+from tests.tracing.traced import WORKFLOWS, Batch, Order, Report, Stuck
 
 APP = fa.App(WORKFLOWS)
 RUN = [
@@ -162,16 +164,16 @@ async def test_failures_are_marked(spans, tmp_path, autojump_clock):
 async def test_sampling_keeps_whole_traces(
     provider, spans, tmp_path, autojump_clock, caller_traces
 ):
-    """A trace has all of its spans or none, whether the caller decides or the node."""
+    """A trace has all spans of a run and its child or none, whether caller or node decides."""
     provider.sampler = sampling.ParentBasedTraceIdRatio(0.5)
     async with cluster(tmp_path, APP, 1) as group:
         if not caller_traces:
             group.client(1)._sender.entropy = harness.SeededEntropy(1)
         for _ in range(30):
-            await order(group.client(1))
-    paths = Counter(path.removeprefix("start Order/") for path in spans.paths() if "run" in path)
-    assert 0 < paths["run Order"] < 30
-    assert paths == Counter(RUN * paths["run Order"])
+            await group.client(1).execute(Batch.run)
+    paths = Counter(path.removeprefix("start Batch/") for path in spans.paths() if "run" in path)
+    assert 0 < paths["run Batch"] < 30
+    assert paths == Counter(["run Batch", *(f"run Batch/{x}" for x in RUN)] * paths["run Batch"])
 
 
 async def test_an_older_group_stores_no_trace(spans, tmp_path, autojump_clock):
@@ -180,6 +182,26 @@ async def test_an_older_group_stores_no_trace(spans, tmp_path, autojump_clock):
         run = await order(group.client(1))
         assert group.node(1).group.machine.trace_of(run.run_id) == ""
     assert spans.paths() == sorted([*RUN, "signal packed", "start Order"])
+
+
+@pytest.mark.parametrize("level", [3, 4])
+async def test_a_trace_is_sent_only_to_nodes_that_know_it(
+    spans, tmp_path, autojump_clock, monkeypatch, level
+):
+    """By a client over the network, and by a node that relays. Older nodes could not decode it."""
+    received, serve = [], Router.request
+
+    async def noting(router, request):
+        if isinstance(request.body, StartRun):
+            received.append((request.hops, bool(request.trace)))
+        return await serve(router, request)
+
+    monkeypatch.setattr(Router, "request", noting)
+    async with cluster(tmp_path, {1: fa.App([]), 2: APP}, 2, level=level) as group:
+        await group.client(1).start(Order.run)
+        async with fa.connect("memory:2", transport=group.wires.transport("memory:9")) as client:
+            await client.start(Order.run)
+    assert received == [(0, True), (1, level == 4), (0, level == 4)]
 
 
 async def test_a_broken_processor_harms_no_run(provider, tmp_path, autojump_clock, caplog):

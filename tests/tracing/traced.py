@@ -58,4 +58,12 @@ class Stuck:
         await hang()
 
 
-WORKFLOWS = [Order, Report, Stuck]
+@fa.workflow
+class Batch:
+    async def run(self) -> None:
+        child = await fa.start_child(Order.run)
+        await child.signal(Order.packed)
+        await child.result()
+
+
+WORKFLOWS = [Batch, Order, Report, Stuck]
