@@ -9,9 +9,9 @@ from attrs import evolve
 
 from flowactor.errors import StorageError, StorageFull, StoragePoisoned
 from flowactor.identity import GroupId
-from flowactor.ports import Connection
+from flowactor.ports import Connection, Table
 from flowactor.raft import LogWrite
-from flowactor.storage import faults, log_store, wal_check
+from flowactor.storage import faults, log_store, table_sql, wal_check
 from flowactor.storage.log_rows import Tail
 from flowactor.storage.log_store import LogStore
 from flowactor.storage.snapshot_import import IncomingSnapshot
@@ -94,6 +94,19 @@ def chunks_not_checked(
 ) -> int:
     """A chunk of a snapshot is written without checking it."""
     return int(original(incoming, offset, data, crc32(data)))
+
+
+@mutant(
+    table_sql._create_tally,
+    rule="recovery_idempotent",
+    test="tests/cluster/test_listing.py::test_counts_survive_power_cuts",
+)
+def tallies_begin_anew(
+    original: Original, connection: apsw.Connection, table: Table, columns: tuple[str, ...]
+) -> None:
+    """A restarted node counts only the runs that change from then on."""
+    original(connection, table, columns)
+    connection.execute(f"DELETE FROM {table.name}_per_{'_'.join(columns)}")  # noqa: S608
 
 
 @mutant(link.keep_connected, rule="transport_error_is_local", workload=FAILING_DISKS)

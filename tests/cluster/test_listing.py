@@ -193,3 +193,47 @@ async def test_a_selection_spans_groups_and_keeps_its_place(tmp_path, autojump_c
         ):
             with pytest.raises(fa.InvalidInput, match=text):
                 await client.select(**wrong).count()
+
+
+async def test_a_state_is_deleted_after_its_last_list(tmp_path):
+    """A snapshot may replace the state at any time. Later lists are told to ask again."""
+    release, deleted, found = threading.Event(), trio.Event(), []
+
+    def slowly(select):
+        assert release.wait(30)
+        return list(select("SELECT count(*) FROM runs", {}))
+
+    with closing(DirectoryDisk(tmp_path)) as disk, closing(disk.worker("lists")) as lists:
+        store = StateStore(
+            disk, 1, TABLES, InlineWorker(), on_failure=pytest.fail, read_worker=lists
+        )
+        store.read(slowly, found.append)
+        store.discard(lambda _: deleted.set())
+        store.read(slowly, found.append)
+        was_deleted = deleted.is_set()
+        release.set()
+        await deleted.wait()
+    assert not was_deleted
+    assert isinstance(found[0], fa.Unavailable)
+    assert found[1] == [(0,)]
+
+
+@pytest.fixture
+def flowactor_app():
+    return APP
+
+
+@pytest.mark.simulated(seeds=2)
+async def test_counts_survive_power_cuts(simulated_cluster):
+    """Entries that are applied again count once, on every node."""
+    client = simulated_cluster.client
+    for turn in range(1, 4):
+        runs = [await client.start(Sleeps.run) for _ in range(3)]
+        assert await client.select().count() == 3 * turn
+        await runs[0].terminate()
+        simulated_cluster.power_cut()
+        await simulated_cluster.restart()
+    for node in simulated_cluster.nodes:
+        page = await (await simulated_cluster.client_of(node)).select().page()
+        assert page.counts == (("Sleeps", "running", 6), ("Sleeps", "terminated", 3))
+        assert len(page.runs) == 9

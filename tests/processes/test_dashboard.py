@@ -152,6 +152,26 @@ def test_an_action_reaches_the_runs_that_were_confirmed(nodes, client, tab):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    ("action", "event"),
+    [("retry-now", "step_completed"), ("signal", "signal_received"), ("cancel", "cancelled")],
+)
+def test_other_actions_on_a_filter(nodes, client, tab, action, event):
+    """They reach each failing run."""
+    runs = [client.start(Order.run, "bad", id=f"{action}/{number}") for number in range(2)]
+    for run in runs:
+        reach(run, "attempt_failed")
+    tab.open(address(nodes, "/apply", action=action, status="failing", q=f"{action}/"))
+    if action == "signal":
+        tab.fill("[name=signal]", "note")
+        tab.fill("[name=arguments]", '"hello"')
+    tab.press(".confirm button")
+    tab.see("Done: 2 of 2 runs")
+    for run in runs:
+        reach(run, event)
+
+
+@pytest.mark.long
 def test_every_page_fits_a_phone_in_the_dark(nodes, client, tab):
     """Long texts do not widen it, and it loads nothing from another host."""
     long = MARKUP + "w" * 150
@@ -223,4 +243,7 @@ def test_a_node_dies_and_its_run_is_resumed(nodes, client, tab, tmp_path):
     tab.see("resumed", ".said")
     tab.see("running", ".status")
     assert tab.count(".bar.owner") >= 2
+    nodes.nodes[(owner + 1) % 3 + 1].kill()
+    tab.open(address(nodes, "/cluster", node=owner % 3 + 1))
+    assert tab.text("#nodes").count("no answer") == 2, "this page needs no majority"
     nodes.start()

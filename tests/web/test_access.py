@@ -8,16 +8,14 @@ import time
 from queue import SimpleQueue
 from types import SimpleNamespace
 
+import attrs
 import httpx
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.serialization import pkcs12
 
 import flowactor as fa
 from flowactor.observability.events import AccountActed, AccountRefused
 from flowactor.security import Account, Role
-from flowactor.security.authority import Authority, read_certificate
+from flowactor.security.authority import Authority, read_certificate, write_for_browser
 from flowactor.security.certificates import AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, REVOKED_FILE
 from flowactor.security.tokens import Tokens
 from flowactor.web.routes import PAGES
@@ -58,7 +56,9 @@ def site(tmp_path_factory):
         with fa.sync.Node(app, config) as node:
             secret = node.client.start(Fickle.run, str(folder / "none"), id="secret")
             url = f"https://{node.web_address}"
-            yield SimpleNamespace(folder=folder, node=node, events=events, url=url, secret=secret)
+            yield SimpleNamespace(
+                folder=folder, config=config, node=node, events=events, url=url, secret=secret
+            )
 
 
 def visit(site, name):
@@ -156,6 +156,14 @@ def test_a_token_counts_until_it_is_taken_back(site):
     assert audited(site, AccountActed, "ada", "log in")
 
 
+def test_plain_visitors_log_in_while_a_cluster_changes_to_tls(site, tmp_path):
+    """One port serves both kinds."""
+    config = attrs.evolve(site.config, data=tmp_path, tls_optional=True)
+    with fa.sync.Node(app, config) as node, visit(site, "reader") as visitor:
+        assert "rita · reader" in visitor.get(f"https://{node.web_address}/").text
+        assert visitor.get(f"http://{node.web_address}/").headers["location"].startswith("/login")
+
+
 def install(site, name, home):
     """Let the browser of this home directory trust the authority, and present a certificate."""
     store, profile = home / ".pki/nssdb", home / "profile/Default"
@@ -166,13 +174,9 @@ def install(site, name, home):
         ["certutil", "-A", "-n", "shop", "-t", "C,,", "-i", site.folder / "node" / AUTHORITY_FILE],
     ]
     if name:
-        key = serialization.load_pem_private_key((site.folder / name / KEY_FILE).read_bytes(), None)
-        own = x509.load_pem_x509_certificate((site.folder / name / CERTIFICATE_FILE).read_bytes())
-        locked = serialization.BestAvailableEncryption(b"word")
-        (home / "own.p12").write_bytes(
-            pkcs12.serialize_key_and_certificates(b"own", key, own, None, locked)
+        commands.append(
+            ["pk12util", "-i", write_for_browser(site.folder / name, "word"), "-W", "word"]
         )
-        commands.append(["pk12util", "-i", home / "own.p12", "-W", "word"])
     for command in commands:
         subprocess.run([*command, "-d", f"sql:{store}"], check=True, capture_output=True)
     choice = {"auto_select_certificate": {f"{site.url},*": {"setting": {"filters": [{}]}}}}

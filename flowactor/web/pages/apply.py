@@ -51,13 +51,12 @@ async def act(visit: Visit) -> Response:
 
     async def parts() -> AsyncIterator[str]:
         yield before + tell(end="")
-        last, end = None, "Done"
+        waiting, end = aiter(selection), "Done"
         try:
-            while runs := (await selection.page(_AT_ONCE, after=last, count_max=0)).runs:
+            while runs := await _next_runs(waiting):
                 if visit.site.visitors.account_of(visit.request) != visit.account:
                     raise Forbidden("the token was taken back")
                 await _act_on(visit, action, runs, progress)
-                last = runs[-1]
                 yield tell(end="")
             progress.missed += max(0, progress.total - progress.done)
         except FlowactorError as error:
@@ -66,6 +65,10 @@ async def act(visit: Visit) -> Response:
         yield tell(end=end) + after
 
     return StreamingResponse(parts(), media_type="text/html", headers={"x-accel-buffering": "no"})
+
+
+async def _next_runs(waiting: AsyncIterator[RunView]) -> list[RunView]:
+    return [run for _ in range(_AT_ONCE) if (run := await anext(waiting, None))]
 
 
 async def _asked(visit: Visit, name: str) -> tuple[Action, RunFilter]:
