@@ -37,32 +37,36 @@ def pending_id_is_new(original: Original, updates: Updates, run_id: RunId, updat
 
 
 @mutant(Updates.close, rule="update_answered_once", workload=CALLS)
-def callers_outlast_the_run(original: Original, *arguments: Any) -> None:
+def callers_outlast_the_run(original: Original, updates: Updates, run: Any) -> None:
     """The updates of a run that has ended stay without an answer."""
 
 
 @mutant(ResidentTable.load, rule="update_answered_once", workload=CALLS)
-def restart_forgets_updates(original: Original, *arguments: Any) -> None:
+def restart_forgets_updates(
+    original: Original, table: Any, run_id: RunId, key: str, data: bytes
+) -> None:
     """A restarted node does not know pending updates and open promises."""
 
 
 @mutant(slot_rows.copies, rule="update_answered_once", workload=MOVING_CALLS)
-def answers_stay_behind(original: Original, *arguments: Any) -> Iterator[Any]:
+def answers_stay_behind(original: Original, rows: Any, slots: Any, after: Any) -> Iterator[Any]:
     """A run moves to another group without the answers of its updates."""
-    return (item for item in original(*arguments) if item[1].table != "update_answers")
+    return (item for item in original(rows, slots, after) if item[1].table != "update_answers")
 
 
 @mutant(run_updates.refusal_of, rule="validator_guards_handler", workload=CALLS)
-def validator_is_skipped(original: Original, *arguments: Any) -> None:
+def validator_is_skipped(
+    original: Original, scheduler: Any, instance: Any, handler: Any, arguments: bytes
+) -> None:
     """An update that is in the log counts as valid."""
 
 
 @mutant(run_updates.refusals_in, rule="validator_guards_handler", workload=CALLS)
-def replay_handles_refused_updates(original: Original, *arguments: Any) -> dict[str, Any]:
+def replay_handles_refused_updates(original: Original, commands: Any) -> dict[str, Any]:
     """Standbys call the handlers of updates that the owner has refused."""
     return {}
 
 
 @mutant(Promises.settle, rule="first_answer_counts", workload=CALLS)
-def promise_stays_open(original: Original, *arguments: Any) -> None:
+def promise_stays_open(original: Original, promises: Promises, run_id: RunId, key: str) -> None:
     """Every answer to a promise counts as the first."""
