@@ -67,6 +67,7 @@ class _NodeView:
         saved: term and vote, including those being written.
         voting: number of the last write that changed them.
         votes: nodes that voted for it in its current term.
+        restored_term: the term on its disk at the start. Votes in it are for an earlier process.
         has_led: True if it has led in its current term.
         uncommitted: (last entry, tick) of entries it wrote as leader, oldest first.
         slowest: longest time until one of these entries was committed, in ticks.
@@ -101,6 +102,7 @@ class _NodeView:
     saved: tuple[int, int] = (0, 0)
     voting: int = 0
     votes: set[int] = Factory(set)
+    restored_term: int = 0
     has_led: bool = False
     uncommitted: deque[tuple[int, int]] = Factory(deque)
     slowest: int = 0
@@ -166,7 +168,9 @@ class LeadershipChecker:
         members = Members(restored.configuration, restored.entries)
         state, now_ns = restored.hard_state, clock.monotonic_ns()
         saved = state.term, state.vote
-        view = _NodeView(members, state.term, clock, saved=saved, begun_ns=now_ns)
+        view = _NodeView(
+            members, state.term, clock, saved=saved, restored_term=state.term, begun_ns=now_ns
+        )
         view.look(node)
         self._sights[node] = view
 
@@ -297,7 +301,7 @@ class LeadershipChecker:
                     view.told.add(term + 1)
             case VoteReply(pre=True, granted=True):
                 view.promised.setdefault(term, set()).add(sender)
-            case VoteReply(granted=True) if term == view.term:
+            case VoteReply(granted=True) if view.restored_term < term == view.term:
                 view.votes.add(sender)
             case _:
                 self._told(view, term)

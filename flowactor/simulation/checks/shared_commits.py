@@ -82,6 +82,8 @@ class SharedCommitChecker:
                 case _:
                     pass
         shared.loading.update(request.peer for request in effects.loads)
+        for peer in effects.snapshots:  # its entries are compacted, so no append can cover them
+            shared.owed.pop(peer, None)
         if shared.owed:
             self._look(node, core, shared)
 

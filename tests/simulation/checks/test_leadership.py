@@ -338,3 +338,12 @@ WRONG = (
 def test_violation_is_reported(story, invariant, prepare):
     """All steps but the last pass, and the last one is reported under its invariant."""
     assert_violates(invariant, prepare(story))
+
+
+def test_a_vote_for_an_earlier_process_elects_nobody():
+    """A candidate restarts as a follower, and a delayed vote of its term arrives."""
+    story = Story()
+    restored = Restored(hard_state=HardState(1, 1), configuration=Configuration((1, 2, 3)))
+    story.checker.recovered(1, restored, story.clocks[1])
+    story.step(1, Receive(2, VoteReply(1, True, pre=False)), term=1)
+    assert not story.checker.is_leading(1)

@@ -26,9 +26,14 @@ def step():
     """Leader 1 has sent all entries up to 3 to node 2, and is asked to share its commit index."""
     checker, core = SharedCommitChecker(), Core(1, Role.LEADER, 3, 3, {2: 0})
 
-    def step(*events, sent=(), loads=()):
+    def step(*events, sent=(), loads=(), snapshots=()):
         messages = [(2, append) for append in sent]
-        checker.stepped(1, core, events, Effects(messages=messages, loads=list(loads)))
+        checker.stepped(
+            1,
+            core,
+            events,
+            Effects(messages=messages, loads=list(loads), snapshots=list(snapshots)),
+        )
 
     step(sent=[Append(1, 3, 1, 2, 1, ())])
     step(ShareCommit((2,)), sent=[Append(1, 2, 1, 3, 1, ())])
@@ -54,3 +59,9 @@ def test_entries_that_are_read_back_go_first(step):
     step(HAS_3, loads=[LoadEntries(2, 4, 5, 100)])
     with pytest.raises(CheckFailed):
         step(EntriesLoaded(2, 0, ()))
+
+
+def test_a_peer_that_needs_a_snapshot_is_owed_nothing(step):
+    """The leader no longer knows the term of the peer's last entry."""
+    step(HAS_3, loads=[LoadEntries(2, 4, 5, 100)])
+    step(EntriesLoaded(2, 0, ()), snapshots=[2])
