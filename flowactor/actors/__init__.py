@@ -18,8 +18,10 @@ from flowactor.actors.supervision import (
     single_error,
     supervise,
 )
+from flowactor.actors.turn import TURN
 
 __all__ = [
+    "TURN",
     "Mailbox",
     "MailboxClosed",
     "Promise",

@@ -5,10 +5,12 @@ mailbox an order of magnitude cheaper than a Trio channel.
 """
 
 from collections import deque
-from typing import Final, Generic, TypeVar
+from collections.abc import Callable
+from typing import Final, Generic, NoReturn, TypeVar
 
 import trio
 
+from flowactor.actors.turn import TURN
 from flowactor.errors import Overloaded, Unavailable
 
 __all__ = ["Mailbox", "MailboxClosed"]
@@ -26,7 +28,7 @@ class Mailbox(Generic[M]):
     Must only be used from the event loop, not from other threads.
     """
 
-    __slots__ = ("_capacity", "_queue", "_reader", "_room", "name")
+    __slots__ = ("_capacity", "_error", "_handle", "_queue", "_reader", "_room", "name")
 
     def __init__(self, name: str, capacity: int) -> None:
         assert capacity > 0, f"mailbox {name} has no capacity"
@@ -35,6 +37,8 @@ class Mailbox(Generic[M]):
         self._room = capacity  # 0 once closed, so that the fast path of a writer is one comparison
         self._queue: deque[M] = deque()
         self._reader: trio.lowlevel.Task | None = None
+        self._handle: Callable[[list[M]], None] | None = None
+        self._error: BaseException | None = None  # of ``_handle``, in the turn of another task
 
     @property
     def closed(self) -> bool:
@@ -64,7 +68,7 @@ class Mailbox(Generic[M]):
         """Queue ``message`` even if the mailbox is full. For messages that result from the actor's
         own work: they are few and must not get lost. A closed mailbox drops the message.
         """
-        if not self.closed:
+        if self._room:
             self._queue.append(message)
             if self._reader is not None:
                 self._wake_reader()
@@ -83,6 +87,25 @@ class Mailbox(Generic[M]):
         if not self._queue:
             raise MailboxClosed(f"{self.name} has stopped")
         return self.take()
+
+    async def serve(self, handle: Callable[[list[M]], None]) -> NoReturn:
+        """Pass each batch of messages to ``handle``, until this task is cancelled.
+
+        Messages that arrive in a turn (``TURN``) are handled before it ends, without waking this
+        task. ``handle`` still sees the context variables of this task, and its errors are raised
+        here.
+
+        Raises:
+            MailboxClosed: the mailbox is closed and empty.
+        """
+        self._handle = handle
+        try:
+            while True:
+                messages = await self.drain()
+                with TURN:
+                    handle(messages)
+        finally:
+            self._handle = None
 
     def take(self) -> list[M]:
         """Return all queued messages, oldest first, without waiting. For readers that are not Trio
@@ -104,9 +127,25 @@ class Mailbox(Generic[M]):
         return Overloaded(f"{self.name} has {self._capacity} messages waiting: try again later")
 
     def _wake_reader(self) -> None:
-        assert self._reader is not None
-        trio.lowlevel.reschedule(self._reader)
-        self._reader = None
+        if self._handle is None or not TURN.depth or not self._room:
+            self._reschedule()
+        elif len(self._queue) == 1:
+            TURN.then(self._serve_now)
+
+    def _reschedule(self) -> None:
+        if self._reader is not None:
+            trio.lowlevel.reschedule(self._reader)
+            self._reader = None
+
+    def _serve_now(self) -> None:
+        if self._reader is None or self._handle is None or not TURN.depth:
+            self._reschedule()
+            return
+        try:
+            self._reader.context.run(self._handle, self.take())
+        except BaseException as error:  # noqa: BLE001  # raised in the task of the reader
+            self._error = error
+            self._reschedule()
 
     async def _wait_for_writer(self) -> None:
         assert self._reader is None, f"mailbox {self.name} has two readers"
@@ -116,4 +155,9 @@ class Mailbox(Generic[M]):
             self._reader = None
             return trio.lowlevel.Abort.SUCCEEDED
 
-        await trio.lowlevel.wait_task_rescheduled(abort)
+        try:
+            await trio.lowlevel.wait_task_rescheduled(abort)
+        finally:
+            if self._error is not None:
+                error, self._error = self._error, None
+                raise error

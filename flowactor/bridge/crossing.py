@@ -11,6 +11,8 @@ from typing import Any, Final
 
 import trio
 
+from flowactor.actors import TURN
+
 __all__ = ["Crossing", "PassEnd"]
 
 
@@ -54,9 +56,10 @@ class Crossing:
         """Run the queued calls. In the event loop, which does this by itself after a ``flush``."""
         # First: a call that is queued from here on is either found below, or signalled again.
         self._signalled = False
-        while self._calls:
-            function, arguments = self._calls.popleft()
-            function(*arguments)
+        with TURN:
+            while self._calls:
+                function, arguments = self._calls.popleft()
+                function(*arguments)
 
 
 class PassEnd(trio.abc.Instrument):

@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 
 from attrs import define, frozen
@@ -75,6 +76,7 @@ class LogWriter:
         on_failure: called on the event loop with the error: once when the log fails permanently
             (``StoragePoisoned``, ``StorageCorrupt``), and each time that the disk becomes full
             (``StorageFull``). The original error is the ``__cause__``.
+        turn: entered around the acknowledgements of each transaction.
 
     Attributes:
         durations: of the transactions, in seconds.
@@ -86,7 +88,9 @@ class LogWriter:
         worker: Worker,
         clock: Clock,
         on_failure: Callable[[StorageError], None],
+        turn: AbstractContextManager[None] | None = None,
     ) -> None:
+        self._turn: Final = turn or nullcontext()
         self._store: Final = store
         self._worker: Final = worker
         self._clock: Final = clock
@@ -254,8 +258,9 @@ class LogWriter:
         if outcome.acknowledgements:
             self._full = False
             self._unacknowledged -= len(outcome.acknowledgements)
-            for done in outcome.acknowledgements:
-                done()
+            with self._turn:
+                for done in outcome.acknowledgements:
+                    done()
         # After the acknowledgements, so that they do not wait for a checkpoint or a compaction.
         self._checkpoint_if(outcome.checkpoint_due)
         for group, index in outcome.installed:

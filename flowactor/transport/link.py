@@ -6,7 +6,7 @@ frame that was being sent are lost; senders that need an answer send them again.
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn, Protocol, TypeVar, runtime_checkable
 
 import attrs
 import trio
@@ -30,6 +30,18 @@ __all__ = ["Outbox", "OutboxStatistics", "dial_and_greet", "keep_connected", "pu
 C = TypeVar("C", bound=Connection)
 
 
+@runtime_checkable
+class SendsAtOnce(Protocol):
+    """A connection that can take a frame without a task."""
+
+    @property
+    def can_send_now(self) -> bool:
+        """True if ``send_now`` may be called."""
+
+    def send_now(self, frame: bytes) -> bool:
+        """Take a frame. Return False if a part of it waits for the next ``send``."""
+
+
 @attrs.frozen
 class OutboxStatistics:
     """``messages`` and ``bytes`` are queued now; ``taken`` and ``dropped`` are totals."""
@@ -44,6 +56,9 @@ class Outbox:
     """A queue of encoded messages for one peer, bounded by ``bytes_max``. When it is full, the
     oldest messages are dropped: a peer that was away for so long needs recent messages, not old
     ones.
+
+    Attributes:
+        direct: the connection of the pump, if ``flush`` can use it.
     """
 
     def __init__(self, bytes_max: int = LINK_QUEUE_BYTES_MAX) -> None:
@@ -51,6 +66,8 @@ class Outbox:
         self._messages: Final[deque[bytes]] = deque()
         self._bytes = self._taken = self._dropped = 0
         self._reader: trio.lowlevel.Task | None = None
+        self._has_rest = False  # ``direct`` has sent only a part of a frame
+        self.direct: SendsAtOnce | None = None
 
     def put(self, message: bytes) -> None:
         """Queue an encoded record. Never blocks.
@@ -59,6 +76,11 @@ class Outbox:
             InvalidInput: the message does not fit in a frame. Code that encodes user data must
                 check the size first.
         """
+        self.add(message)
+        self._wake()
+
+    def add(self, message: bytes) -> None:
+        """Like ``put``, but the message may wait until ``flush``."""
         if len(message) >= FRAME_BYTES_MAX:
             raise InvalidInput(f"{len(message)} bytes, a frame carries less than {FRAME_BYTES_MAX}")
         messages = self._messages
@@ -67,6 +89,16 @@ class Outbox:
         while self._bytes > self._bytes_max and len(messages) > 1:
             self._bytes -= len(messages.popleft())
             self._dropped += 1
+
+    def flush(self) -> None:
+        """Send what is queued: at once if the connection is free, otherwise by the pump."""
+        direct = self.direct
+        if self._messages and self._reader and direct is not None and direct.can_send_now:
+            self._has_rest = not direct.send_now(records.join(self._next_frame()))
+        if self._messages or self._has_rest:
+            self._wake()
+
+    def _wake(self) -> None:
         if self._reader is not None:
             trio.lowlevel.reschedule(self._reader)
             self._reader = None
@@ -75,11 +107,17 @@ class Outbox:
         """Wait for messages, then return those for the next frame: up to ``FRAME_BYTES_TARGET``
         bytes, but at least one message. Only one task may call this at a time. If cancelled, no
         message is removed.
+
+        Only after a ``flush`` has left a part of a frame behind, there may be no message.
         """
         if self._messages:
             await trio.lowlevel.checkpoint()
         else:
             await self._wait()
+        self._has_rest = False
+        return self._next_frame()
+
+    def _next_frame(self) -> list[bytes]:
         messages = self._messages
         if self._bytes <= FRAME_BYTES_TARGET and len(messages) <= FRAME_MESSAGES_MAX:
             batch = list(messages)
@@ -119,7 +157,8 @@ class Outbox:
             self._reader = None
             return trio.lowlevel.Abort.SUCCEEDED
 
-        while not self._messages:  # the messages may have been cleared before this task ran
+        # The messages may have been cleared before this task ran.
+        while not self._messages and not self._has_rest:
             self._reader = trio.lowlevel.current_task()
             await trio.lowlevel.wait_task_rescheduled(abort)
 
@@ -153,11 +192,12 @@ async def pump(
     on_sent: Callable[[list[bytes]], None] = lambda _: None,
 ) -> NoReturn:
     """Send queued messages for ever. Each frame contains everything queued since the last one.
-    ``on_sent`` is called with the messages that were sent.
+    ``on_sent`` is called with the messages that it has sent.
 
     Raises:
         Unavailable: the connection has ended.
     """
+    outbox.direct = connection if isinstance(connection, SendsAtOnce) else None
     while True:
         messages = await outbox.take()
         await connection.send(records.join(messages))

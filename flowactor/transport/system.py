@@ -16,7 +16,7 @@ from flowactor.security.certificates import Credentials
 from flowactor.transport.network import format_address
 from flowactor.transport.tls import Tls
 
-__all__ = ["TcpNetwork", "open_tls"]
+__all__ = ["BareSocket", "TcpNetwork", "open_tls"]
 
 SILENCE_SECONDS: Final = int(CONNECT_TIMEOUT_SECONDS)
 """A connection ends if sent bytes are not acknowledged for this long. Without this limit, TCP
@@ -74,6 +74,32 @@ class TcpNetwork:
         except OSError:
             return "unknown"
         return format_address(host, port)
+
+
+class BareSocket:
+    """Uses the socket of a stream with fewer system calls and passes of the event loop."""
+
+    def __init__(self, stream: trio.SocketStream) -> None:
+        self._socket: Final = stream.socket
+
+    def send_some(self, data: bytes) -> int:
+        """Return how many bytes the system has taken. An error is left for the stream to find."""
+        try:
+            return os.write(self._socket.fileno(), data)
+        except OSError:
+            return 0
+
+    async def receive_some(self, bytes_max: int) -> bytes:
+        """Wait first, then read: there is rarely anything yet. Empty if the stream has ended."""
+        while (descriptor := self._socket.fileno()) >= 0:
+            await trio.lowlevel.wait_readable(descriptor)
+            try:
+                return os.read(self._socket.fileno(), bytes_max)
+            except BlockingIOError:
+                continue
+            except OSError:
+                break
+        return b""
 
 
 async def _addresses(host: str, port: int) -> list[str]:

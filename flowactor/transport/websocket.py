@@ -37,7 +37,7 @@ from flowactor.ports import Connection
 from flowactor.transport import websocket_frames as framing
 from flowactor.transport.handshake import NothingSaid, accept_handshake, offer_handshake
 from flowactor.transport.network import StreamNetwork, format_address, parse_address
-from flowactor.transport.system import TcpNetwork
+from flowactor.transport.system import BareSocket, TcpNetwork
 from flowactor.transport.tls import Tls, TlsStream
 from flowactor.transport.websocket_frames import Close, FrameReader, Ping, ProtocolViolation
 
@@ -71,6 +71,8 @@ class WebSocketConnection:
         certificate = stream.certificate if isinstance(stream, TlsStream) else None
         self.account: Final = None if certificate is None else certificate.account
         self._stream: Final = stream
+        self._bare: Final = BareSocket(stream) if type(stream) is trio.SocketStream else None
+        self._unsent = b""  # the rest of a frame from ``send_now``
         self._remote: Final = remote
         self._masked: Final = is_client
         self._reader: Final = FrameReader(masked=not is_client, payload_bytes_max=FRAME_BYTES_MAX)
@@ -110,6 +112,20 @@ class WebSocketConnection:
         if len(frame) > FRAME_BYTES_MAX:
             raise InvalidInput(f"a frame of {len(frame)} bytes, the limit is {FRAME_BYTES_MAX}")
         await self._write(framing.binary(frame, masked=self._masked))
+
+    @property
+    def can_send_now(self) -> bool:
+        """See ``link.SendsAtOnce``."""
+        is_busy = self._writing or self._unsent or self._turns
+        has_ended = self._closed or self._send_end or self._receive_end
+        return self._bare is not None and not is_busy and not has_ended
+
+    def send_now(self, frame: bytes) -> bool:
+        """See ``link.SendsAtOnce``."""
+        assert self._bare is not None, "only plain TCP can send at once"
+        data = framing.binary(frame, masked=self._masked)
+        self._unsent = data[self._bare.send_some(data) :]
+        return not self._unsent
 
     async def receive(self) -> bytes:
         """Wait for the next frame.
@@ -192,7 +208,7 @@ class WebSocketConnection:
         assert not self._reading, "two tasks receive on one connection"
         self._reading = True
         try:
-            data = await self._stream.receive_some(self._read_bytes)
+            data = await (self._bare or self._stream).receive_some(self._read_bytes)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             data = b""
         finally:
@@ -220,6 +236,7 @@ class WebSocketConnection:
             raise self._gone(self._send_end)
         self._writing = True
         complete = False
+        data, self._unsent = self._unsent + data, b""
         try:
             await self._stream.send_all(data)
             complete = True

@@ -323,8 +323,7 @@ class GroupActor(Generic[M]):
         # The log has reported its failure to the node. This group must not act any further.
         with suppress(StoragePoisoned):
             self.begin()
-            while True:
-                self.process(await self.mailbox.drain())
+            await self.mailbox.serve(self.process)
 
     async def pulse(self) -> None:
         """Wake the group for each tick, and in between for the timers of its machine."""

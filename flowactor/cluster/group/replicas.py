@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVarTuple
 import trio
 from attrs import define, frozen
 
-from flowactor.actors import Promise
+from flowactor.actors import TURN, Promise
 from flowactor.cluster.group.actor import ExecutionGroup, GroupActor, ManagementGroup
 from flowactor.cluster.group.compaction import Compaction
 from flowactor.cluster.group.nursery import Tasks
@@ -185,7 +185,9 @@ class Replicas:
         disk = context.disk
         log_worker: Worker = disk.worker(f"node {context.node} log")
         self._store: Final = LogStore.open(disk)
-        self.writer: Final = LogWriter(self._store, log_worker, context.clock, context.on_failure)
+        self.writer: Final = LogWriter(
+            self._store, log_worker, context.clock, context.on_failure, TURN
+        )
         self._state_worker: Final[Worker] = disk.worker(f"node {context.node} state")
         self._read_worker: Final[Worker] = disk.worker(f"node {context.node} lists")
         self._replicas: Final[dict[GroupId, Replica]] = {}

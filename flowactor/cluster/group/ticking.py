@@ -30,6 +30,7 @@ class Ticking:
     def __init__(self, clock: Clock) -> None:
         self._clock: Final = clock
         self._scope: trio.CancelScope | None = None
+        self._armed_ns: int | None = None  # the deadline of that scope
         self.rests = False
         self._next_ns = clock.monotonic_ns()
         self.wake_ns: int | None = self._next_ns
@@ -38,6 +39,7 @@ class Ticking:
         """Call ``ring`` at each wake-up. Never returns."""
         while True:
             ring()
+            self._armed_ns = None
             # The group sets the next alarm whenever it has handled its mailbox.
             with trio.CancelScope() as self._scope:
                 await trio.sleep_forever()
@@ -71,6 +73,7 @@ class Ticking:
             latest_ns = now_ns + _REST_NS if wake_ns is None else wake_ns
             wake_ns = min(latest_ns, now_ns + max(0, left_ns))
         self.wake_ns = wake_ns
-        if self._scope is not None:
+        if self._scope is not None and wake_ns != self._armed_ns:
+            self._armed_ns = wake_ns
             left = math.inf if wake_ns is None else (wake_ns - now_ns) / NANOSECONDS
             self._scope.deadline = trio.current_time() + left

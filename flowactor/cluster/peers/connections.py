@@ -15,7 +15,7 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from flowactor.actors import Promise
+from flowactor.actors import TURN, Promise
 from flowactor.cluster.peers.failure_detector import FailureDetector
 from flowactor.cluster.peers.wall_clocks import WallClocks
 from flowactor.cluster.protocol.peer_messages import (
@@ -158,7 +158,11 @@ class PeerConnections:
             # The same message often goes to several peers in turn, and is then encoded once.
             if envelope is not self._last_sent:
                 self._last_sent, self._last_encoded = envelope, encode(envelope)
-            link.outbox.put(self._last_encoded)
+            if TURN.depth:
+                link.outbox.add(self._last_encoded)
+                TURN.then(link.outbox.flush)
+            else:
+                link.outbox.put(self._last_encoded)
 
     def send_marks(self, marked: Marked) -> None:
         """Send marks to all connected peers that support them."""
@@ -406,8 +410,9 @@ class PeerConnections:
                         if frame == _BARE_REQUESTING:
                             self._failure_detector.on_heartbeat_request(link.peer)
                             continue
-                        for envelope in frames.unpack(frame, PeerMessage):
-                            self._dispatch(link, envelope, nursery, serve)
+                        with TURN:
+                            for envelope in frames.unpack(frame, PeerMessage):
+                                self._dispatch(link, envelope, nursery, serve)
             finally:
                 if link.connection is connection:
                     self._disconnected(link)

@@ -46,8 +46,7 @@ class RunTurns:
         """Give turns until cancelled. Raises only for a broken invariant."""
         try:
             async with trio.open_nursery() as self._tasks:
-                while True:
-                    self._give_turns(await self._due.drain())
+                await self._due.serve(self._give_turns)
         finally:
             for life in self._lives:
                 life.stop()

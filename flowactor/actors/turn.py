@@ -1,0 +1,58 @@
+"""One synchronous turn for each wake-up of an event loop.
+
+A frame that arrives concerns a group, whose step concerns runs and peers. If each of them woke a
+task, the event loop would make one pass for each, and a pass costs more than their work. So whoever
+brings input opens a turn, and all that follows from the input is done before the turn ends.
+"""
+
+import threading
+from collections.abc import Callable
+from typing import Final
+
+__all__ = ["TURN"]
+
+ROUNDS_MAX: Final = 6
+"""Rounds of follow-up work in one turn. What is left then waits for the event loop, so that actors
+that keep each other busy do not starve other tasks.
+"""
+
+
+class _Turn(threading.local):
+    """``with TURN:`` opens the turn of this thread, or joins it. The block must not await.
+
+    Attributes:
+        depth: the number of open blocks; 0 outside of a turn.
+    """
+
+    def __init__(self) -> None:
+        self.depth = 0
+        self._due: dict[Callable[[], None], None] = {}
+
+    def then(self, work: Callable[[], None]) -> None:
+        """Call ``work`` after the outermost block, once for all requests until then. It must not
+        raise. If it finds the turn ended, it should leave anything lengthy to a task.
+        """
+        self._due[work] = None
+
+    def __enter__(self) -> None:
+        self.depth += 1
+
+    def __exit__(self, *_: object) -> None:
+        try:
+            rounds = ROUNDS_MAX if self.depth == 1 else 0
+            while self._due and rounds:
+                rounds -= 1
+                self._round()
+        finally:
+            self.depth -= 1
+        if self._due and not self.depth:
+            self._round()
+
+    def _round(self) -> None:
+        due = self._due
+        for work in list(due):
+            del due[work]
+            work()
+
+
+TURN: Final = _Turn()
