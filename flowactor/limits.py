@@ -188,6 +188,12 @@ PAGE_BYTES_MAX: Final = 4 * 1024 * 1024
 """Values in one page of events or in the description of one run. A single larger event still
 fits.
 """
+HELD_SECONDS_MAX: Final = 0.02
+"""Operations wait for the commit of the entry before them until it is so old. That covers a commit
+in one region, and adds little to one between regions.
+"""
+HELD_BYTES_MAX: Final = 16 * 1024
+"""Operations of this size together are worth an entry of their own: about a hundred."""
 BATCH_BYTES_MAX: Final = 1024 * 1024
 """A log entry takes no more operations beyond this size. A single larger operation still fits."""
 BATCH_OPERATIONS_MAX: Final = 1024

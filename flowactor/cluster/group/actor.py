@@ -28,6 +28,7 @@ from flowactor.cluster.group.messages import (
     RetryPending,
     chunks,
 )
+from flowactor.cluster.group.next_entry import NextEntry
 from flowactor.cluster.group.probe import AnyMachine, Probe
 from flowactor.cluster.group.proposals import PendingOperation, Proposals
 from flowactor.cluster.group.raft_driver import RaftDriver
@@ -192,7 +193,7 @@ class GroupActor(Generic[M]):
         self._probe: Final = probe
         self._proposals: Final = Proposals()
         self._reads: Final = Reads()
-        self._waiting_peers: Final[dict[int, tuple[NodeId, ...]]] = {}  # by index of their entry
+        self._next = NextEntry(clock)
         self._stamps: Final = BatchStamps(self.clock)
         self._flush: Promise[None] = Promise()
         self.ticking: Final = Ticking(clock)
@@ -460,6 +461,7 @@ class GroupActor(Generic[M]):
         is one. A node that does not lead drops operations of other nodes, which will retry.
         """
         if self.is_leader:
+            self._next.exchange(batch, self.applied)
             operations = batch.operations + batch.forwarded
             if operations or self._stamps.is_due(self.machine.next_due_ns):
                 payloads = self._stamps.encode(operations, self.machine.clock_ns)
@@ -472,8 +474,8 @@ class GroupActor(Generic[M]):
 
     def _handle_effects(self, effects: Effects, batch: BatchInput) -> None:
         for token, _, _, last in effects.accepted:
-            if batch.senders and token == _PROPOSAL_TOKEN:
-                self._waiting_peers[last] = tuple(batch.senders)
+            if token == _PROPOSAL_TOKEN:
+                self._next.appended(last, batch)
         for token, reason in effects.refused:
             self._refused(token, reason, batch)
         for token, index in effects.reads:
@@ -481,10 +483,15 @@ class GroupActor(Generic[M]):
         self._snapshots.on_effects(effects)
         if effects.restored is not None:
             self._switch_to(effects.restored)
-        if effects.committed:
-            self._apply(effects.committed)
+        waiting = self._apply(effects.committed) if effects.committed else ()
         if effects.status_changed:
             self._status_changed()
+        if self.is_leader and effects.committed and (waiting or self._next.is_holding):
+            # One step, so that the next entry carries the news of the commit.
+            batch = BatchInput([ShareCommit(waiting)] if waiting else [])
+            if self._next.is_holding:
+                self._propose_or_forward(batch)
+            self._handle_effects(self._driver.step(batch.events), batch)
 
     def _refused(self, token: int, reason: RefusalReason, batch: BatchInput) -> None:
         if token > _PROPOSAL_TOKEN:
@@ -512,7 +519,8 @@ class GroupActor(Generic[M]):
         self.mailbox.put_always(RetryPending())
         self._on_restored(before)
 
-    def _apply(self, entries: list[Entry]) -> None:
+    def _apply(self, entries: list[Entry]) -> tuple[NodeId, ...]:
+        """Return the peers that should learn of this commit at once."""
         share: dict[NodeId, None] = {}
         for entry in entries:
             assert entry.index == self.applied + 1, "entries are applied in order, each once"
@@ -527,13 +535,11 @@ class GroupActor(Generic[M]):
                     busy = nodes_with_work(self.machine, outcome.notices, self.leader)
                     share.update(dict.fromkeys(busy))
             self.applied = entry.index
-            if self._waiting_peers:
-                share.update(dict.fromkeys(self._waiting_peers.pop(entry.index, ())))
+            share.update(dict.fromkeys(self._next.take_senders(entry.index)))
         self._reads.applied(self.applied)
-        if share and self.is_leader:
-            self._handle_effects(self._driver.step((ShareCommit(tuple(share)),)), BatchInput())
         if not self.is_leader:
             self.clock.follow(self.machine.clock_ns)
+        return tuple(share)
 
     def _status_changed(self) -> None:
         before, self.status = self.status, self._driver.core.status()
@@ -546,7 +552,7 @@ class GroupActor(Generic[M]):
             return
         self._observer(LeaderChanged(self.group, self.status.term, self.status.leader))
         self._stamps.forget()
-        self._waiting_peers.clear()
+        self._next = NextEntry(self._clock)  # senders repeat what was held
         if self.status.leader:
             self.mailbox.put_always(RetryPending())
         self._on_leader()
@@ -570,6 +576,9 @@ class GroupActor(Generic[M]):
         rests, left_ns = self._may_rest(), None
         if self.is_leader:
             left_ns = self._stamps.left_ns(self.machine.next_due_ns, rests=rests)
+            if self._next.is_holding:
+                held_ns = self._next.left_ns()
+                left_ns = held_ns if left_ns is None else min(left_ns, held_ns)
         self.ticking.set_alarm(rests=rests, left_ns=left_ns)
 
 
