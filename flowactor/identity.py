@@ -1,5 +1,6 @@
 """Types of identifiers. Keys are tuples, never joined strings (rule *structured_keys*)."""
 
+from functools import lru_cache
 from hashlib import blake2b
 from typing import NewType
 
@@ -45,6 +46,7 @@ def describe_key(key: StepKey) -> str:
     return f"{prefix}{name}" + (f"#{occurrence}" if occurrence else "")
 
 
+@lru_cache(4096)  # each part that a request passes asks again
 def slot_of(name: str) -> Slot:
     """Return the slot of a workflow id or of a stand-alone variable. It is the same on every node
     and never changes.

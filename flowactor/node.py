@@ -413,6 +413,7 @@ class Node:
             founded=self._known,
             management=replicas.management,
             services=self._services,
+            service=self._service,
             overview=ClusterStatus(
                 cluster=self.cluster_id,
                 node=self.node_id,
@@ -460,6 +461,10 @@ class Node:
         """Called when a node has become silent, or is heard again."""
         self._hosting.on_node_change(node, silent_ticks)
         self.steward.connections_changed()
+
+    def _service(self, group: GroupId) -> GroupService | None:
+        runtime = self._executions.get(group)
+        return runtime.service if runtime and group in self._hosting.replicas else None
 
     def _services(self) -> dict[GroupId, GroupService]:
         return {group: self._executions[group].service for group in self._hosting.groups}

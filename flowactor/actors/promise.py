@@ -2,6 +2,7 @@
 times as fast as one ``Event`` each when thousands wait.
 """
 
+from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
 import trio
@@ -18,13 +19,14 @@ class Promise(Generic[T]):
     of the task that owes it, and neither side needs to check first.
     """
 
-    __slots__ = ("_done", "_error", "_value", "_waiters")
+    __slots__ = ("_done", "_error", "_then", "_value", "_waiters")
 
     _value: T
 
     def __init__(self) -> None:
         self._done = False
         self._error: BaseException | None = None
+        self._then: Callable[[], None] | None = None
         # A dict keeps the order of insertion. None until a task waits: many promises are settled
         # before.
         self._waiters: dict[trio.lowlevel.Task, None] | None = None
@@ -61,6 +63,12 @@ class Promise(Generic[T]):
             raise self._error
         return self._value
 
+    def then(self, settled: Callable[[], None]) -> None:
+        """Have ``set`` or ``fail`` call ``settled``, which must not raise."""
+        assert not self._done, "the promise is settled already"
+        assert self._then is None, "a promise has one callback"
+        self._then = settled
+
     async def wait(self) -> T:
         """Wait for the value; raises the error if there is one. Always a checkpoint. Any number of
         tasks can wait, and cancelling one does not affect the others.
@@ -77,8 +85,11 @@ class Promise(Generic[T]):
             for task in self._waiters:
                 trio.lowlevel.reschedule(task)
             self._waiters = None
+        if self._then is not None:
+            settled, self._then = self._then, None
+            settled()
 
-    async def _park(self) -> None:
+    def _park(self) -> Awaitable[object]:
         if self._waiters is None:
             self._waiters = {}
         waiters = self._waiters
@@ -89,4 +100,4 @@ class Promise(Generic[T]):
             del waiters[task]
             return trio.lowlevel.Abort.SUCCEEDED
 
-        await trio.lowlevel.wait_task_rescheduled(abort)
+        return trio.lowlevel.wait_task_rescheduled(abort)  # noqa: ASYNC105  # ``wait`` does

@@ -7,7 +7,7 @@
 - ``in_own_thread``: a context manager of Trio in a thread of its own.
 """
 
-from flowactor.bridge.calls import Home
+from flowactor.bridge.calls import Call, Home
 from flowactor.bridge.crossing import Crossing, PassEnd
 from flowactor.bridge.event_loops import (
     AsyncioLoop,
@@ -20,6 +20,7 @@ from flowactor.bridge.own_thread import OwnThread, in_own_thread
 
 __all__ = [
     "AsyncioLoop",
+    "Call",
     "Crossing",
     "EventLoop",
     "Home",

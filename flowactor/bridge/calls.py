@@ -10,7 +10,7 @@ from flowactor.bridge.event_loops import EventLoop, Reply, checkpoint, current_l
 from flowactor.bridge.own_thread import end_of_thread
 from flowactor.errors import CallerError
 
-__all__ = ["Home"]
+__all__ = ["Call", "Home"]
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -24,11 +24,9 @@ class Home:
     """
 
     def __init__(self, tasks: trio.Nursery) -> None:
-        self._loop: Final = current_loop()
-        self._tasks: Final = tasks
-        self._end: Final = end_of_thread()
-        self._is_closed = False
-        tasks.start_soon(self._close_at_end, name="calls from other loops")
+        self._calls: Final = _OpenCalls(tasks)
+        self._loop: Final = self._calls.loop
+        tasks.start_soon(self._calls.close_at_end, name="calls from other loops")
 
     async def call(self, function: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
         """Return ``await function(*args)``, from a task of Trio or asyncio. If the task is
@@ -37,19 +35,29 @@ class Home:
         Raises:
             CallerError: this home has ended.
         """
-        here = current_loop()
-        if here is self._loop:
+        if current_loop() is self._loop:
             return await function(*args)
-        reply: Reply[T] = here.reply()
-        call = _Call(lambda: function(*args), here, reply)
-        here.call(self._loop, self._begin, call)
-        if self._is_closed:
-            self._refuse(call)
+        result: T = await self.ask(Call.run, lambda: function(*args))
+        return result
+
+    async def ask(self, begin: "Callable[[Call, T], None]", argument: T) -> Any:
+        """Like ``call``, without a task at home: ``begin(call, argument)`` runs there, and sees to
+        it that the call is answered.
+        """
+        here, calls = current_loop(), self._calls
+        reply = here.reply()
+        if here is self._loop:
+            await trio.lowlevel.checkpoint_if_cancelled()
+            calls.begin(call := Call(calls, None, reply), begin, argument)
+        else:
+            here.call(self._loop, calls.begin, call := Call(calls, here, reply), begin, argument)
+            if calls.is_closed:
+                call.refuse()
         try:
             return await reply.wait()
         except BaseException:
-            here.call(self._loop, call.scope.cancel)  # unless the function has ended
-            if self._is_closed:
+            here.call(self._loop, call.cancel)  # unless it has ended
+            if calls.is_closed:
                 # If a node fails, the block around it is cancelled, and raises the reason.
                 await checkpoint()
             raise
@@ -58,80 +66,125 @@ class Home:
         """Like ``call``, from a thread without an event loop, which waits. Ctrl-C cancels the
         function.
         """
-        reply = _BlockingReply[T]()
-        call = _Call(lambda: function(*args), None, reply)
+        reply: _BlockingReply[T] = _BlockingReply()
+        call = Call(self._calls, None, reply)
         inbox = self._loop.inbox
-        inbox.put(self._begin, call)
+        inbox.put(self._calls.begin, call, Call.run, lambda: function(*args))
         inbox.flush()
-        if self._is_closed:
-            self._refuse(call)
+        if self._calls.is_closed:
+            call.refuse()
         try:
             return reply.get()
         except BaseException:
-            inbox.put(call.scope.cancel)
+            inbox.put(call.cancel)
             inbox.flush()
             raise
 
-    def _begin(self, call: "_Call") -> None:
-        if self._is_closed:
-            self._refuse(call)
-        else:
-            self._tasks.start_soon(self._perform, call, name="call from another loop")
 
-    async def _perform(self, call: "_Call") -> None:
+class _OpenCalls:
+    """The calls that have reached a home and have no answer yet."""
+
+    def __init__(self, tasks: trio.Nursery) -> None:
+        self.loop: Final = current_loop()
+        self.tasks: Final = tasks
+        self.end: Final = end_of_thread()
+        self.open: Final[dict[Call, None]] = {}
+        self.is_closed = False
+
+    def begin(self, call: "Call", begin: "Callable[[Call, T], None]", argument: T) -> None:
+        if self.is_closed:
+            call.refuse()
+            return
+        self.open[call] = None
         try:
-            with call.scope:
-                call.reply_with(call.reply.set, await call.run())
+            begin(call, argument)
         except Exception as error:  # noqa: BLE001  # the caller gets it
-            call.reply_with(call.reply.fail, error)
-        except BaseException:
-            self._refuse(call)
-            raise
-        if call.caller is not None:
-            self._loop.flush_later(call.caller.inbox)
+            call.fail(error)
 
-    def _refuse(self, call: "_Call") -> None:
-        """Fail a call that has no answer. Whoever entered a node hears of its end before."""
-
-        def refuse() -> None:
-            closed = CallerError("this client is closed: the block that it belongs to has ended")
-            call.reply_with(call.reply.fail, closed)
-            if call.caller is not None:
-                call.caller.inbox.flush()
-
-        self._end.then(refuse)
-
-    async def _close_at_end(self) -> None:
-        """A call is either queued before this is closed, and answered by ``_begin``, or its caller
-        finds this closed.
+    async def close_at_end(self) -> None:
+        """A call is either queued before this is closed, and answered here or by ``begin``, or its
+        caller finds this closed.
         """
         try:
             await trio.sleep_forever()
         finally:
-            self._is_closed = True
-            self._loop.inbox.deliver()
+            self.is_closed = True
+            for call in list(self.open):
+                call.cancel()
+                call.refuse()
+            self.loop.inbox.deliver()
 
 
-class _Call:
-    """A call from another loop, or from a thread without one."""
+class Call:
+    """A call from another loop, or from a thread without one, as its home sees it.
+
+    Attributes:
+        on_cancel: called if the caller leaves, or the home ends, before there is an answer.
+    """
+
+    __slots__ = ("_caller", "_calls", "_reply", "on_cancel")
 
     def __init__(
-        self,
-        run: Callable[[], Awaitable[Any]],
-        caller: EventLoop | None,
-        reply: "Reply[Any] | _BlockingReply[Any]",
+        self, calls: _OpenCalls, caller: EventLoop | None, reply: "Reply[Any] | _BlockingReply[Any]"
     ) -> None:
-        self.run: Final = run
-        self.caller: Final = caller
-        self.reply: Final[Reply[Any] | _BlockingReply[Any]] = reply
-        self.scope: Final = trio.CancelScope()
+        self._calls: Final = calls
+        self._caller: Final = caller
+        self._reply: Final[Reply[Any] | _BlockingReply[Any]] = reply
+        self.on_cancel: Callable[[], None] | None = None
 
-    def reply_with(self, settle: Callable[[Any], object], outcome: Any) -> None:
+    def answer(self, value: object) -> None:
+        """End the call with a value."""
+        self._end(self._reply.set, value)
+
+    def fail(self, error: Exception) -> None:
+        """End the call with an error."""
+        self._end(self._reply.fail, error)
+
+    def run(self, function: Callable[[], Awaitable[object]]) -> None:
+        """End the call with the outcome of ``function``, which gets a task."""
+        scope = trio.CancelScope()
+        self.on_cancel = scope.cancel
+        self._calls.tasks.start_soon(self._perform, scope, function, name="call from another loop")
+
+    async def _perform(
+        self, scope: trio.CancelScope, function: Callable[[], Awaitable[object]]
+    ) -> None:
+        try:
+            with scope:
+                self.answer(await function())
+        except Exception as error:  # noqa: BLE001  # the caller gets it
+            self.fail(error)
+
+    def cancel(self) -> None:
+        """Nobody waits for the answer any more."""
+        self._calls.open.pop(self, None)
+        on_cancel, self.on_cancel = self.on_cancel, None
+        if on_cancel is not None:
+            on_cancel()
+
+    def refuse(self) -> None:
+        """Fail the call, as its home has ended. For any thread. Whoever entered a node hears of its
+        end before.
+        """
+        self._calls.end.then(self._refuse)
+
+    def _refuse(self) -> None:
+        closed = CallerError("this client is closed: the block that it belongs to has ended")
+        if self._caller is None:
+            self._reply.fail(closed)
+        else:
+            self._caller.inbox.put(self._reply.fail, closed)
+            self._caller.inbox.flush()
+
+    def _end(self, settle: Callable[[Any], object], outcome: object) -> None:
         """Settle the reply, in the loop that it belongs to."""
-        if self.caller is None:
+        self._calls.open.pop(self, None)
+        self.on_cancel = None
+        if self._caller is None:
             settle(outcome)
         else:
-            self.caller.inbox.put(settle, outcome)
+            self._caller.inbox.put(settle, outcome)
+            self._calls.loop.flush_later(self._caller.inbox)
 
 
 class _BlockingReply(Generic[T]):

@@ -74,7 +74,7 @@ class TrioLoop(EventLoop, trio.abc.Instrument):
 
     def __init__(self) -> None:
         super().__init__()
-        self._full: Final[list[Crossing]] = []
+        self._full: Final[dict[Crossing, None]] = {}
         self.inbox.open(trio.lowlevel.current_trio_token().run_sync_soon)
         trio.lowlevel.add_instrument(self)
 
@@ -85,11 +85,11 @@ class TrioLoop(EventLoop, trio.abc.Instrument):
 
     def flush_later(self, crossing: Crossing) -> None:
         """See ``EventLoop``."""
-        self._full.append(crossing)
+        self._full[crossing] = None
 
     def reply(self) -> Reply[Any]:
         """See ``EventLoop``."""
-        return Promise[Any]()
+        return Promise()
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002
         """See ``trio.abc.Instrument``."""
@@ -123,7 +123,7 @@ class AsyncioLoop(EventLoop):
     def __init__(self) -> None:
         super().__init__()
         self.loop: Final = asyncio.get_running_loop()
-        self._full: Final[list[Crossing]] = []
+        self._full: Final[dict[Crossing, None]] = {}
         self.inbox.open(self.loop.call_soon_threadsafe)
 
     @property
@@ -133,13 +133,13 @@ class AsyncioLoop(EventLoop):
 
     def flush_later(self, crossing: Crossing) -> None:
         """See ``EventLoop``. What is called soon comes after all that is due in this pass."""
-        self._full.append(crossing)
-        if len(self._full) == 1:
+        if not self._full:
             self.loop.call_soon(self._flush)
+        self._full[crossing] = None
 
     def reply(self) -> Reply[Any]:
         """See ``EventLoop``."""
-        return _AsyncioReply[Any](self.loop)
+        return _AsyncioReply(self.loop)
 
     def _flush(self) -> None:
         full = self._full.copy()

@@ -6,13 +6,15 @@ a definite end: done, refused, or *outcome unknown*.
 
 import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Concatenate, Final, ParamSpec, Self, TypeVar
 
 import attrs
 import trio
 
-from flowactor.bridge import Home
+from flowactor.bridge import Call, Home
 from flowactor.client.channel import Channel
+from flowactor.client.direct import DirectChange, DirectChannel
 from flowactor.client.request_spans import request_span
 from flowactor.client.session import ClientSession
 from flowactor.cluster.protocol.requests import Answer, Mutation, Read, Request, SessionOpened
@@ -30,6 +32,7 @@ from flowactor.limits import REQUEST_TIMEOUT_SECONDS, SESSION_EXPIRY_SECONDS
 from flowactor.machine.events import Failure
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
+from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
 
@@ -49,6 +52,7 @@ SESSION_IDLE_SECONDS_MAX: Final = SESSION_EXPIRY_SECONDS / 2
 """A session is replaced after this idle time, before it can expire in the cluster."""
 
 NO_SESSION: Final = SessionId("")
+_DIRECT: Final = (WriteVariable, CompareAndSetVariable)
 
 
 class ValidatorRefused(UpdateFailed):
@@ -76,6 +80,7 @@ class RequestSender:
         self.entropy = entropy
         self._home = home
         self._channel = channel
+        self._direct = channel if isinstance(channel, DirectChannel) else None
         self._timeout = timeout_seconds
         attempt_seconds = min(timeout_seconds / ATTEMPTS_PER_CALL, ATTEMPT_SECONDS_MAX)
         self._attempt_ms = math.ceil(attempt_seconds * 1000)
@@ -144,14 +149,42 @@ class RequestSender:
                 been applied.
             FlowactorError: the change was refused and not applied.
         """
+        if self._direct is not None and self._home is not None and isinstance(body, _DIRECT):
+            answer: Answer = await self._home.ask(self._change_directly, body)
+            return answer
         with request_span(body, self.entropy) as trace:
             return await self.run(RequestSender.send_change, body, trace)
+
+    def _change_directly(self, call: Call, body: Mutation) -> None:
+        session, now = self._session, trio.current_time()
+        if session is None or session.is_full or now - session.used_at > SESSION_IDLE_SECONDS_MAX:
+            call.run(partial(self.send_change, body, ""))
+            return
+        assert self._direct is not None
+        session.used_at = now
+        request = self._request(session, session.begin_now(), body, "")
+        DirectChange(call, session, request, self._go_on).begin(self._direct)
+
+    async def _go_on(self, change: DirectChange) -> Answer:
+        """Go on after a direct attempt as ``send_change`` does after its first one."""
+        deadline, request = change.begun + self._timeout, change.request
+        try:
+            return await self._send_until_answered(request, deadline, change.refusal)
+        except SessionExpired as error:
+            self._expired(change.session, error, deadline)
+        finally:
+            change.session.end(request.sequence)
+        assert isinstance(request.body, _DIRECT)
+        return await self._change_until(request.body, deadline, "")
 
     async def send_change(self, body: Mutation, trace: str) -> Answer:
         """The part of ``change`` that runs in the event loop of the channel."""
         deadline = trio.current_time() + self._timeout
         if isinstance(body, ManagementBody):
             return await self._change_in(self._management_session(), body, deadline)
+        return await self._change_until(body, deadline, trace)
+
+    async def _change_until(self, body: Mutation, deadline: float, trace: str) -> Answer:
         while True:
             session = self._session
             try:
@@ -159,20 +192,34 @@ class RequestSender:
                     session = await self._open_session(deadline)
                 return await self._change_in(session, body, deadline, trace)
             except SessionExpired as error:
-                if self._session is session:
-                    self._session = None
-                # After a single attempt this means that it was not applied. Log time advances while
-                # this machine sleeps, and jumps if a clock does, so a session can have expired
-                # before any use.
-                if error.outcome_unknown or trio.current_time() >= deadline:
-                    raise
+                self._expired(session, error, deadline)
+
+    def _expired(
+        self, session: ClientSession | None, error: SessionExpired, deadline: float
+    ) -> None:
+        """Forget the session. Raise the error unless the change may be sent in a new one."""
+        if self._session is session:
+            self._session = None
+        # After a single attempt this means that it was not applied. Log time advances while this
+        # machine sleeps, and jumps if a clock does, so a session can have expired before any use.
+        if error.outcome_unknown or trio.current_time() >= deadline:
+            raise error
 
     async def _change_in(
         self, session: ClientSession, body: Mutation, deadline: float, trace: str = ""
     ) -> Answer:
         session.used_at = trio.current_time()
         sequence = await session.begin()
-        request = Request(
+        request = self._request(session, sequence, body, trace)
+        try:
+            return await self._send_until_answered(request, deadline)
+        finally:
+            session.end(sequence)
+
+    def _request(
+        self, session: ClientSession, sequence: int, body: Mutation, trace: str
+    ) -> Request:
+        return Request(
             0,
             self._attempt_ms,
             session.id,
@@ -182,10 +229,6 @@ class RequestSender:
             opened_ns=session.opened_ns,
             trace=trace,
         )
-        try:
-            return await self._send_until_answered(request, deadline)
-        finally:
-            session.end(sequence)
 
     async def _open_session(self, deadline: float) -> ClientSession:
         async with self._opening:
@@ -216,15 +259,18 @@ class RequestSender:
     def _is_stale(self, session: ClientSession) -> bool:
         return session.used_at + SESSION_IDLE_SECONDS_MAX < trio.current_time()
 
-    async def _send_until_answered(self, request: Request, deadline: float) -> Answer:
+    async def _send_until_answered(
+        self, request: Request, deadline: float, first: Rejected | None = None
+    ) -> Answer:
         """Send a request until there is a definite answer or no time is left. Then raises the last
-        error; its outcome is unknown if that of any attempt was.
+        error; its outcome is unknown if that of any attempt was. ``first`` is the answer to an
+        attempt that was made already.
         """
         unknown = False
         pause = PAUSE_SECONDS_MIN
         while True:
             try:
-                answer = await self._channel.request(request)
+                answer, first = first or await self._channel.request(request), None
                 if not isinstance(answer, Rejected):
                     return answer
                 raise _error_of(answer)

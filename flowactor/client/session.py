@@ -34,13 +34,22 @@ class ClientSession:
         self._settled: set[int] = set()  # those above ``acknowledged``, which waits for older ones
         self._room = trio.lowlevel.ParkingLot()
 
+    @property
+    def is_full(self) -> bool:
+        """True if ``begin`` would wait."""
+        return self._next >= self.acknowledged + self._window
+
     async def begin(self) -> int:
         """Return the next sequence. It is outstanding until ``end``.
 
         Waits while too many are outstanding, because the cluster keeps a bounded number of replies.
         """
-        while self._next >= self.acknowledged + self._window:
+        while self.is_full:
             await self._room.park()
+        return self.begin_now()
+
+    def begin_now(self) -> int:
+        """Like ``begin``, for a session that is not full."""
         sequence, self._next = self._next, self._next + 1
         return sequence
 

@@ -14,6 +14,7 @@ from attrs import evolve
 
 from flowactor.actors import Promise
 from flowactor.cluster.api.cluster_status import ClusterStatus
+from flowactor.cluster.api.direct import VariableChange, begin_change
 from flowactor.cluster.api.event_feed import EventFeed
 from flowactor.cluster.api.inspector import Inspector
 from flowactor.cluster.api.run_lists import list_everywhere, select_everywhere
@@ -44,7 +45,7 @@ from flowactor.identity import GroupId, NodeId, SessionId, slot_of
 from flowactor.limits import LOOK_SECONDS
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
-from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
+from flowactor.machine.requests import CompareAndSetVariable, SignalRun, StartRun, WriteVariable
 from flowactor.placement import MANAGEMENT_GROUP, Topology
 from flowactor.placement.operations import AdmitNode, ManagementBody, ManagementRequest
 
@@ -58,6 +59,8 @@ _REPORTS_SECONDS: Final = 1.0
 the caller may be looking for that node.
 """
 _REPORTS_MS: Final = int(_REPORTS_SECONDS * 1000)
+_FREQUENT: Final = (WriteVariable, CompareAndSetVariable, StartRun, SignalRun, requests.GetResult)
+"""These go straight to their group, which keeps their timeout."""
 _TRANSFER_SHARE: Final = 0.9
 """Share of the timeout spent on the transfer. The rest leaves time to return a useful error."""
 
@@ -71,6 +74,7 @@ class Router:
         founded: settled once the topology assigns the slots to groups.
         management: the replica of the management group.
         services: returns the services of the execution groups with a replica here.
+        service: returns one of them.
         overview: builds views of the cluster.
         reach: raises ``Refused`` if this node cannot connect to an address.
     """
@@ -83,6 +87,7 @@ class Router:
         founded: Promise[None],
         management: ManagementGroup,
         services: Callable[[], Mapping[GroupId, GroupService]],
+        service: Callable[[GroupId], GroupService | None],
         overview: ClusterStatus,
         inspector: Inspector,
         peers: Peers,
@@ -94,6 +99,7 @@ class Router:
         self._founded: Final = founded
         self._management: Final = management
         self._services: Final = services
+        self._service: Final = service
         self._overview: Final = overview
         self._inspector: Final = inspector
         self._peers: Final = peers
@@ -106,13 +112,32 @@ class Router:
         try:
             validation.check_limits(request)
             return await self._answer(request)
-        except DeadlineExceeded as error:
-            reason = self._explain_timeout(request)
-            return Rejected(DeadlineExceeded.__name__, reason, error.outcome_unknown)
         except FlowactorError as error:
-            return rejection_of(error)
+            return self._rejection(request, error)
         except trio.TooSlowError:
             return rejection_of(DeadlineExceeded(self._explain_timeout(request)))
+
+    def begin(
+        self, request: Request, done: Callable[[Answer | None], None]
+    ) -> Callable[[], None] | None:
+        """See ``client.direct.DirectChannel``."""
+        body = request.body
+        if not isinstance(body, VariableChange) or not self._founded.done:
+            return None
+        try:
+            validation.check_limits(request)
+            service = self._service(self._topology().slots[slot_of(body.name)])
+            if service is None:
+                return None
+            return begin_change(service.group, request, body, done, self._rejection)
+        except FlowactorError:
+            return None  # ``request`` tells the reason
+
+    def _rejection(self, request: Request, error: FlowactorError) -> Rejected:
+        if isinstance(error, DeadlineExceeded):
+            reason = self._explain_timeout(request)
+            return Rejected(DeadlineExceeded.__name__, reason, error.outcome_unknown)
+        return rejection_of(error)
 
     async def _answer(self, request: Request) -> Answer:
         body = request.body
@@ -127,7 +152,7 @@ class Router:
             return await self._transfer(request, body)
         if isinstance(body, ManagementBody):
             return await self._manage(request, body)
-        if isinstance(body, WriteVariable | CompareAndSetVariable) and self._founded.done:
+        if isinstance(body, _FREQUENT) and self._founded.done and name_of(body):
             return await self._ask(request, self._group_of(request))
         with trio.fail_after(request.timeout_ms / 1000):
             await self._founded.wait()
@@ -159,7 +184,7 @@ class Router:
         """
         deadline = trio.current_time() + request.timeout_ms / 1000
         while True:
-            service = self._services().get(group)
+            service = self._service(group)
             if service is None:
                 return await self._relay(request, group)
             try:
@@ -298,7 +323,7 @@ class Router:
             )
         if isinstance(request.body, ManagementBody):
             return explain_timeout(self._management, self._node, self._peers, seconds)
-        service = self._services().get(self._group_of(request))
+        service = self._service(self._group_of(request))
         if service is None:
             return f"no outcome within {seconds:g} s"
         return service.explain_timeout(seconds)

@@ -257,7 +257,7 @@ class GroupActor(Generic[M]):
         outcome and proposes again if there is none. So a full mailbox may drop the operation, as
         the network may.
         """
-        with suppress(Overloaded):
+        if self.mailbox.waiting < MAILBOX_MESSAGES_MAX:
             self.mailbox.put_nowait(operation)
 
     def change_members(self, members: Configuration) -> None:
@@ -532,8 +532,9 @@ class GroupActor(Generic[M]):
                 self.applied = entry.index
                 if outcome.notices:
                     self._on_notices(outcome.notices)
-                    busy = nodes_with_work(self.machine, outcome.notices, self.leader)
-                    share.update(dict.fromkeys(busy))
+                    if self.is_leader:
+                        busy = nodes_with_work(self.machine, outcome.notices, self.leader)
+                        share.update(dict.fromkeys(busy))
             self.applied = entry.index
             share.update(dict.fromkeys(self._next.take_senders(entry.index)))
         self._reads.applied(self.applied)

@@ -191,6 +191,7 @@ class Replicas:
         self._state_worker: Final[Worker] = disk.worker(f"node {context.node} state")
         self._read_worker: Final[Worker] = disk.worker(f"node {context.node} lists")
         self._replicas: Final[dict[GroupId, Replica]] = {}
+        self.replicas: Final[Mapping[GroupId, Replica]] = MappingProxyType(self._replicas)
         self._opening: Final[set[GroupId]] = set()
         self._left: Final[set[GroupId]] = set()  # has voted there: no founder again
         self._started = False
@@ -201,10 +202,6 @@ class Replicas:
     @property
     def management(self) -> ManagementGroup:
         return self._replicas[MANAGEMENT_GROUP].group
-
-    @property
-    def replicas(self) -> Mapping[GroupId, Replica]:
-        return MappingProxyType(self._replicas)
 
     @property
     def groups(self) -> Mapping[GroupId, ExecutionGroup]:
@@ -312,7 +309,7 @@ class Replicas:
 
         def notify(notices: Sequence[Any]) -> None:
             callbacks.notices(notices)
-            if any(isinstance(notice, MoveWentOn) for notice in notices):
+            if MoveWentOn in map(type, notices):
                 actor.defer(partial(context.on_migration, actor))
 
         actor = GroupActor(

@@ -131,6 +131,13 @@ def _plain(hint: Any) -> type:
 def _check(name: str, value: Any, kind: type) -> None:
     if value is None:
         return
+    is_exact = type(value) is kind
+    if is_exact and (  # most values are within the smallest limit of their type
+        (kind is str and len(value) <= NAME_BYTES_MAX and value.isascii())
+        or (kind is int and 0 <= value <= REQUEST_NUMBER_MAX)
+        or (kind is bytes and len(value) <= PAYLOAD_BYTES_MAX)
+    ):
+        return
     if not isinstance(value, kind) or (kind is int and isinstance(value, bool)):
         raise InvalidInput(f"{name} is {value!r:.80}, it must be {kind.__name__}")
     if isinstance(value, str):

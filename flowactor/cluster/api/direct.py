@@ -1,0 +1,46 @@
+"""Answers changes of variables by a callback; see ``client.direct``."""
+
+from collections.abc import Callable
+from functools import partial
+
+from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.protocol.requests import Answer, Request
+from flowactor.codec.payloads import at_level
+from flowactor.errors import FlowactorError, SessionExpired
+from flowactor.machine.entries import ClientOperation
+from flowactor.machine.replies import Moved, Rejected
+from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
+
+__all__ = ["VariableChange", "begin_change"]
+
+VariableChange = WriteVariable | CompareAndSetVariable
+
+
+def begin_change(
+    group: ExecutionGroup,
+    request: Request,
+    body: VariableChange,
+    done: Callable[[Answer | None], None],
+    rejection: Callable[[Request, FlowactorError], Rejected],
+) -> Callable[[], None]:
+    """Propose the change. See ``DirectChannel.begin``.
+
+    Raises:
+        FlowactorError: it is refused; nothing happened.
+    """
+    body = at_level(body, group.machine.level)
+    operation = ClientOperation(request.session, request.sequence, request.acknowledged, body)
+    pending = group.ask(operation, request.timeout_ms / 1000)
+
+    def settled() -> None:
+        try:
+            reply = pending.promise.result()
+        except FlowactorError as error:
+            group.leave(operation, pending)
+            done(rejection(request, error))
+            return
+        needs_session = isinstance(reply, Rejected) and reply.code == SessionExpired.__name__
+        done(None if needs_session or isinstance(reply, Moved) else reply)
+
+    pending.promise.then(settled)
+    return partial(group.leave, operation, pending)
