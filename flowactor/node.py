@@ -463,8 +463,7 @@ class Node:
         self.steward.connections_changed()
 
     def _service(self, group: GroupId) -> GroupService | None:
-        runtime = self._executions.get(group)
-        return runtime.service if runtime and group in self._hosting.replicas else None
+        return self._executions[group].service if group in self._hosting.groups else None
 
     def _services(self) -> dict[GroupId, GroupService]:
         return {group: self._executions[group].service for group in self._hosting.groups}

@@ -3,7 +3,16 @@
 from types import ModuleType
 from typing import Final
 
-from simulations.mutants import calls, cluster, elections, replication, runs, storage, workflows
+from simulations.mutants import (
+    calls,
+    cluster,
+    elections,
+    hot_path,
+    replication,
+    runs,
+    storage,
+    workflows,
+)
 from simulations.mutants.mutant import Mutant
 from simulations.mutants.workload import (
     CHANGING_CLUSTER,
@@ -24,7 +33,7 @@ def _mutants_of(module: ModuleType) -> tuple[Mutant, ...]:
 
 MUTANTS: Final = tuple(
     mutant
-    for module in (elections, replication, storage, runs, workflows, calls, cluster)
+    for module in (elections, replication, storage, runs, workflows, calls, cluster, hot_path)
     for mutant in _mutants_of(module)
 )
 
@@ -38,6 +47,7 @@ CONTROLS: Final = (
     _control("changing-voters", CHANGING_VOTERS, 40),
     _control("split-membership", SPLIT_MEMBERSHIP, 20),
     _control("swarm", SWARM, 20),
+    _control("warm", hot_path.WARM, 20),
     _control("calls", calls.CALLS, 20),
     _control("moving-calls", calls.MOVING_CALLS, 4),
     _control("changing-cluster", CHANGING_CLUSTER, 8),

@@ -192,6 +192,7 @@ class Replicas:
         self._read_worker: Final[Worker] = disk.worker(f"node {context.node} lists")
         self._replicas: Final[dict[GroupId, Replica]] = {}
         self.replicas: Final[Mapping[GroupId, Replica]] = MappingProxyType(self._replicas)
+        self._groups: Mapping[GroupId, ExecutionGroup] = {}  # replaced, never changed
         self._opening: Final[set[GroupId]] = set()
         self._left: Final[set[GroupId]] = set()  # has voted there: no founder again
         self._started = False
@@ -206,11 +207,7 @@ class Replicas:
     @property
     def groups(self) -> Mapping[GroupId, ExecutionGroup]:
         """The execution groups with an open replica here."""
-        return {
-            group: replica.group
-            for group, replica in self._replicas.items()
-            if group != MANAGEMENT_GROUP
-        }
+        return self._groups
 
     @property
     def held(self) -> frozenset[GroupId]:
@@ -340,6 +337,7 @@ class Replicas:
             context.observer(Recovered(group, actor.applied, last_index, runs))
         replica = self._replicas[group] = Replica(actor, states, callbacks, self._nursery, probe)
         if not management:
+            self._groups = {**self._groups, group: replica.group}
             self._attach(replica)
 
     # -- living -----------------------------------------------------------------------------------
@@ -354,6 +352,7 @@ class Replicas:
         """Stop the replica of a group and delete its data, in the background."""
         replica = self._replicas.pop(group, None)
         if replica is not None:
+            self._groups = {key: each for key, each in self._groups.items() if key != group}
             self._opening.add(group)  # held until its data is deleted
             self._nursery.start_soon(self._drop, replica, name=f"end of {replica.group.name}")
 

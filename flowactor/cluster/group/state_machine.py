@@ -115,10 +115,14 @@ def _owners(machine: Machine, notices: Sequence[Any]) -> Iterator[NodeId]:
 
 
 def _movers(machine: ManagementMachine, notices: Sequence[Any]) -> Iterator[NodeId]:
-    """The members of both groups of each slot migration that made progress."""
+    """The members of both groups of each slot migration that made progress. After the last
+    one, all nodes: a client may wait for that anywhere.
+    """
     topology = machine.topology
     for notice in notices:
         if isinstance(notice, MovesChanged):
+            if not topology.moves:
+                yield from topology.nodes
             for move in filter(None, map(topology.moves.get, notice.moves)):
                 for group in filter(None, map(topology.groups.get, (move.source, move.target))):
                     yield from group.members

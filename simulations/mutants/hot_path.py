@@ -1,0 +1,38 @@
+"""Bugs in what makes a step cheap: warm standbys, and operations that wait for the next entry."""
+
+from typing import Final
+
+from attrs import evolve
+
+from flowactor.cluster.group.messages import BatchInput
+from flowactor.cluster.group.next_entry import NextEntry
+from flowactor.cluster.runs.young_runs import YoungRuns
+from flowactor.limits import WARM_SECONDS
+from flowactor.machine.state import RunState
+from simulations import swarm
+from simulations.mutants.mutant import Original, mutant
+from simulations.mutants.workload import Workload
+
+WARM: Final = Workload(lambda seed: evolve(swarm.draw(seed), warm_seconds=5 * WARM_SECONDS))
+"""Runs of the swarm in which young runs change their owner."""
+
+
+@mutant(YoungRuns.admit, rule="new_owner_really_runs", workload=WARM)
+def young_run_forgotten(original: Original, young: YoungRuns, run: RunState) -> bool:
+    """A node that left a new run to its owner does not take it over later."""
+    is_young: bool = original(young, run)
+    young.discard(run.run_id)
+    return is_young
+
+
+@mutant(
+    NextEntry.exchange,
+    rule="proposal_once",
+    test="tests/cluster/test_direct_changes.py::test_operations_share_the_next_entry",
+)
+def held_operations_lost(
+    original: Original, entry: NextEntry, batch: BatchInput, applied: int
+) -> None:
+    """A leader drops what waits for the entry under way. Only the retries of clients hide it."""
+    original(entry, batch, applied)
+    entry._held.operations.clear()

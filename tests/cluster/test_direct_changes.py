@@ -1,0 +1,109 @@
+"""Changes of variables whose first attempt has no task, and the entries that they share."""
+
+import pytest
+import trio
+
+import flowactor as fa
+from flowactor.bridge import Home
+from flowactor.errors import CallerError
+from flowactor.limits import HELD_SECONDS_MAX
+from tests.cluster.harness import Cluster, cluster
+
+APP = fa.App([])
+
+
+async def direct(c: Cluster, number: int, nursery: trio.Nursery):
+    """A variable at version 1, and its session, as a node with a real clock has them."""
+    client = fa.Client(c.client(number)._sender._channel, home=Home(nursery))
+    variable = client.variable("v", int)
+    assert await variable.set(0) == 1
+    return variable, client._sender._session
+
+
+async def test_outcomes(tmp_path, autojump_clock, nursery):
+    """Success, a refusal by the machine, and one at the border each end their sequence."""
+    async with cluster(tmp_path, APP) as c:
+        variable, session = await direct(c, 1, nursery)
+        assert await variable.set(1) == 2
+        assert not await variable.compare_and_set(1, 5)
+        variable.name = "v" * 10_000
+        with pytest.raises(fa.InvalidInput, match="name has 10000 bytes"):
+            await variable.set(1)
+        assert session.acknowledged == 5
+
+
+async def test_a_late_change_is_applied_once(tmp_path, autojump_clock, nursery):
+    """The first attempt is committed, but its node hears nothing until it has tried again."""
+    async with cluster(tmp_path, APP) as c:
+        deaf = next(number for number in c.running if number != c.leader())
+        variable, _ = await direct(c, deaf, nursery)
+        c.silence(set(c.running) - {deaf}, [deaf])
+        async with trio.open_nursery() as writing:
+            writing.start_soon(variable.set, 1)
+            await trio.sleep(variable._sender._attempt_ms / 1000 + 0.5)
+            assert c.node(c.leader()).group.machine.variable("v").version == 2
+            c.heal()
+        assert (await variable.read()).version == 2
+
+
+async def test_without_a_majority(tmp_path, autojump_clock, nursery):
+    """The outcome is unknown. Neither that nor a cancellation leaves anything pending."""
+    async with cluster(tmp_path, APP) as c:
+        variable, session = await direct(c, 1, nursery)
+        c.isolate(1)
+        with trio.move_on_after(0.1):
+            await variable.set(1)
+        with pytest.raises(fa.DeadlineExceeded) as raised:
+            await variable.set(1)
+        assert raised.value.outcome_unknown
+        assert (session.acknowledged, len(c.node(1).group._proposals)) == (4, 0)
+        c.heal()
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+async def test_a_session_that_the_group_lacks(tmp_path, autojump_clock, nursery, is_old):
+    """It is opened there, or replaced if it is too old for that."""
+    async with cluster(tmp_path, APP) as c:
+        variable, session = await direct(c, 1, nursery)
+        session.id = "unknown"
+        if is_old:
+            session.opened_ns = 1
+        assert await variable.set(1) == 2
+        assert (variable._sender._session is not session) == is_old
+
+
+async def test_the_end_of_the_home_ends_the_call(tmp_path, autojump_clock):
+    """Nobody is left waiting."""
+
+    async def refused():
+        with pytest.raises(CallerError, match="closed"):
+            await variable.set(1)
+
+    async with cluster(tmp_path, APP) as c:
+        async with trio.open_nursery() as writing, trio.open_nursery() as home:
+            variable, _ = await direct(c, 1, home)
+            c.isolate(1)
+            writing.start_soon(refused)
+            await trio.sleep(0.1)
+            home.cancel_scope.cancel()
+        c.heal()
+
+
+async def test_operations_share_the_next_entry(tmp_path, autojump_clock, nursery):
+    """They wait for the entry under way, but not for long, and survive a change of leader."""
+    async with cluster(tmp_path, APP) as c:
+        leader = c.leader()
+        variable, _ = await direct(c, leader, nursery)
+        group = c.node(leader).group
+        before = group.progress().last_index
+        c.isolate(leader)
+        async with trio.open_nursery() as writing:
+            for number in range(5):
+                writing.start_soon(variable.set, number)
+                await trio.sleep(HELD_SECONDS_MAX / 10)
+            assert group.progress().last_index == before + 1
+            await trio.sleep(HELD_SECONDS_MAX)
+            assert group.progress().last_index == before + 2
+            await c.until(lambda: not group.is_leader, "it has stepped down")
+            c.heal()
+        assert (await variable.read()).version == 6
