@@ -48,6 +48,7 @@ from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Act, Depth, Scenario
 from flowactor.simulation.strike import Strike
 from simulations.calls import draw_calls
+from simulations.families import with_families
 from simulations.workflows import app
 from simulations.workloads import INVARIANTS, WORKLOADS, registers, workload
 
@@ -56,6 +57,8 @@ ORDERS_SHARE = 0.7
 """Probability that a cluster with membership changes also creates groups and moves slots."""
 CALLS_SHARE = 0.35
 """Share of runs that also have workloads of ``simulations.calls``."""
+FAMILIES_SHARE = 0.35
+"""Share of runs that also have workloads of ``simulations.families``."""
 IDLE_SHARE = 0.2
 """Share of runs in which all work is done early, so that faults hit quiet groups."""
 IDLE_RUN_SECONDS = 20.0
@@ -102,7 +105,13 @@ def draw_reshaping(seed: int) -> Scenario:
 
 def draw_at(depth: Depth) -> Callable[[int], Scenario]:
     """The function that draws scenarios for this depth."""
-    return draw_reshaping if depth is Depth.CORE else draw_changing
+    return partial(_draw_at, depth)
+
+
+def _draw_at(depth: Depth, seed: int) -> Scenario:
+    scenario = draw_reshaping(seed) if depth is Depth.CORE else draw_changing(seed)
+    has_families = Random(f"has families {seed}").random() < FAMILIES_SHARE
+    return with_families(scenario, depth) if has_families else scenario
 
 
 def _draw(

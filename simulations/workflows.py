@@ -9,6 +9,7 @@ from attrs import field, frozen
 import flowactor as fa
 from flowactor.simulation.world import current_world
 from simulations import calls
+from simulations.families import FAMILIES
 
 __all__ = [
     "MONTH_SECONDS",
@@ -543,6 +544,7 @@ app: Final = fa.App(
         Collect,
         Computation,
         Fibonacci,
+        *FAMILIES,
         GivesUp,
         Month,
         Order,

@@ -15,6 +15,7 @@ from attrs import frozen
 from flowactor.codec.payload_forms import EXACT_VALUES
 from flowactor.codec.records import record
 from flowactor.errors import StorageRefused
+from flowactor.limits import LEVEL
 from flowactor.machine.tables import META_KEY
 from flowactor.ports import RowWrite
 
@@ -34,6 +35,8 @@ __all__ = [
     "UPDATES",
     "Level",
     "RaiseLevel",
+    "awaits_level",
+    "level_awaited",
 ]
 
 SIGNALS_BEFORE_THE_END: Final = 2
@@ -91,6 +94,19 @@ SETS_IN_ORDER: Final = 3
 """In runs that start at this level or a later one, workflow code iterates over sets in a fixed
 order. Older runs keep the order of the process.
 """
+
+
+def awaits_level(level: int) -> str:
+    """Why an owner parks a run whose commands its group cannot record yet. Since level 4."""
+    return f"its code needs level {level}: it goes on when all nodes of the cluster are upgraded"
+
+
+_AWAITED: Final = {awaits_level(level): level for level in range(MESSAGES, LEVEL + 1)}
+
+
+def level_awaited(reason: str) -> int:
+    """The level that a run with this reason waits for; 0 if none."""
+    return _AWAITED.get(reason, 0)
 
 
 @record(89)

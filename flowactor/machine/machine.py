@@ -9,7 +9,7 @@ from typing import assert_never
 
 from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, SessionId, Slot
-from flowactor.limits import LEVEL
+from flowactor.limits import LEVEL, MESSAGES_AT_ONCE_MAX
 from flowactor.machine.advance import apply_advance
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
@@ -70,6 +70,7 @@ class Machine:
         rows: the rows from earlier ``take_writes``; empty for a new group.
         slots: the slots that a new group serves; empty if other groups still serve them.
         known: the highest group level that this node supports.
+        at_once: how many messages between runs one entry handles. Only the simulator changes it.
 
     Raises:
         StorageRefused: the group's level is higher than ``known``.
@@ -82,6 +83,7 @@ class Machine:
         slots: Sequence[Slot] = ALL_SLOTS,
         *,
         known: int = LEVEL,
+        at_once: int = MESSAGES_AT_ONCE_MAX,
     ) -> None:
         level, clock_ns, chain = rows.get("meta", META_KEY) or (1, 0, b"")
         (version,) = rows.get("level", META_KEY) or ("",)
@@ -95,7 +97,7 @@ class Machine:
         self._sessions = Sessions(overlay)
         self._variables = Variables(overlay)
         self._state = MachineState(self._live, self._ownership, self._variables)
-        self._exchange = Exchange(self._state, self._slots)
+        self._exchange = Exchange(self._state, self._slots, at_once)
         self._migrations = SlotMigrations(
             overlay,
             slots=self._slots,
@@ -204,6 +206,7 @@ class Machine:
                 self._migrations.perform(operation)
             case RaiseLevel():
                 self._level.apply(operation)
+                self._ownership.level_raised()
             case _:
                 assert_never(operation)
 

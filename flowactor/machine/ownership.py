@@ -13,6 +13,7 @@ from typing import Any
 from flowactor.identity import NodeId, RunId
 from flowactor.limits import SUSPICION_MAX
 from flowactor.machine.history import OwnerAssigned, Parked, Resumed
+from flowactor.machine.level import level_awaited
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import NodeAnnounced, OwnerChanged, RunParked, RunResumed
 from flowactor.machine.operations import AnnounceNode, DrainNode, ParkRun, ReassignRuns, Suspect
@@ -119,6 +120,8 @@ class Ownership:
             self._hand_over(run)
         elif run.parking is Parking.NO_NODE:
             self._try_to_continue(run)
+        else:
+            self._resume_at_its_level(run)
 
     def reassign(self, operation: ReassignRuns, term: int) -> None:
         """Reassign the runs of a lost node. Valid only in the term of the leader that proposed it
@@ -144,6 +147,16 @@ class Ownership:
             self._live.refuse(operation.run_id, "ParkRun", reason)
             return
         self._park(run, Parking.BY_OWNER, operation.reason)
+        self._resume_at_its_level(run)
+
+    def level_raised(self) -> None:
+        """Resume the runs that have waited for the new level."""
+        for run in self._in_order():
+            self._resume_at_its_level(run)
+
+    def _resume_at_its_level(self, run: RunState) -> None:
+        if 0 < level_awaited(run.reason) <= self._live.level:
+            self.resume(run)
 
     def _suspect(self, suspect: Suspect) -> None:
         """Count a dead process that the run may have killed, and park the run if it goes on doing

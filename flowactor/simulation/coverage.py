@@ -60,6 +60,8 @@ CHANGING: Final = {
     "members changed during a move": "in the source or target group",
     "snapshot installed during a move": "the snapshot contains the migration's state",
     "node started during a move": "it found the migration in its stored rows",
+    "message waited in an outbox": "it was not handled in the entry that sent it",
+    "message moved with its sender": "its slot moved before it had its answer",
 }
 """Mark -> meaning, for clusters that change; node depth."""
 
@@ -68,6 +70,7 @@ RESHAPING: Final = {
     "owner lost its vote": "a change of voters reassigned the runs of a former voter",
     "leader changed inside a joint configuration": "a leader was elected by both majorities",
     "stranger asked for votes": "a removed node campaigned among its former group",
+    "message waited in an outbox": "it was not handled in the entry that sent it",
 }
 """Mark -> meaning, for changes of voters; core depth, which also has joint configurations."""
 

@@ -16,6 +16,7 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec.payloads import decode_payload
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.limits import NANOSECONDS
+from flowactor.machine.level import level_awaited
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState, RunSummary, StepState
 from flowactor.simulation.checks.answers import Observed, check_answers
@@ -229,8 +230,13 @@ class Recovery:
         sound = [NodeId(self._checkers.node_of(machine)) for machine in self._cluster.sound]
         for leading in filter(None, map(self._leading, replicas.values())):
             due_ns = self._checkers.clocks.due_ns(leading, sound)
+            for lane in (lane for lanes in leading.machine.outbox.lanes.values() for lane in lanes):
+                said = f"a message from {lane.sender!r} to {lane.target!r} stays in the outbox"
+                return CheckFailed("I52", said, [lane.run_id])
             for run_id, run in sorted(leading.machine.runs.items()):
                 if run.status is RunStatus.PARKED and run.run_id in self._checkers.killers:
+                    continue
+                if level_awaited(run.reason) > leading.machine.level:
                     continue
                 if reason := _unfinished(run, due_ns):
                     said = f"run {run.workflow_id!r} ({run_id}) {reason}"
@@ -315,6 +321,8 @@ class Recovery:
 
     def _check_waits(self, replicas: Mapping[GroupId, Mapping[int, ExecutionGroup]]) -> None:
         """No run waits for an event that has already happened."""
+        books = self._checkers.runs.books
+        books.messages.check_idle(books.workflows)
         for ours in replicas.values():
             for replica in list(ours.values())[:1]:  # the other replicas have equal states
                 for run in replica.machine.runs.values():

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import frozen
 
 from flowactor.errors import ConfigurationError
-from flowactor.limits import LEVEL
+from flowactor.limits import LEVEL, MESSAGES_AT_ONCE_MAX
 from flowactor.simulation.changes import Change, Join, check_changes
 from flowactor.simulation.faults import Fault, check_faults
 from flowactor.workflow import App
@@ -249,6 +249,8 @@ class Scenario:
         late_code: the code of workflows answers late, as if it ran in threads of its own.
         warm_seconds: how long warm standbys leave a new run to its owner. With 0 all nodes run and
             compare the code of every run.
+        direct_messages: core depth only: how many messages between runs one entry handles. The
+            others travel as if their target were in another group.
         invariants: the user's own checks.
         sockets: at node depth, simulate WebSockets byte by byte; False passes whole frames, which
             is faster.
@@ -275,6 +277,7 @@ class Scenario:
     idle_runs: int | None = None
     late_code: bool = False
     warm_seconds: float = 0.0
+    direct_messages: int = MESSAGES_AT_ONCE_MAX
     invariants: tuple[Invariant, ...] = ()
     sockets: bool = True
     deviations: frozenset[int] | None = None

@@ -238,6 +238,7 @@ def _key(scenario: Scenario) -> tuple[str, tuple[Invariant, ...]]:
         scenario.idle_runs,
         scenario.late_code,
         scenario.warm_seconds,
+        scenario.direct_messages,
         None if scenario.deviations is None else sorted(scenario.deviations),
     )
     return repr(facts), scenario.invariants

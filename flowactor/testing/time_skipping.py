@@ -125,7 +125,7 @@ def _applied(cluster: NodeCluster) -> tuple[int, ...]:
 
 def _is_busy(leader: ExecutionGroup) -> bool:
     """True if anything happens other than timers."""
-    return any(
+    return bool(leader.machine.outbox.lanes) or any(
         run.inbox or any(step.state is StepState.RUNNING for step in run.steps.values())
         for run in leader.machine.runs.values()
         if run.status is RunStatus.RUNNING

@@ -8,6 +8,7 @@ from simulations.mutants import (
     cluster,
     elections,
     hot_path,
+    messages,
     replication,
     runs,
     storage,
@@ -33,7 +34,17 @@ def _mutants_of(module: ModuleType) -> tuple[Mutant, ...]:
 
 MUTANTS: Final = tuple(
     mutant
-    for module in (elections, replication, storage, runs, workflows, calls, cluster, hot_path)
+    for module in (
+        elections,
+        replication,
+        storage,
+        runs,
+        workflows,
+        calls,
+        cluster,
+        hot_path,
+        messages,
+    )
     for mutant in _mutants_of(module)
 )
 
@@ -114,6 +125,8 @@ RULES: Final = (
     "update_answered_once",
     "validator_guards_handler",
     "first_answer_counts",
+    "message_once_and_in_order",
+    "children_end_by_policy",
     "slot_hand_off",
     "two_joiners",
     "voter_is_its_disk",

@@ -48,7 +48,7 @@ from flowactor.limits import (
 from flowactor.machine.advance import Terminal, leaves_signals, level_of
 from flowactor.machine.commands import CancelStep, FailRun
 from flowactor.machine.events import RunEvent, StepCompleted, TimerFired
-from flowactor.machine.level import ENDLESS_LOOPS_FAIL
+from flowactor.machine.level import ENDLESS_LOOPS_FAIL, awaits_level
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
 from flowactor.machine.operations import Advance, Consumed, FailAttempt, InboxRef, ParkRun
 from flowactor.machine.replies import RunStatus
@@ -77,7 +77,6 @@ _TOO_LARGE: Final = (
     "one activation records {} bytes, more than a message can carry: let the workflow wait in"
     " between, for example with fa.checkpoint"
 )
-_TOO_NEW: Final = "its code needs level {}, the cluster is at {}: upgrade all nodes, then resume it"
 _ADVANCE: Final = "advance"
 _PARK: Final = "park"
 
@@ -431,7 +430,7 @@ class RunActor:
         if advance.loop_turns and machine.level < ENDLESS_LOOPS_FAIL:
             self._refuse(run, _loop_of(advance))
         elif machine.level < LEVEL and machine.level < level_of(advance):
-            self._refuse(run, _TOO_NEW.format(level_of(advance), machine.level))
+            self._refuse(run, awaits_level(level_of(advance)))
         elif len(outcome.encoded) > OPERATION_BYTES_MAX:
             self._refuse(run, _TOO_LARGE.format(len(outcome.encoded)))
         else:

@@ -3,7 +3,6 @@
 from typing import Final
 
 from flowactor.identity import RunId, slot_of
-from flowactor.limits import MESSAGES_AT_ONCE_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.events import MessageAnswered
 from flowactor.machine.message_kinds import Address, StartChild, Wanted
@@ -31,17 +30,18 @@ __all__ = ["Exchange"]
 class Exchange:
     """The rules of one group, as sender and as target."""
 
-    def __init__(self, state: MachineState, slots: Slots) -> None:
+    def __init__(self, state: MachineState, slots: Slots, at_once: int) -> None:
         self._state: Final = state
         self._live: Final = state.live
         self._outbox: Final = state.live.outbox
         self._lanes: Final = state.live.lanes
         self._slots: Final = slots
+        self._at_once: Final = at_once
         self._left = 0
 
     def begin(self) -> None:
         """Start a log entry."""
-        self._left = MESSAGES_AT_ONCE_MAX
+        self._left = self._at_once
         self._lanes.sweep(self._live.clock_ns)
 
     def handle_new(self) -> None:

@@ -21,6 +21,7 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState
 from flowactor.raft import Configuration, Entry, EntryKind
 from flowactor.simulation.checks.clients import RepliedOnce
+from flowactor.simulation.checks.messages import MessagesChecker
 from flowactor.simulation.checks.steps import StepsChecker
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed
@@ -79,6 +80,7 @@ class RunBooks:
         steps: checker of their steps.
         replied: applied client commands, as (session, sequence).
         once: checks that each was applied once.
+        messages: checker of what they send to each other.
     """
 
     runs: dict[RunId, RunBook] = Factory(dict)
@@ -86,6 +88,7 @@ class RunBooks:
     steps: StepsChecker = Factory(StepsChecker)
     replied: set[tuple[SessionId, int]] = Factory(set)
     once: RepliedOnce = Factory(RepliedOnce)
+    messages: MessagesChecker = Factory(MessagesChecker)
 
 
 class RunsChecker:
@@ -164,6 +167,9 @@ class RunsChecker:
                 case _:
                     pass
             self._look(node, index, notice, machine)
+            self.books.messages.look(notice)
+        if machine.outbox.unanswered:
+            self._marks["message waited in an outbox"] += 1
         if machine.level > self._level:  # the new level applies from the next entry
             self._level = machine.level
             self._marks["level raised under open runs"] += bool(machine.runs)
@@ -284,6 +290,8 @@ class RunsChecker:
             )
         book.away = False
         self._marks["run moved to another group"] += 1
+        if any(lane.run_id == run_id for lane, *_ in machine.outbox.undelivered()):
+            self._marks["message moved with its sender"] += 1
 
     def _advanced(self, node: int, index: int, fact: notices.Advanced, machine: Machine) -> None:
         advance, book = fact.advance, self.runs[fact.run_id]

@@ -54,7 +54,7 @@ class CoreCluster(Machines[CoreHost]):
         world: the outside world.
         windows: flow-control limits of all Raft cores.
         level_of: (node, number of the process) -> highest level that its version supports.
-        idle_runs, late_code, warm_seconds: see ``Scenario``.
+        idle_runs, late_code, warm_seconds, direct_messages: see ``Scenario``.
     """
 
     def __init__(
@@ -71,6 +71,7 @@ class CoreCluster(Machines[CoreHost]):
         idle_runs: int | None,
         late_code: bool,
         warm_seconds: float,
+        direct_messages: int,
     ) -> None:
         numbers, vault = range(1, nodes + 1), SnapshotStore()
         compaction = draw_compaction(stream(seed, "compaction"))
@@ -104,6 +105,7 @@ class CoreCluster(Machines[CoreHost]):
             idle_runs=idle_runs,
             late_code=late_code,
             warm_seconds=warm_seconds,
+            direct_messages=direct_messages,
         )
 
     def _common_level(self) -> int:

@@ -36,7 +36,7 @@ class ClusterContext:
         exited: called with a node whose process was ended by a step.
         idle_runs: how many idle runs each node keeps in memory; None means as in production.
         late_code: see ``Scenario``.
-        warm_seconds: see ``Scenario``.
+        warm_seconds, direct_messages: see ``Scenario``.
     """
 
     app: App
@@ -54,3 +54,4 @@ class ClusterContext:
     idle_runs: int | None
     late_code: bool
     warm_seconds: float
+    direct_messages: int

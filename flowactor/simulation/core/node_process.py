@@ -123,7 +123,9 @@ class NodeProcess:
         self.handled = 0
         self.place: Final = StepPlace(self, context.world, context.heap, chance)
         self._incarnation: Final = f"{node}.{life}"
-        self._machine_of: Final = partial(StateMachine, context.voters, known=known)
+        self._machine_of: Final = partial(
+            StateMachine, context.voters, known=known, at_once=context.direct_messages
+        )
         self._log: Final = machine.disk
         self._states: Final = machine.states
         self._states.brought = self._touch

@@ -72,6 +72,7 @@ def _make(
         scenario.idle_runs,
         scenario.late_code,
         scenario.warm_seconds,
+        scenario.direct_messages,
     )
     clients = CoreClients(cluster, scenario.app, heap, runtime.random, trace)
     # Counts messages, requests, writes and timers, plus everything that actors handled.

@@ -1,0 +1,150 @@
+"""The checker of messages between runs, over all groups.
+
+- I50: each message is handled once, and in order within its lane. Its sender gets at most one
+  answer and one reply.
+- I51: no child is left, or ended, against its policy.
+- I52: in an idle cluster every message was handled, and no run waits for an answer or for the
+  outcome of a run that has ended.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Mapping
+from typing import Final
+
+from attrs import define
+
+from flowactor.identity import RunId, StepKey, describe_key
+from flowactor.machine import notices
+from flowactor.machine.commands import Send
+from flowactor.machine.events import CancelRequested, MessageAnswered, ReplyReceived
+from flowactor.machine.message_kinds import (
+    AwaitEnd,
+    ParentClose,
+    SendCancel,
+    SendTerminate,
+    SendUpdate,
+    StartChild,
+    Wanted,
+    describe_message,
+)
+from flowactor.machine.messages.operations import Lane
+from flowactor.machine.replies import Rejected
+from flowactor.simulation.failure import CheckFailed
+
+__all__ = ["MessagesChecker"]
+
+
+@define
+class _Asked:
+    """A message that the code of a run has sent, and what the run has consumed about it."""
+
+    send: Send
+    refused: bool = False
+    answers: int = 0
+    replies: int = 0
+
+
+class MessagesChecker:
+    """Sees each notice once, when the first node applies its entry."""
+
+    def __init__(self) -> None:
+        self._on_the_way: Final[defaultdict[Lane, deque[int]]] = defaultdict(deque)
+        self._asked: Final[dict[tuple[RunId, StepKey], _Asked]] = {}
+        self._children: Final[dict[str, tuple[RunId, str, ParentClose]]] = {}
+        self._open: Final[set[str]] = set()
+        self._cancelled: Final[set[str]] = set()
+
+    def look(self, notice: notices.Notice) -> None:
+        """Check the next notice."""
+        match notice:
+            case notices.Advanced():
+                self._advanced(notice)
+            case notices.MessageSent(lane, number, send):
+                self._on_the_way[lane].append(number)
+                self._check_policy(lane, send)
+            case notices.MessageHandled():
+                self._handled(notice)
+            case notices.RunOpened(run_id):
+                self._open.add(run_id)
+            case notices.RunClosed(run_id):
+                self._open.discard(run_id)
+            case _:
+                pass
+
+    def _advanced(self, fact: notices.Advanced) -> None:
+        for event in fact.events:
+            if isinstance(event, CancelRequested):
+                self._cancelled.add(fact.run_id)
+            elif isinstance(event, MessageAnswered | ReplyReceived):
+                self._consumed(fact.run_id, event)
+        for send in fact.advance.commands:
+            if isinstance(send, Send):
+                if (fact.run_id, send.key) in self._asked:
+                    raise _failed("I50", fact.run_id, send.key, "was sent twice")
+                self._asked[fact.run_id, send.key] = _Asked(send)
+                if isinstance(send.message, StartChild):
+                    self._children[send.run_id] = (
+                        fact.run_id,
+                        send.target,
+                        send.message.on_parent_close,
+                    )
+
+    def _consumed(self, run_id: RunId, event: MessageAnswered | ReplyReceived) -> None:
+        asked = self._asked.get((run_id, event.key))
+        if asked is None:
+            raise _failed("I50", run_id, event.key, "is answered, but was never sent")
+        asked.answers += isinstance(event, MessageAnswered)
+        asked.replies += isinstance(event, ReplyReceived)
+        if max(asked.answers, asked.replies) > 1:
+            raise _failed("I50", run_id, event.key, "is answered twice")
+
+    def _handled(self, fact: notices.MessageHandled) -> None:
+        lane, waiting = fact.lane, self._on_the_way[fact.lane]
+        if not waiting or waiting[0] != fact.number:
+            how = f"before message {waiting[0]}" if fact.number in waiting else "twice"
+            raise CheckFailed(
+                "I50",
+                f"message {fact.number} ({describe_message(fact.send.message)}) from"
+                f" {lane.sender!r} to {lane.target!r} is handled {how}",
+            )
+        waiting.popleft()
+        if fact.send.wanted is not Wanted.NONE:
+            self._asked[lane.run_id, fact.send.key].refused = isinstance(fact.answer, Rejected)
+
+    def _check_policy(self, lane: Lane, send: Send) -> None:
+        """A run that the code did not ask to end must be a child with this policy."""
+        if isinstance(send.message, SendCancel | SendTerminate):
+            policy = ParentClose(describe_message(send.message))
+            is_due = self._children.get(send.run_id) == (lane.run_id, lane.target, policy)
+            if not is_due and (lane.run_id, send.key) not in self._asked:
+                said = f"the end of {lane.sender!r} would {policy.value} {lane.target!r}"
+                raise CheckFailed("I51", f"{said}, which is not its child with this policy")
+
+    def check_idle(self, run_ids: Mapping[str, RunId]) -> None:
+        """The final check. ``run_ids`` has the run of each workflow id."""
+        for lane, waiting in self._on_the_way.items():
+            if waiting:
+                said = f"message {waiting[0]} from {lane.sender!r} to {lane.target!r} is lost"
+                raise CheckFailed("I52", said, [lane.run_id])
+        for child, (parent, name, policy) in self._children.items():
+            is_told = policy is ParentClose.CANCEL and child in self._cancelled
+            outlives = child in self._open and parent not in self._open
+            if outlives and not is_told and policy is not ParentClose.ABANDON:
+                said = f"child {name!r} outlives its parent, which should {policy.value} it"
+                raise CheckFailed("I51", said, [RunId(child)])
+        for (run_id, key), asked in self._asked.items():
+            if run_id not in self._open:
+                continue
+            send = asked.send
+            if (asked.refused or send.wanted is Wanted.ANY) and not asked.answers:
+                raise _failed("I52", run_id, key, "never gets its answer")
+            has_reply = isinstance(send.message, StartChild | AwaitEnd | SendUpdate)
+            is_due = has_reply and not asked.refused and run_ids.get(send.target) not in self._open
+            if is_due and not asked.replies:
+                raise _failed("I52", run_id, key, f"gets no reply, but {send.target!r} has ended")
+
+
+def _failed(invariant: str, run_id: RunId, key: StepKey, problem: str) -> CheckFailed:
+    return CheckFailed(
+        invariant, f"message {describe_key(key)} of run {run_id} {problem}", [run_id]
+    )

@@ -1,0 +1,83 @@
+"""Mutants of messages between runs, and of children."""
+
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.cluster.runs.courier import Courier
+from flowactor.machine import slot_rows
+from flowactor.machine.commands import Send
+from flowactor.machine.message_kinds import SendTerminate
+from flowactor.machine.messages.exchange import Exchange
+from flowactor.machine.messages.lanes import Lanes
+from flowactor.machine.messages.operations import Delivery
+from flowactor.machine.messages.outbox import Outbox
+from flowactor.machine.messages.relations import Relations
+from flowactor.simulation.scenario import Depth
+from simulations import swarm
+from simulations.families import with_families
+from simulations.mutants.mutant import Original, mutant
+from simulations.mutants.workload import Workload
+
+ONE_GROUP: Final = Workload(lambda seed: with_families(swarm.draw(seed), Depth.CORE))
+SEVERAL_GROUPS: Final = Workload(
+    lambda seed: with_families(swarm.draw(seed), Depth.NODE), Depth.NODE
+)
+PROTOCOL: Final = "tests/messages/test_protocol.py"
+WALK: Final = f"{PROTOCOL}::test_any_schedule_handles_each_message_once_and_in_order"
+
+
+@mutant(Lanes.get, rule="message_once_and_in_order", workload=ONE_GROUP)
+def target_forgets_its_lanes(original: Original, lanes: Lanes, lane: Any) -> None:
+    """A delivery that is repeated is handled again."""
+
+
+@mutant(Outbox.is_waiting, rule="message_once_and_in_order", workload=ONE_GROUP)
+def message_overtakes_its_lane(original: Original, outbox: Outbox, lane: Any) -> bool:
+    """A message within the group is handled at once, although an earlier one waits."""
+    return False
+
+
+@mutant(Courier.tick, rule="message_once_and_in_order", workload=ONE_GROUP)
+def courier_never_tries_again(original: Original, courier: Courier) -> None:
+    """What a lost leader did not deliver stays in the outbox."""
+
+
+@mutant(Outbox.serve, rule="message_once_and_in_order", workload=SEVERAL_GROUPS)
+def moved_outbox_is_not_read(original: Original, outbox: Outbox, *args: Any) -> None:
+    """Messages that have moved with the slot of their sender are never delivered."""
+
+
+@mutant(slot_rows.copies, rule="message_once_and_in_order", test=WALK)
+def lanes_stay_behind(original: Original, *args: Any) -> Any:
+    """The next group of a slot handles again what the last one has handled."""
+    return ((place, row) for place, row in original(*args) if row.table != "lanes")
+
+
+@mutant(Outbox.freeze, rule="message_once_and_in_order", test=WALK)
+def frozen_outbox_goes_on(original: Original, outbox: Outbox, slots: Any) -> None:
+    """A group settles messages whose rows were copied to another group."""
+
+
+@mutant(Exchange._deliver, rule="message_once_and_in_order", test=WALK)
+def old_stamp_is_accepted(original: Original, exchange: Exchange, delivery: Delivery) -> Any:
+    """A delayed delivery begins a lane again that was cleaned up."""
+    return original(exchange, evolve(delivery, time_ns=exchange._live.clock_ns))
+
+
+@mutant(Outbox._end_children, rule="children_end_by_policy", workload=ONE_GROUP)
+def children_are_forgotten(original: Original, outbox: Outbox, run: Any) -> None:
+    """The end of a run leaves its children running."""
+
+
+@mutant(Outbox.send, rule="children_end_by_policy", workload=ONE_GROUP)
+def policy_hits_a_stranger(original: Original, outbox: Outbox, run: Any, send: Send) -> None:
+    """A parent terminates whichever run has the workflow id that it wanted for its child."""
+    original(
+        outbox, run, evolve(send, run_id="") if isinstance(send.message, SendTerminate) else send
+    )
+
+
+@mutant(Relations.set_parent, rule="children_end_by_policy", workload=ONE_GROUP)
+def parent_is_never_told(original: Original, relations: Relations, *args: Any) -> None:
+    """A parent waits for ever for a child that has ended."""
