@@ -56,6 +56,7 @@ from flowactor.errors import (
     WorldError,
 )
 from flowactor.library import Graph, GraphWorkflow, NodeProgress
+from flowactor.library.saga import Saga, saga
 from flowactor.local import local_cluster
 from flowactor.machine.replies import RunStatus
 from flowactor.node import Node, NodeConfig, World
@@ -75,6 +76,7 @@ from flowactor.workflow import (
     Variable,
     checkpoint,
     compute,
+    deprecate_patch,
     execute_child,
     fail_after,
     fail_at,
@@ -85,6 +87,7 @@ from flowactor.workflow import (
     move_on_at,
     now,
     open_nursery,
+    patched,
     promise,
     query,
     race,
@@ -145,6 +148,7 @@ __all__ = [
     "RunError",
     "RunHandle",
     "RunStatus",
+    "Saga",
     "Selection",
     "Semaphore",
     "SessionExpired",
@@ -173,6 +177,7 @@ __all__ = [
     "checkpoint",
     "compute",
     "connect",
+    "deprecate_patch",
     "execute_child",
     "fail_after",
     "fail_at",
@@ -185,11 +190,13 @@ __all__ = [
     "move_on_at",
     "now",
     "open_nursery",
+    "patched",
     "promise",
     "query",
     "race",
     "random",
     "resources",
+    "saga",
     "signal",
     "sleep",
     "sleep_forever",

@@ -1,6 +1,7 @@
 """Workloads of runs that start children and send messages, and how the swarm draws them."""
 
 from contextlib import suppress
+from functools import partial
 from random import Random
 from typing import Any, Final
 
@@ -76,7 +77,8 @@ class Writer:
             for number in range(NOTES):
                 nursery.start_soon(other.signal, "note", writer, number)
                 await fa.sleep(fa.random().choice((0, 0, 0.002, 0.1, 0.7)))
-            return await other.update(Board.count, writer)
+            count = await other.update(Board.count, writer)
+        return count  # noqa: RET504  # for mypy a nursery may swallow a return
 
 
 @fa.workflow
@@ -120,10 +122,28 @@ class Estate:
         return [type(end).__name__ for end in ends]
 
 
-FAMILIES: Final = (Tree, Board, Writer, Meeting, Guardian, Estate)
+@fa.workflow
+class Regret:
+    """Writes notes in a saga whose time runs out, and takes them back."""
+
+    async def run(self) -> list[list[int]]:
+        board = await fa.start_child(Board.run, id=_below("board"))
+        write, erase = (partial(board.signal, "note", writer) for writer in (0, 1))
+        with suppress(fa.TooSlowError):
+            async with fa.saga() as saga:
+                for number in range(3 if fa.patched("three notes") else 2):
+                    await saga.step(write, number, undo=erase)
+                with fa.fail_after(0.5):
+                    await board.result()
+        await board.signal(Board.close)
+        return await board.result()
+
+
+FAMILIES: Final = (Regret, Tree, Board, Writer, Meeting, Guardian, Estate)
 _WORKLOADS: Final[dict[str, tuple[tuple[Any, ...], Any]]] = {
     "Tree": ((2,), 306),
     "Meeting": ((), [[NOTES] * WRITERS, *[list(range(NOTES))] * WRITERS]),
+    "Regret": ((), [[0, 1, 2], [2, 1, 0], []]),
     "Estate": ((), ["WorkflowCancelled", "WorkflowTerminated", "list"]),
 }
 """Arguments and result. A run's id is ``family:TYPE:NUMBER``, with ``!`` if it is cancelled."""

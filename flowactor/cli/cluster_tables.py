@@ -5,7 +5,13 @@ from typing import Final
 
 from flowactor.cli.output import Output
 from flowactor.cluster.protocol.views import ClusterView, GroupView, NodeView, PlacementView
-from flowactor.views.group_health import GroupHealth, health_of_groups, node_state, warnings
+from flowactor.views.group_health import (
+    GroupHealth,
+    health_of_groups,
+    node_state,
+    undelivered,
+    warnings,
+)
 
 __all__ = ["node_state", "print_cluster", "print_groups", "print_members"]
 
@@ -34,6 +40,8 @@ def print_cluster(output: Output, view: ClusterView) -> None:
     told: dict[int, GroupView] = {each.group: each for each in view.groups}
     rows = [group_row(told.get(each.group), each) for each in health_of_groups(view).values()]
     output.table("groups", GROUP_COLUMNS, rows)
+    for line in undelivered(view):
+        output.text(line)
     print_moves(output, view)
     print_warnings(output, view)
 

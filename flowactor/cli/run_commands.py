@@ -5,10 +5,12 @@ import click
 
 from flowactor.cli import run_tables
 from flowactor.cli.exit_codes import Exit
+from flowactor.cli.family_tables import print_family
 from flowactor.cli.graph_drawing import draw_graph, graph_of
 from flowactor.cli.options import Seconds, check_json, client_command, run_option
 from flowactor.cli.output import Output, to_json
 from flowactor.client import Client, WorkflowHandle
+from flowactor.client.family import read_tree
 from flowactor.cluster.protocol.requests import Ended
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import RunControl
@@ -159,7 +161,7 @@ async def list_runs(
 async def show(
     client: Client, output: Output, workflow_id: str, run_id: str, limit: int, graph: bool
 ) -> None:
-    """Show a run in detail: owner, steps, timers, history."""
+    """Show a run in detail: owner, steps, timers, children, history."""
     handle = client.get_handle(workflow_id, run_id)
     nodes = await graph_of(handle) if graph else None
     if nodes is not None and not output.as_json:
@@ -170,12 +172,14 @@ async def show(
     has_failed = view.status is RunStatus.FAILED
     failure = (await handle.wait(0)).failure if has_failed else None
     history = await handle.history(limit) if limit else ()
+    tree = await read_tree(client, view)
     if output.as_json:
-        document = run_views.run_in_full(view, failure)
+        document = run_views.run_in_full(view, failure, tree)
         document |= {"history": [run_views.event(event) for event in history]}
         output.document(document if nodes is None else document | {"graph": nodes})
         return
     run_tables.print_run(output, view, failure)
+    print_family(output, view, tree)
     if history:
         output.table("history", run_tables.EVENT_COLUMNS, map(run_tables.event_row, history))
 

@@ -110,6 +110,8 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
     output.text(f"owner     {owner(view)}, epoch {view.epoch}, position {view.position}")
     closed = f", closed {time(view.closed_ns)}" if view.closed_ns else ""
     output.text(f"started   {time(view.started_ns)}{closed}")
+    if view.family.parent:
+        output.text(f"parent    {view.family.parent}")
     if view.inbox:
         output.text(f"inbox     {view.inbox} waiting")
     if view.diverged and view.diverged != view.reason:

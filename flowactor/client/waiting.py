@@ -28,7 +28,7 @@ async def standing_of(sender: RequestSender, workflow_id: str, run_id: str) -> s
 def describe_waits(view: RunView) -> str:
     """What an open run waits for: steps that have failed come first."""
     steps = sorted(view.steps, key=lambda step: step.last_failure is None)
-    count = len(steps) + len(view.timers)
+    count = sum(1 for _ in _waits(steps, view))
     waits = [*islice(_waits(steps, view), _NAMED_MAX)]
     if count > len(waits):
         waits.append(f"{count - len(waits)} more")
@@ -42,6 +42,8 @@ def describe_waits(view: RunView) -> str:
 
 def _waits(steps: list[StepView], view: RunView) -> Iterator[str]:
     yield from map(_step, steps)
+    yield from (f"the delivery of a message to {each.target!r}" for each in view.family.messages)
+    yield from (f"child {each.workflow_id!r}" for each in view.family.children if each.pending)
     yield from (f"{name} until {_time(due_ns)}" for name, due_ns in view.timers)
 
 

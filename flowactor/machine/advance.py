@@ -24,6 +24,7 @@ from flowactor.machine.commands import (
     CompleteRun,
     CreatePromise,
     FailRun,
+    MarkPatch,
     RunEndedCancelled,
     ScheduleStep,
     Send,
@@ -177,6 +178,8 @@ def _perform(live: LiveState, run: RunState, command: Command) -> None:
             live.updates.answer(run, command)
         case CreatePromise():
             live.promises.create(run.run_id, command, live.clock_ns)
+        case MarkPatch():
+            pass
         case CompleteRun(result):
             live.close_run(run, RunStatus.COMPLETED, result=result)
         case FailRun(failure):

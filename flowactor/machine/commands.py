@@ -20,6 +20,7 @@ __all__ = [
     "CompleteRun",
     "CreatePromise",
     "FailRun",
+    "MarkPatch",
     "RetryRule",
     "RunEndedCancelled",
     "ScheduleStep",
@@ -137,6 +138,17 @@ class Send:
     site: str = field(default="", eq=False)
 
 
+@record(540)
+@frozen
+class MarkPatch:
+    """The run takes the new way of this patch. Only replays read it."""
+
+    level = 4
+
+    name: str
+    site: str = field(default="", eq=False)
+
+
 @record(26)
 @frozen
 class CompleteRun:
@@ -164,6 +176,7 @@ Command = (
     ScheduleStep
     | CancelStep
     | Send
+    | MarkPatch
     | ArmTimer
     | CancelTimer
     | SetVariable

@@ -12,7 +12,8 @@ from flowactor.cluster.group.state_machine import ApplyResult
 from flowactor.identity import GroupId, NodeId, RunId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine import Machine, notices
-from flowactor.machine.replies import RunStatus
+from flowactor.machine.message_kinds import describe_message
+from flowactor.machine.replies import Rejected, RunStatus
 from flowactor.machine.state import RunSummary
 from flowactor.metrics.exposition import Counter, Durations
 from flowactor.observability.histogram import FAST_SECONDS
@@ -39,6 +40,7 @@ class GroupTotals:
 
     started: Counter = field(factory=Counter)
     closed: Counter = field(factory=Counter)
+    messages: Counter = field(factory=Counter)
     proposals: Counter = field(factory=Counter)
     applied: Counter = field(factory=Counter)
     elections: Counter = field(factory=Counter)
@@ -127,6 +129,9 @@ class GroupMetrics:
         for notice in outcome.notices:
             if type(notice) in _OF_RUNS:
                 self._run_changed(notice, is_new=is_new)
+            elif type(notice) is notices.MessageHandled and is_new and self._leads:
+                how = notice.answer.code if isinstance(notice.answer, Rejected) else "accepted"
+                self._totals.messages.add(describe_message(notice.send.message).split()[0], how)
 
     def closed(self) -> None:
         """See ``Probe``."""

@@ -325,12 +325,15 @@ class Recovery:
         books.messages.check_idle(books.workflows)
         for ours in replicas.values():
             for replica in list(ours.values())[:1]:  # the other replicas have equal states
-                for run in replica.machine.runs.values():
-                    self._checkers.runs.check_awaited(run)
+                runs = replica.machine.runs.values()
+                held = {run.workflow_id for run in runs if level_awaited(run.reason)}
+                for run in runs:
+                    if run.workflow_id not in held:  # by a node that was never upgraded
+                        self._checkers.runs.check_awaited(run)
                 check_answers(self._clients.calls, replica)
                 check_deliveries(
                     self._checkers.app,
-                    self._clients.accepted,
+                    [act for act in self._clients.accepted if act.id not in held],
                     replica,
                     lambda run_id: self._checkers.runs.runs[run_id].level,
                 )

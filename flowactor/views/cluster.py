@@ -65,6 +65,8 @@ def group(view: GroupView, health: GroupHealth) -> Json:
         "learners": list(view.learners),
         **safety(health),
         "lags": {str(node): lag for node, lag in view.lags} if view.by_leader else None,
+        "undelivered_messages": view.undelivered,
+        "oldest_message_seconds": view.waited_ms / 1000,
     }
 
 
@@ -78,6 +80,8 @@ def unknown_group(health: GroupHealth) -> Json:
         **voters,
         **safety(health),
         "lags": None,
+        "undelivered_messages": None,
+        "oldest_message_seconds": None,
     }
 
 

@@ -7,7 +7,7 @@ from attrs import frozen
 from flowactor.cluster.protocol.views import ClusterView, NodeView
 from flowactor.placement import Liveness, NodeState
 
-__all__ = ["GroupHealth", "health_of_groups", "node_state", "warnings"]
+__all__ = ["GroupHealth", "health_of_groups", "node_state", "undelivered", "warnings"]
 
 
 @frozen
@@ -119,3 +119,14 @@ def node_state(view: NodeView) -> str:
 def warnings(view: ClusterView) -> Iterator[str]:
     """One line for each group that has lost its majority, or would with one more failure."""
     return (each.warning for each in health_of_groups(view).values() if each.warning)
+
+
+def undelivered(view: ClusterView, least_seconds: float = 0) -> Iterator[str]:
+    """One line for each group with a message that has been on its way for that long."""
+    for each in view.groups:
+        if each.undelivered and each.waited_ms >= least_seconds * 1000:
+            noun = "message" if each.undelivered == 1 else "messages"
+            yield (
+                f"group {each.group} has {each.undelivered} undelivered {noun}; the oldest has"
+                f" waited {each.waited_ms / 1000:.1f} s"
+            )

@@ -1,12 +1,13 @@
 """Runs, their steps, histories and results as JSON."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from textwrap import indent
 from typing import Final
 
 from flowactor.cluster.protocol.requests import Ended, EventView, RunView, StepView
 from flowactor.machine.events import Failure
 from flowactor.machine.replies import Started
+from flowactor.views.family import Branch, family
 from flowactor.views.json_shapes import Json, payload, shape, time
 from flowactor.workflow import failure_lines, members_of, summary
 from flowactor.workflow.tracebacks import frame_lines
@@ -33,7 +34,7 @@ _RENAMED: Final[Mapping[str, str]] = {
     "key": "step",
     "error_type": "type",
 }
-_PENDING: Final = ("variables", "large", "steps", "timers", "inbox", "diverged", "calls")
+_PENDING: Final = ("variables", "large", "steps", "timers", "inbox", "diverged", "family", "calls")
 """Fields that only the description of a single run contains."""
 
 
@@ -81,13 +82,16 @@ def failing_run(view: RunView) -> Json:
     return run(view) | {"steps": [step(failing) for failing in view.steps]}
 
 
-def run_in_full(view: RunView, ended_with: Failure | None = None) -> Json:
+def run_in_full(
+    view: RunView, ended_with: Failure | None = None, tree: Sequence[Branch] = ()
+) -> Json:
     """A run with its pending items, or with the failure that it ended with."""
     return run(view) | {
         "variables": {name: payload(value) for name, value in view.variables},
         "large_variables": dict(view.large),
         "steps": [step(pending) for pending in view.steps],
         "timers": [{"timer": name, "due": time(due_ns)} for name, due_ns in view.timers],
+        **family(view, tree),
         "inbox": view.inbox,
         "diverged": view.diverged,
         "failure": failure(ended_with),

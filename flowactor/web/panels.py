@@ -8,7 +8,9 @@ from typing import Any, Final
 from attrs import field, frozen
 
 from flowactor.client import WorkflowHandle
+from flowactor.client.family import read_tree
 from flowactor.cluster.protocol.requests import Ended, EventView, RunView
+from flowactor.views.family import tree_rows
 from flowactor.web.graph import graph_of
 from flowactor.web.timeline import build_timeline
 from flowactor.web.visit import Visit
@@ -59,6 +61,15 @@ async def _waits(page: RunPage) -> Values | None:
     return {"steps": run.steps, "timers": run.timers} if run.status.is_open else None
 
 
+async def _family(page: RunPage) -> Values | None:
+    tree = await read_tree(page.visit.client, page.run)
+    return {"rows": list(tree_rows(page.run, tree))} if tree or page.run.family.parent else None
+
+
+async def _messages(page: RunPage) -> Values | None:
+    return {"messages": page.run.family.messages} if page.run.family.messages else None
+
+
 async def _failure(page: RunPage) -> Values | None:
     failure = None if page.ended is None else page.ended.failure
     return None if failure is None else {"failure": failure}
@@ -106,6 +117,8 @@ async def _history(page: RunPage) -> Values | None:
 PANELS: Final = (
     Panel("waits", "Waits for", _waits),
     Panel("failure", "Failure", _failure),
+    Panel("messages", "Undelivered messages", _messages),
+    Panel("family", "Parent and children", _family),
     Panel("timeline", "Timeline", _timeline),
     Panel("graph", "Graph", _graph),
     Panel("data", "Input and result", _data),

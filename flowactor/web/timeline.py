@@ -166,6 +166,8 @@ class _Reader:
                 if row := self._end("step", found[1], stamp, "lost", "its node was lost"):
                     bar = Bar("running", stamp, node=event.node, attempt=int(found[2]))
                     row.bars.append(bar)
+            case "child_requested" | "child_refused" | "child_ended":
+                self._child(event)
             case "timer_armed":
                 self._rows[("timer", detail)] = Row(detail, "timer", [Bar("timer", stamp)])
             case "timer_fired" | "timer_cancelled":
@@ -182,6 +184,17 @@ class _Reader:
                 self._owners.bars.append(Bar("owner", stamp, node=int(found[1])))
             case "completed" | "failed" | "cancelled" | "terminated" | "timed_out":
                 self.closed_ns = stamp
+
+    def _child(self, event: EventView) -> None:
+        name, _, rest = event.detail.partition(": ")
+        if event.kind == "child_requested":
+            self._rows["child", name] = Row(
+                name, "child", [Bar("running", event.stamp_ns)], event.payload
+            )
+            return
+        how = {"completed": "done", "cancelled": "cancelled"}.get(rest.partition(": ")[0], "failed")
+        if row := self._end("child", name, event.stamp_ns, how, rest):
+            row.result = event.payload
 
     def _end(self, kind: str, name: str, stamp: int, how: str, note: str = "") -> Row | None:
         """End the last bar of a row, unless it is over."""
@@ -204,6 +217,6 @@ class _Reader:
             for bar in row.bars:
                 if not bar.end_ns:
                     bar.end_ns = max(end_ns, bar.start_ns)
-                    if bar.kind == "running" and self.closed_ns:
+                    if bar.kind == "running" and self.closed_ns and row.kind != "child":
                         bar.kind = "cancelled"
         return rows

@@ -60,6 +60,7 @@ from flowactor.workflow.interpreter import Activation, Interpreter
 from flowactor.workflow.locks import Lock, Semaphore
 from flowactor.workflow.logs import is_repeated, logger, run_context
 from flowactor.workflow.nursery import Nursery, gather, open_nursery, race
+from flowactor.workflow.patches import deprecate_patch, patched
 from flowactor.workflow.promises import Promise, promise
 from flowactor.workflow.replay import Activated, Divergence, activations, find_divergence, replay
 from flowactor.workflow.resources import Lifespan, Resources, resources
@@ -124,6 +125,7 @@ __all__ = [
     "compute",
     "decode_failure",
     "definition_of",
+    "deprecate_patch",
     "encode_failure",
     "error_texts",
     "execute_child",
@@ -143,6 +145,7 @@ __all__ = [
     "now",
     "open_nursery",
     "outcome_at_level",
+    "patched",
     "promise",
     "query",
     "race",

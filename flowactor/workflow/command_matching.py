@@ -20,6 +20,7 @@ from flowactor.machine.commands import (
     CompleteRun,
     CreatePromise,
     FailRun,
+    MarkPatch,
     RunEndedCancelled,
     ScheduleStep,
     Send,
@@ -81,8 +82,13 @@ def compare(
     Compares everything that determines the course of the run: kinds, keys, arguments, values, due
     times and outcomes. The retry policy and time-outs of a step, and line numbers, may change. So
     may the classes of values: ``reread`` returns a recorded command as the classes of today write
-    it (``Interpreter.reread``).
+    it (``Interpreter.reread``). Marks of patches are left out, so that a patch can be deleted.
     """
+    if recorded == produced:
+        return None
+    recorded, produced = (
+        [each for each in side if not isinstance(each, MarkPatch)] for side in (recorded, produced)
+    )
     for index in range(max(len(recorded), len(produced))):
         left = recorded[index] if index < len(recorded) else None
         right = produced[index] if index < len(produced) else None
@@ -154,6 +160,8 @@ def _text(command: Command) -> str:
             arguments = f" with arguments {_shown(data)}" if data else ""
             waits = "" if command.wanted is Wanted.REFUSAL else ", without waiting for a result"
             return f"{describe_key(command.key)} for {command.target!r}{arguments}{waits}"
+        case MarkPatch():
+            return f"patch {command.name!r}"
         case CancelStep():
             return f"cancel step {describe_key(command.step)}"
         case ArmTimer():

@@ -197,7 +197,7 @@ class Interpreter:
         if self.closed:
             return Activation(())
         scheduler = self._scheduler
-        scheduler.begin(now_ns)
+        scheduler.begin(now_ns, recorded)
         work = _Work(iter([*self._events, *events]), last_turn, loop_turns, recorded)
         while self._run_slice(work):
             yield
@@ -209,7 +209,10 @@ class Interpreter:
                 unread_from = work.turns - 1
             self._end()
         return Activation(
-            tuple(scheduler.commands), self.unfinished, unread_from, self._root.loop_turns
+            (*scheduler.marks, *scheduler.commands),
+            self.unfinished,
+            unread_from,
+            self._root.loop_turns,
         )
 
     def _run_slice(self, work: "_Work") -> bool:

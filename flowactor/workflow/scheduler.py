@@ -10,7 +10,7 @@ import contextvars
 import enum
 import random
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
 from attrs import frozen
@@ -23,7 +23,7 @@ from flowactor.limits import (
     LOOP_TURNS_MAX,
     SLICE_TURNS_MAX,
 )
-from flowactor.machine.commands import ArmTimer, CancelTimer, Command
+from flowactor.machine.commands import ArmTimer, CancelTimer, Command, MarkPatch
 from flowactor.machine.level import CONDITIONS_ONE_BY_ONE, ENDLESS_LOOPS_FAIL
 from flowactor.workflow import call_sites, foreign_awaits
 from flowactor.workflow.cancellation import Cancelled, CancelStatus
@@ -79,6 +79,10 @@ class Scheduler:
         level: the level of the group at which the run started (``RunStarted``).
         steps: pending steps by key, in the order they were scheduled.
         variables: replicated variables by name (owned by the module ``variables``).
+        patches: the answers of ``patched`` so far.
+        marks: the patches taken in this activation. They do not count towards its limit, so code
+            without them is cut into the same activations.
+        recorded: the commands of this activation, if it is replayed.
         live: this activation happens for the first time, on the owner, so log lines are written.
         disposed: the run is being removed from memory; its code must not act any more.
         forgotten: steps that were called without ``await``.
@@ -105,8 +109,11 @@ class Scheduler:
         "info",
         "level",
         "live",
+        "marks",
         "now_ns",
+        "patches",
         "promises",
+        "recorded",
         "root",
         "steps",
         "task",
@@ -123,6 +130,9 @@ class Scheduler:
         self.variables: dict[str, Any] = {}
         self._random: random.Random | None = None
         self._mail: Mail | None = None
+        self.patches: dict[str, bool] = {}
+        self.marks: tuple[MarkPatch, ...] = ()
+        self.recorded: Sequence[Command] | None = None
         self.root = CancelStatus(None)
         self.task: Task | None = None
         self._turns = 0  # of tasks, in this activation
@@ -156,9 +166,10 @@ class Scheduler:
 
     # -- one activation -------------------------------------------------------------------------
 
-    def begin(self, now_ns: int) -> None:
+    def begin(self, now_ns: int, recorded: Sequence[Command] | None = None) -> None:
         """Start an activation with an empty list of commands."""
         self.now_ns = now_ns
+        self.marks, self.recorded = (), recorded
         self.commands = []
         self._command_bytes = 0
         self._turns, self._pause_at = 0, SLICE_TURNS_MAX

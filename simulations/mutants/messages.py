@@ -44,14 +44,14 @@ def courier_never_tries_again(original: Original, courier: Courier) -> None:
 
 
 @mutant(Outbox.serve, rule="message_once_and_in_order", workload=SEVERAL_GROUPS)
-def moved_outbox_is_not_read(original: Original, outbox: Outbox, *args: Any) -> None:
+def moved_outbox_is_not_read(original: Original, outbox: Outbox, slots: Any, clock_ns: int) -> None:
     """Messages that have moved with the slot of their sender are never delivered."""
 
 
 @mutant(slot_rows.copies, rule="message_once_and_in_order", test=WALK)
-def lanes_stay_behind(original: Original, *args: Any) -> Any:
+def lanes_stay_behind(original: Original, rows: Any, slots: Any, after: Any) -> Any:
     """The next group of a slot handles again what the last one has handled."""
-    return ((place, row) for place, row in original(*args) if row.table != "lanes")
+    return ((place, row) for place, row in original(rows, slots, after) if row.table != "lanes")
 
 
 @mutant(Outbox.freeze, rule="message_once_and_in_order", test=WALK)
@@ -79,5 +79,5 @@ def policy_hits_a_stranger(original: Original, outbox: Outbox, run: Any, send: S
 
 
 @mutant(Relations.set_parent, rule="children_end_by_policy", workload=ONE_GROUP)
-def parent_is_never_told(original: Original, relations: Relations, *args: Any) -> None:
+def parent_is_never_told(original: Original, relations: Relations, run: Any, parent: Any) -> None:
     """A parent waits for ever for a child that has ended."""

@@ -4,8 +4,9 @@ from collections import Counter
 from contextlib import asynccontextmanager
 
 import pytest
+import trio
 
-from flowactor.placement.operations import CreateGroup
+from flowactor.placement.operations import ChangeSettings, CreateGroup
 from tests.cluster.conftest import _fresh_world, tmp_path
 from tests.cluster.harness import cluster
 from tests.messages.family import APP
@@ -13,9 +14,14 @@ from tests.messages.family import APP
 __all__ = ["_fresh_world", "tmp_path"]
 
 
-async def add_group(c, *members):
-    """Create a second group. Returns once it has half of the slots."""
-    await c.client(1).manage(CreateGroup(members or tuple(c.running)))
+async def add_group(c, *, apart=False):
+    """Create a second group, if ``apart`` on node 3 and two new ones. Returns once it has half
+    of the slots.
+    """
+    await c.client(1).manage(ChangeSettings((("automatic", 0), ("slots_per_move", 128))))
+    members = (3, await c.join(APP), await c.join(APP)) if apart else tuple(c.running)
+    await trio.sleep(apart)
+    await c.client(1).manage(CreateGroup(members))
     steward = c.node(1).steward
     await c.until(lambda: Counter(steward.topology.slots)[2] == 512 and not steward.topology.moves)
 

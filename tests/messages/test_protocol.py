@@ -186,6 +186,7 @@ def answers(group):
 
 @pytest.mark.parametrize("reads", [True, False])
 def test_a_lane_waits_a_minute_for_room_in_an_inbox(reads):
+    """Then the signal is refused, and the cancellation behind it arrives."""
     walk = Walk()
     here, there = walk.groups
     signal = SignalRun("b", "", "note", b"")
@@ -207,6 +208,7 @@ def test_a_lane_waits_a_minute_for_room_in_an_inbox(reads):
 
 
 def test_large_messages_are_delivered_a_few_at_a_time():
+    """No operation grows beyond what a frame can carry."""
     walk = Walk()
     for _ in range(5):
         walk.send(walk.groups[0], "a", "b", SendSignal("note", bytes(300_000)))

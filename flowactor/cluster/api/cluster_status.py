@@ -157,6 +157,7 @@ def _with_topology(view: NodeView, topology: Topology, roles: Mapping[NodeId, st
 
 def _group_view(group: GroupActor[Any]) -> GroupView:
     status = group.progress()
+    outbox = group.machine.outbox if isinstance(group.machine, Machine) else None
     return GroupView(
         group.group,
         status.role.value,
@@ -173,6 +174,8 @@ def _group_view(group: GroupActor[Any]) -> GroupView:
         len(group.machine.runs) if isinstance(group.machine, Machine) else 0,
         tuple((node, state.owned) for node, state in _members_of(group) if state.owned),
         by_leader=status.role is Role.LEADER,
+        undelivered=outbox.unanswered if outbox else 0,
+        waited_ms=outbox.waited_ns(group.clock.now_ns()) // 1_000_000 if outbox else 0,
     )
 
 

@@ -19,6 +19,7 @@ from flowactor.cluster.protocol.calls import (
     SettlePromiseJson,
     UpdateRunJson,
 )
+from flowactor.cluster.protocol.family import FamilyView
 from flowactor.cluster.protocol.inspection import Hosts, Inspection, RunLogs
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
@@ -440,6 +441,7 @@ class RunView:
     diverged: str = ""
     large: tuple[tuple[str, int], ...] = ()
     calls: CallsView = since(4, default=CallsView())  # noqa: RUF009  # a field
+    family: FamilyView = since(4, default=FamilyView())  # noqa: RUF009  # a field
 
 
 @record(234)

@@ -12,6 +12,7 @@ from typing import Any, Final
 import attrs
 
 from flowactor.cluster.protocol.calls import CallsView
+from flowactor.cluster.protocol.family import FamilyView
 from flowactor.cluster.protocol.requests import (
     Answer,
     Body,
@@ -30,6 +31,7 @@ from flowactor.cluster.protocol.requests import (
     VariableView,
 )
 from flowactor.cluster.protocol.selection import Criteria, ListPlace
+from flowactor.cluster.protocol.views import ClusterView
 from flowactor.codec.payloads import at_level
 from flowactor.codec.records import encode
 from flowactor.errors import (
@@ -236,7 +238,10 @@ def readable_at(level: int, serve: Serve) -> Serve:
     async def serve_readable(request: Request) -> Answer:
         answer = await serve(request)
         if isinstance(answer, RunView):
-            answer = attrs.evolve(answer, calls=CallsView())
+            answer = attrs.evolve(answer, calls=CallsView(), family=FamilyView())
+        elif isinstance(answer, ClusterView):
+            groups = (attrs.evolve(each, undelivered=0, waited_ms=0) for each in answer.groups)
+            answer = attrs.evolve(answer, groups=tuple(groups))
         return at_level(answer, level) if isinstance(answer, _WITH_PAYLOADS) else answer
 
     return serve_readable

@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from flowactor.codec.records import record
+from flowactor.codec.records import record, since
 from flowactor.identity import GroupId, NodeId
 
 __all__ = [
@@ -59,6 +59,8 @@ class GroupView:
         runs: the number of open runs.
         owned: how many of them each node owns, if any.
         by_leader: whether the view comes from the leader.
+        undelivered, waited_ms: the messages that its runs have sent and that have no answer, and
+            how long the oldest has waited.
 
     A view of the whole cluster combines several replicas. Only ``role`` and the indexes are then
     those of the answering node; the rest comes from the best informed replica. If the answering
@@ -78,6 +80,8 @@ class GroupView:
     runs: int = 0
     owned: tuple[tuple[NodeId, int], ...] = ()
     by_leader: bool = False
+    undelivered: int = since(4, default=0)
+    waited_ms: int = since(4, default=0)
 
 
 @record(245)

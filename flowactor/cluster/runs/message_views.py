@@ -1,13 +1,44 @@
 """Messages and children, as clients see them."""
 
-from flowactor.identity import StepKey
+from operator import attrgetter
+from typing import Final
+
+from flowactor.cluster.protocol.family import ChildView, FamilyView, MessageView
+from flowactor.codec import records
+from flowactor.identity import StepKey, slot_of
+from flowactor.limits import CHILDREN_SHOWN_MAX
+from flowactor.machine import RunSummary
 from flowactor.machine.commands import Send
 from flowactor.machine.events import MessageAnswered, ReplyReceived
 from flowactor.machine.message_kinds import StartChild, describe_message, payload_of
+from flowactor.machine.messages.outbox import Outbox
 from flowactor.machine.replies import Rejected
 from flowactor.workflow import summary
 
-__all__ = ["message_fact"]
+__all__ = ["family_view", "message_fact"]
+
+
+_MESSAGES_MAX: Final = 20
+
+
+def family_view(outbox: Outbox, run: RunSummary) -> FamilyView:
+    """The family of an open or closed run."""
+    key, relations = (slot_of(run.workflow_id), run.run_id), outbox.relations
+    related = relations.of(key)
+    parent = "" if related.parent is None else records.decode(related.parent).workflow_id
+    if not related.sent:
+        return FamilyView(parent)
+    pending = set(relations.children(key)[:CHILDREN_SHOWN_MAX])
+    children = tuple(
+        ChildView(child.workflow_id, child.run_id, child.policy, child in pending)
+        for child in sorted([*pending, *relations.past_children(key)], key=attrgetter("number"))
+    )
+    waiting = sorted(row[1:] for row in outbox.undelivered() if row[0].run_id == run.run_id)
+    messages = tuple(
+        MessageView(send.target, describe_message(send.message), since_ns)
+        for _, send, since_ns in waiting[:_MESSAGES_MAX]
+    )
+    return FamilyView(parent, children, related.started, messages, len(waiting))
 
 
 def message_fact(fact: Send | MessageAnswered | ReplyReceived) -> tuple[str, str, bytes]:

@@ -31,6 +31,7 @@ from flowactor.cluster.protocol.requests import (
 from flowactor.cluster.protocol.selection import Criteria, SelectRuns
 from flowactor.cluster.runs.call_views import calls_view
 from flowactor.cluster.runs.listing import check_selection, select_runs
+from flowactor.cluster.runs.message_views import family_view
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.views import (
     HistoryRow,
@@ -94,7 +95,11 @@ class RunQueries:
         """Return the view of a run, with its pending steps and timers."""
         live = self._group.machine.runs.get(summary.run_id)
         view = run_view(summary, live, self._run_actors.diverged(summary.run_id))
-        return evolve(view, calls=calls_view(self._group.machine, summary))
+        return evolve(
+            view,
+            calls=calls_view(self._group.machine, summary),
+            family=family_view(self._group.machine.outbox, summary),
+        )
 
     def run_variable(self, summary: RunSummary, name: str) -> PayloadAnswer:
         """Return the committed value of a run's variable, also after the run is closed.

@@ -228,6 +228,8 @@ def _command(command: commands.Command) -> _Fact:
             return "step_scheduled", describe_key(command.step), command.arguments
         case commands.Send():
             return message_fact(command)
+        case commands.MarkPatch():
+            return "patched", command.name, b""
         case commands.CancelStep():
             return "step_cancelled", describe_key(command.step), b""
         case commands.ArmTimer():

@@ -137,6 +137,10 @@ class Outbox:
                     if send is not None:
                         yield lane, number, send, since_ns
 
+    def waited_ns(self, now_ns: int) -> int:
+        """How long the oldest message without an answer has waited."""
+        return max([0, *(now_ns - since_ns for *_, since_ns in self.undelivered())])
+
     def put(self, lane: Lane, number: int, send: Send | None, since_ns: int) -> None:
         """Write a row. With ``send`` None, note that it has its answer."""
         data = None if send is None else records.encode(send)

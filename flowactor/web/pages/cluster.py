@@ -1,8 +1,11 @@
 """The cluster: nodes with their clocks and disks, groups, and moves of slots."""
 
+from itertools import chain
+
 from starlette.responses import Response
 
-from flowactor.views.group_health import health_of_groups, is_silent, warnings
+from flowactor.limits import DELIVER_SECONDS
+from flowactor.views.group_health import health_of_groups, is_silent, undelivered, warnings
 from flowactor.web.visit import Visit
 
 __all__ = ["show"]
@@ -18,6 +21,6 @@ async def show(visit: Visit) -> Response:
         hosts={host.node: host for host in await visit.client.cluster.hosts()},
         nodes=[(node, is_silent(node)) for node in view.nodes],
         groups=[(group, health[group.group]) for group in view.groups if group.group in health],
-        warnings=list(warnings(view)),
+        warnings=list(chain(warnings(view), undelivered(view, DELIVER_SECONDS))),
         placements={placement.group: placement for placement in view.placements},
     )

@@ -1,0 +1,52 @@
+"""Reads the tree of a run's children. Each may be in another group."""
+
+from typing import Final
+
+import anyio
+
+from flowactor.client.client import Client
+from flowactor.cluster.protocol.family import ChildView
+from flowactor.cluster.protocol.requests import RunView
+from flowactor.errors import FlowactorError, NotFound
+from flowactor.views.family import Branch
+
+__all__ = ["read_tree"]
+
+_RUNS_MAX: Final = 50
+_GENERATION_SECONDS: Final = 2.0
+"""A group without a quorum must not hide the rest: the reader may be looking for it."""
+
+
+async def read_tree(client: Client, run: RunView) -> list[Branch]:
+    """The children of a run and theirs, nearest first, up to ``_RUNS_MAX``."""
+    tree: list[Branch] = []
+    parents, room = [(run, tree)], _RUNS_MAX
+    while parents and run.family.children:
+        generation: list[Branch] = []
+        for parent, branches in parents:
+            branches.extend(map(Branch, _chosen(parent.family.children, room)))
+            generation += branches
+            room -= len(branches)
+        with anyio.move_on_after(_GENERATION_SECONDS):
+            async with anyio.create_task_group() as tasks:
+                for branch in generation:
+                    tasks.start_soon(_describe, client, branch)
+        parents = [(each.run, each.children) for each in generation if each.run is not None]
+    return tree
+
+
+def _chosen(children: tuple[ChildView, ...], count: int) -> list[ChildView]:
+    """Those that are pending, then the latest; in their order."""
+    past = [child for child in reversed(children) if not child.pending]
+    best = {*[*(child for child in children if child.pending), *past][:count]}
+    return [child for child in children if child in best]
+
+
+async def _describe(client: Client, branch: Branch) -> None:
+    try:
+        branch.run = await client.get_handle(
+            branch.child.workflow_id, branch.child.run_id
+        ).describe()
+        branch.status = branch.run.status.value
+    except FlowactorError as error:
+        branch.status = "not_started" if isinstance(error, NotFound) else "unknown"

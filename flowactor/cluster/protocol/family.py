@@ -1,0 +1,47 @@
+"""The parent, the children and the undelivered messages of a run, as clients see them."""
+
+from attrs import frozen
+
+from flowactor.codec.records import record
+
+__all__ = ["ChildView", "FamilyView", "MessageView"]
+
+
+@record(530)
+@frozen
+class ChildView:
+    """A child. It is ``pending`` until its parent has its outcome, or has ended itself."""
+
+    workflow_id: str
+    run_id: str
+    on_parent_close: str
+    pending: bool
+
+
+@record(531)
+@frozen
+class MessageView:
+    """A message that has not reached its target, as far as its sender knows."""
+
+    target: str
+    message: str
+    since_ns: int
+
+
+@record(532)
+@frozen
+class FamilyView:
+    """What a run has to do with other runs.
+
+    Attributes:
+        parent: the workflow id of the run that started it, if any.
+        children: in the order of their starts. Of many, the pending ones and the latest.
+        children_total: how many starts it has asked for.
+        messages: the oldest of its ``undelivered`` messages.
+    """
+
+    parent: str = ""
+    children: tuple[ChildView, ...] = ()
+    children_total: int = 0
+    messages: tuple[MessageView, ...] = ()
+    undelivered: int = 0

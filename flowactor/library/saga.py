@@ -1,0 +1,118 @@
+"""Sagas: steps that are undone, last first, if their block does not succeed."""
+
+import inspect
+from collections.abc import Awaitable, Callable
+from types import TracebackType
+from typing import Any, Final, Self, TypeVar, TypeVarTuple
+
+from flowactor.errors import InvalidInput, WorkflowMisuse
+from flowactor.workflow import Cancelled, CancelScope, checkpoint, logger, sleep
+
+__all__ = ["Saga", "saga"]
+
+R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
+
+_PAUSE_SECONDS_MIN: Final = 1.0
+_PAUSE_SECONDS_MAX: Final = 600.0
+"""Open runs have timers of these lengths in their histories, so they must not change."""
+
+
+class Saga:
+    """What has to be undone. It is ordinary state of the workflow, so a replay restores it."""
+
+    def __init__(self) -> None:
+        self._undo: Final[list[tuple[Callable[..., Awaitable[object]], tuple[Any, ...]]]] = []
+        self._is_open = False
+
+    async def step(
+        self,
+        function: Callable[[*Ts], Awaitable[R]],
+        /,
+        *args: *Ts,
+        undo: Callable[[*Ts], Awaitable[object]],
+    ) -> R:
+        """Register ``undo(*args)``, then await ``function(*args)``. A step that fails may have had
+        its effect, so it is undone too: ``undo`` must bear that nothing was done.
+        """
+        await checkpoint()  # a cancelled block begins nothing, so there is nothing to undo
+        self.on_failure(undo, *args)
+        return await function(*args)
+
+    def on_failure(self, undo: Callable[[*Ts], Awaitable[object]], /, *args: *Ts) -> None:
+        """Only register ``undo(*args)``, for example with the result of a step.
+
+        Raises:
+            WorkflowMisuse: the block is not open, or ``undo`` cannot be awaited with ``args``.
+        """
+        if not self._is_open:
+            raise WorkflowMisuse("a saga works only inside: async with fa.saga() as saga")
+        _check(undo, args)
+        self._undo.append((undo, args))
+
+    async def __aenter__(self) -> Self:
+        await checkpoint()
+        self._is_open = True
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self._is_open = False
+        registered, self._undo[:] = self._undo[::-1], []
+        # Anything else ends this copy of the code, for example when the run leaves memory.
+        if not isinstance(error, Exception | Cancelled | BaseExceptionGroup):
+            return
+        mistakes: list[Exception] = []
+        with CancelScope(shield=True):
+            for undo, args in registered:
+                try:
+                    await _until_done(undo, args)
+                except (InvalidInput, WorkflowMisuse) as mistake:
+                    mistakes.append(mistake)
+        if mistakes:
+            raise mistakes[0]
+
+
+def saga() -> Saga:
+    """For ``async with``. If the block raises or is cancelled, its steps are undone, last first,
+    each until that succeeds. Then the error goes on.
+    """
+    return Saga()
+
+
+def _name_of(undo: object) -> str:
+    return getattr(undo, "__name__", type(undo).__name__)
+
+
+def _check(undo: Callable[..., object], args: tuple[Any, ...]) -> None:
+    """A mistake must show in every run, not only on the day when something fails."""
+    name = _name_of(undo)
+    if not callable(undo):
+        raise WorkflowMisuse(f"undo is {name}: pass the step itself, without calling it")
+    is_plain = inspect.isroutine(undo) and not inspect.iscoroutinefunction(inspect.unwrap(undo))
+    if is_plain and name != "<lambda>":
+        raise WorkflowMisuse(f"undo {name} cannot be awaited: decorate it with @fa.step")
+    try:
+        inspect.signature(undo).bind(*args)
+    except TypeError:
+        raise WorkflowMisuse(f"undo {name} must take the {len(args)} arguments it gets") from None
+
+
+async def _until_done(undo: Callable[..., Awaitable[object]], args: tuple[Any, ...]) -> None:
+    """Goes on where the retry policy of a step gives up. A wrong call is not repeated."""
+    seconds = _PAUSE_SECONDS_MIN
+    while True:
+        try:
+            await undo(*args)
+        except (InvalidInput, WorkflowMisuse):
+            raise
+        except Exception as error:  # noqa: BLE001  # whatever it is, the effect must not stay
+            logger.warning("undo %s failed, next try in %g s: %r", _name_of(undo), seconds, error)
+        else:
+            return
+        await sleep(seconds)
+        seconds = min(2 * seconds, _PAUSE_SECONDS_MAX)
