@@ -103,7 +103,7 @@ def main() -> None:
         for role in (Role.NODE, Role.OPERATOR):
             authority.issue(folder / role.value, Account("it", role), days=99, now_ns=now_ns)
         with members(__file__, 3) as plain, members(__file__, 3, [f"{name}/node"]) as secure:
-            rows = trio.run(measure, plain, secure, folder / "operator", 4 if chosen.quick else 24)
+            rows = trio.run(measure, plain, secure, folder / "operator", 4 if chosen.quick else 16)
     report("3 nodes and a client, without and with TLS", "at once", rows, chosen, "x plain")
 
 

@@ -112,7 +112,7 @@ def test_each_kind_of_client_passes_its_trace_on(spans, tmp_path, loop):
 
 
 async def test_a_trace_outlives_owners_restarts_and_moves(spans, tmp_path, autojump_clock):
-    """No replay of a history, and no log that is applied again, repeats a span."""
+    """No replay of a history repeats a span."""
     headers = {"traceparent": f"00-{'ab' * 16}-{'cd' * 8}-01", "tracestate": "vendor=x"}
     async with cluster(tmp_path, APP, 3) as group:
         with web(TraceContextTextMapPropagator().extract(headers)):
@@ -130,20 +130,25 @@ async def test_a_trace_outlives_owners_restarts_and_moves(spans, tmp_path, autoj
             run = group.client(owner % 3 + 1).get_handle("order")
             await run.signal(Order.packed)
             await run.result()
-        await group.until(
-            lambda: not any(group.node(n).groups[target].machine.runs for n in group.running)
-        )
-        group.kill(*group.running)
-        await group.dead(1, 2, 3)
-        await group.start()
-        await group.client(1).get_handle("order").result()
-        await trio.sleep(5)
+        await trio.sleep(1)
     [caller], [whole], [last] = map(spans.named, ("web", "run Order", "step ship"))
     caller._parent = None  # another service has that span
     assert spans.paths() == ORDER
     assert whole.end_time - whole.start_time > 6e9
     assert last.attributes["flowactor.node"] != owner
     assert (last.context.trace_id, last.context.trace_state["vendor"]) == (int("ab" * 16, 16), "x")
+
+
+async def test_a_log_that_is_applied_again_makes_no_spans(spans, tmp_path, autojump_clock):
+    """Here the node rebuilds its whole state from it."""
+    async with cluster(tmp_path, APP, 1) as group:
+        with web():
+            run = await order(group.client(1))
+        await group.stop()
+        (group.members[1].data / "state-1.db").unlink()
+        await group.start()
+        await group.client(1).get_handle(run.id).result()
+    assert spans.paths() == ORDER
 
 
 async def test_failures_are_marked(spans, tmp_path, autojump_clock):

@@ -28,6 +28,9 @@ from flowactor.security import Account, Role
 
 __all__ = ["Access"]
 
+_TYPED: Final = {"StartJson": "StartRun", "SignalJson": "SignalRun"}
+"""A request has one name in the audit log, whether its arguments are JSON or not."""
+
 
 class Access:
     """A channel for the requests of one account. In front of a node it is what its clients get; a
@@ -89,7 +92,7 @@ def _name_of(kind: str) -> str:
     """What the request does, for people: ``signal run``."""
     if kind == OpenSession.__name__:
         return "changing anything"
-    name = kind.removesuffix("Json")
+    name = _TYPED.get(kind) or kind.removesuffix("Json")
     return "".join(f" {letter.lower()}" if letter.isupper() else letter for letter in name).strip()
 
 
