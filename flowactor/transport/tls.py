@@ -6,7 +6,7 @@ of a connection tells which it is.
 """
 
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -43,6 +43,8 @@ class TlsStream(trio.abc.Stream):
     Attributes:
         certificate: that of the other side, after the handshake.
         alert: the reason why the other side refused this side's certificate, if it did.
+        wire: the stream that carries the records.
+        read_wire: receives from it. May be replaced by a faster way.
     """
 
     certificate: Certificate
@@ -58,7 +60,8 @@ class TlsStream(trio.abc.Stream):
     ) -> None:
         self.alert = ""
         self._has_ended = False
-        self._stream: Final = stream
+        self.wire: Final = stream
+        self.read_wire: Callable[[int], Awaitable[bytes | bytearray]] = stream.receive_some
         self._incoming: Final = ssl.MemoryBIO()
         self._outgoing: Final = ssl.MemoryBIO()
         self._is_over: Final = is_over
@@ -80,16 +83,24 @@ class TlsStream(trio.abc.Stream):
                 is_done = False
             finally:
                 if written := self._outgoing.read():  # also the alert of a refusal
-                    await self._stream.send_all(written)
+                    await self.wire.send_all(written)
             if is_done:
                 return
-            data = await self._stream.receive_some(RECEIVE_BYTES_MIN)
+            data = await self.wire.receive_some(RECEIVE_BYTES_MIN)
             if not data:
                 raise trio.BrokenResourceError("it hung up during the TLS handshake")
             self._incoming.write(data)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """See ``trio.abc.SendStream``."""
+        await self.wire.send_all(self.encrypt(data))
+
+    def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
+        """Return the records of ``data``. They must be sent on ``wire`` before any later ones.
+
+        Raises:
+            trio.BrokenResourceError: the other side is no longer trusted, or has sent an alert.
+        """
         left = memoryview(data)
         self._check_trust()
         try:
@@ -97,13 +108,13 @@ class TlsStream(trio.abc.Stream):
                 left = left[self.tls.write(left) :]
         except ssl.SSLError as error:
             raise trio.BrokenResourceError(_reason(error)) from error
-        await self._stream.send_all(self._outgoing.read())
+        return self._outgoing.read()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """See ``trio.abc.ReceiveStream``."""
         size = max_bytes or RECEIVE_BYTES_MAX
         while not (data := self._decrypt(size)) and not self._has_ended:
-            received = await self._stream.receive_some(size)
+            received = await self.read_wire(size)
             if not received:
                 return b""
             self._check_trust()
@@ -134,11 +145,11 @@ class TlsStream(trio.abc.Stream):
 
     async def wait_send_all_might_not_block(self) -> None:
         """See ``trio.abc.SendStream``."""
-        await self._stream.wait_send_all_might_not_block()
+        await self.wire.wait_send_all_might_not_block()
 
     async def aclose(self) -> None:
         """Close the stream. WebSockets have an end of their own, so TLS says nothing more."""
-        await self._stream.aclose()
+        await self.wire.aclose()
 
 
 class FirstBytes(trio.abc.Stream):

@@ -68,11 +68,15 @@ class WebSocketConnection:
     def __init__(
         self, stream: trio.abc.Stream, leftover: bytes, remote: str, *, is_client: bool
     ) -> None:
-        certificate = stream.certificate if isinstance(stream, TlsStream) else None
-        self.account: Final = None if certificate is None else certificate.account
-        self._stream: Final = stream
-        self._bare: Final = BareSocket(stream) if type(stream) is trio.SocketStream else None
-        self._unsent = b""  # the rest of a frame from ``send_now``
+        tls = stream if isinstance(stream, TlsStream) else None
+        wire = stream if tls is None else tls.wire
+        self.account: Final = None if tls is None else tls.certificate.account
+        self._tls: Final = tls
+        self._stream: Final = wire
+        self._bare: Final = BareSocket(wire) if type(wire) is trio.SocketStream else None
+        if tls is not None and self._bare is not None:
+            tls.read_wire = self._bare.receive_some
+        self._unsent = b""  # the rest of a frame from ``send_now``, as it goes on the wire
         self._remote: Final = remote
         self._masked: Final = is_client
         self._reader: Final = FrameReader(masked=not is_client, payload_bytes_max=FRAME_BYTES_MAX)
@@ -122,8 +126,14 @@ class WebSocketConnection:
 
     def send_now(self, frame: bytes) -> bool:
         """See ``link.SendsAtOnce``."""
-        assert self._bare is not None, "only plain TCP can send at once"
+        assert self._bare is not None, "only TCP can send at once"
         data = framing.binary(frame, masked=self._masked)
+        if self._tls is not None:
+            try:
+                data = self._tls.encrypt(data)
+            except trio.BrokenResourceError as error:
+                self._end_sending(str(error))
+                return False  # the next ``send`` reports it
         self._unsent = data[self._bare.send_some(data) :]
         return not self._unsent
 
@@ -208,7 +218,7 @@ class WebSocketConnection:
         assert not self._reading, "two tasks receive on one connection"
         self._reading = True
         try:
-            data = await (self._bare or self._stream).receive_some(self._read_bytes)
+            data = await (self._tls or self._bare or self._stream).receive_some(self._read_bytes)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             data = b""
         finally:
@@ -236,8 +246,10 @@ class WebSocketConnection:
             raise self._gone(self._send_end)
         self._writing = True
         complete = False
-        data, self._unsent = self._unsent + data, b""
         try:
+            if self._tls is not None:
+                data = self._tls.encrypt(data)
+            data, self._unsent = self._unsent + data, b""
             await self._stream.send_all(data)
             complete = True
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:

@@ -18,6 +18,7 @@ from flowactor.placement.operations import AdmitNode
 from flowactor.security import Account, Role, Tokens, new_token
 from flowactor.security.authority import Authority
 from flowactor.transport import PEER, Hello, WebSocketTransport, dial_and_greet, open_tls
+from flowactor.transport.websocket import WebSocketConnection
 
 ACCOUNTS = [
     Account("n1", Role.NODE),
@@ -296,9 +297,34 @@ async def test_an_admin_cannot_relay_or_admit(node, certs):
             await admin.manage(AdmitNode("disk", node.address, 1))
 
 
-async def shake_hands(server, peer):
+async def test_encrypted_frames_leave_without_a_task(certs, tmp_path):
+    """In order, also if the socket takes only a part of a record; and none after a revocation."""
+    server, peer = open_tls(shutil.copytree(certs / "n1", tmp_path / "n1")), open_tls(certs / "n2")
+    near, far = trio.socket.socketpair()
+    near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+    with near, far, trio.fail_after(30):
+        ours, theirs = await shake_hands(server, peer, map(trio.SocketStream, (near, far)))
+        sender = WebSocketConnection(ours, b"", "far", is_client=False)
+        receiver = WebSocketConnection(theirs, b"", "near", is_client=True)
+        assert sender.can_send_now
+        assert sender.send_now(b"secret")
+        assert b"secret" not in await far.recv(1000, socket.MSG_PEEK)
+        assert not sender.send_now(bytes(200_000))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(sender.send, b"last")
+            for frame in (b"secret", bytes(200_000), b"last"):
+                assert await receiver.receive() == frame
+        (tmp_path / "n1/revoked").write_text(peer.credentials.own.serial)
+        server.credentials.refresh()
+        assert not sender.send_now(b"secret")
+        with pytest.raises(fa.Unavailable, match="no longer valid"):
+            await sender.send(b"")
+        assert not far.is_readable()
+
+
+async def shake_hands(server, peer, streams=None):
     """The server's end and the client's end of an encrypted connection."""
-    ours, theirs = memory_stream_pair()
+    ours, theirs = streams or memory_stream_pair()
     ends = []
 
     async def offer():
