@@ -5,7 +5,7 @@ composition root passes these objects in. ``system.py`` in each layer implements
 ``flowactor.simulation`` for simulated runs.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Protocol, TypeVar
 
 __all__ = [
@@ -19,6 +19,7 @@ __all__ = [
     "Table",
     "Transport",
     "Worker",
+    "merged_page",
 ]
 
 import attrs
@@ -217,3 +218,33 @@ class RowReader(Protocol):
         """Return all rows (key columns, then value columns) whose key starts with ``prefix``, in
         key order.
         """
+
+    def page(
+        self, table: str, prefix: Sequence[Any], start: Any, limit: int
+    ) -> list[tuple[Any, ...]]:
+        """Like ``scan``, but return the first ``limit`` rows whose key column after ``prefix`` is
+        ``start`` or higher.
+        """
+
+
+def merged_page(
+    older: Callable[[int], list[tuple[Any, ...]]],
+    newer: Iterable[tuple[tuple[Any, ...], tuple[Any, ...] | None]],
+    lowest: tuple[Any, ...],
+    limit: int,
+) -> list[tuple[Any, ...]]:
+    """``RowReader.page`` of rows in two layers.
+
+    Args:
+        older: returns the page of the lower layer, with the given limit.
+        newer: keys and values of all rows that take precedence; None for a deleted row.
+        lowest: ``prefix`` and ``start``.
+        limit: the number of rows.
+    """
+    prefix, width = lowest[:-1], len(lowest) - 1
+    changed = {key: values for key, values in newer if key >= lowest and key[:width] == prefix}
+    if not changed:
+        return older(limit)
+    cut, deleted = len(next(iter(changed))), list(changed.values()).count(None)
+    merged = {row[:cut]: row[cut:] for row in older(limit + deleted)} | changed
+    return [(*key, *values) for key, values in sorted(merged.items()) if values is not None][:limit]

@@ -1,10 +1,11 @@
 """The rows of a group after the last apply, including those that the store does not have yet."""
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any
 
 from flowactor.machine.tables import TABLES
-from flowactor.ports import RowReader, RowWrite
+from flowactor.ports import RowReader, RowWrite, merged_page
 
 __all__ = ["RowOverlay"]
 
@@ -56,3 +57,11 @@ class RowOverlay:
         }
         merged.update((write.key, write.values) for write in newer)
         return [(*key, *values) for key, values in sorted(merged.items()) if values is not None]
+
+    def page(
+        self, table: str, prefix: Sequence[Any], start: Any, limit: int
+    ) -> list[tuple[Any, ...]]:
+        """See ``ports.RowReader``."""
+        newer = ((key, write.values) for key, write in self._waiting.get(table, {}).items())
+        older = partial(self._rows.page, table, prefix, start)
+        return merged_page(older, newer, (*prefix, start), limit)

@@ -22,7 +22,7 @@ from flowactor.errors import (
     WorldError,
 )
 from flowactor.identity import GroupId
-from flowactor.ports import Disk, RowWrite, Table, Worker
+from flowactor.ports import Disk, RowWrite, Table, Worker, merged_page
 from flowactor.storage.background_jobs import Slices, ask
 from flowactor.storage.background_reads import Select, read_consistently
 from flowactor.storage.faults import KEEP, translated
@@ -168,6 +168,12 @@ class StateStore:
         }
         merged.update(newer)
         return [(*key, *values) for key, values in sorted(merged.items()) if values is not None]
+
+    def page(self, table: str, prefix: Sequence[Any], start: Any, limit: int) -> list[_Row]:
+        """See ``ports.RowReader``."""
+        sql, lowest = self._sql[table].page(len(prefix)), (*prefix, start)
+        newer = chain(self._flushing[table].items(), self._waiting[table].items())
+        return merged_page(lambda most: self.select(sql, (*lowest, most)), newer, lowest, limit)
 
     def select(self, sql: str, parameters: Sequence[Any] = ()) -> list[_Row]:
         """Run a SELECT on the flushed rows. They are the state at ``applied_index`` or slightly

@@ -37,6 +37,12 @@ class TableSql:
         """Selects the rows with given values in the first ``width`` key columns, in key order."""
         return self._scans[width]
 
+    def page(self, width: int) -> str:
+        """Like ``scan``, with the lowest value of the next key column and a limit."""
+        equal = "".join(f"{column} = ? AND " for column in self._keys[:width])
+        where, order = f"{equal}{self._keys[width]} >= ?", ", ".join(self._keys)
+        return f"SELECT * FROM {self._table} WHERE {where} ORDER BY {order} LIMIT ?"
+
     def put(self, rows: int) -> str:
         """Inserts or replaces this many rows."""
         return f"INSERT OR REPLACE INTO {self._table} VALUES {', '.join([self._row] * rows)}"

@@ -15,6 +15,11 @@ class Rows:
     def get(self, table: str, key: Sequence[Any]) -> tuple[Any, ...] | None:
         return self.tables.get(table, {}).get(tuple(key))
 
+    def page(
+        self, table: str, prefix: Sequence[Any], start: Any, limit: int
+    ) -> list[tuple[Any, ...]]:
+        return [row for row in self.scan(table, prefix) if row[len(prefix)] >= start][:limit]
+
     def scan(self, table: str, prefix: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
         rows = sorted(self.tables.get(table, {}).items(), key=lambda row: row[0])
         return [key + values for key, values in rows if key[: len(prefix)] == tuple(prefix)]

@@ -489,6 +489,12 @@ class NodeProcess:
         """See ``RowReader``."""
         return self._state.get(table, key)
 
+    def page(
+        self, table: str, prefix: Sequence[Any], start: Any, limit: int
+    ) -> list[tuple[Any, ...]]:
+        """See ``RowReader``."""
+        return self._state.page(table, prefix, start, limit)
+
     def scan(self, table: str, prefix: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
         """See ``RowReader``."""
         return self._state.scan(table, prefix)

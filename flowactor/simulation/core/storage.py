@@ -248,6 +248,12 @@ class CoreState:
                 return found[full_key]
         return None
 
+    def page(
+        self, table: str, prefix: Sequence[Any], start: Any, limit: int
+    ) -> list[tuple[Any, ...]]:
+        """See ``RowReader``."""
+        return [row for row in self.scan(table, prefix) if row[len(prefix)] >= start][:limit]
+
     def scan(self, table: str, prefix: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
         """See ``RowReader``."""
         start = tuple(prefix)
