@@ -8,6 +8,7 @@ minority of machines. ``README.md`` is where to begin.
 import flowactor.startup  # noqa: F401
 from flowactor import flows, sync, web
 from flowactor.client import (
+    ActorHandle,
     Call,
     Client,
     Cluster,
@@ -61,10 +62,13 @@ from flowactor.local import local_cluster
 from flowactor.machine.replies import RunStatus
 from flowactor.node import Node, NodeConfig, World
 from flowactor.workflow import (
+    ActorRef,
     App,
     Cancelled,
     CancelScope,
     Lock,
+    Log,
+    Map,
     Nursery,
     PlainStep,
     Promise,
@@ -74,6 +78,7 @@ from flowactor.workflow import (
     Step,
     StepInfo,
     Variable,
+    actor,
     checkpoint,
     compute,
     deprecate_patch,
@@ -81,6 +86,7 @@ from flowactor.workflow import (
     fail_after,
     fail_at,
     gather,
+    get_actor,
     get_handle,
     logger,
     move_on_after,
@@ -92,6 +98,7 @@ from flowactor.workflow import (
     query,
     race,
     random,
+    remind,
     resources,
     signal,
     sleep,
@@ -110,6 +117,8 @@ from flowactor.workflow import (
 )
 
 __all__ = [
+    "ActorHandle",
+    "ActorRef",
     "AlreadyClosed",
     "AlreadyExists",
     "App",
@@ -132,6 +141,8 @@ __all__ = [
     "GraphWorkflow",
     "InvalidInput",
     "Lock",
+    "Log",
+    "Map",
     "Node",
     "NodeConfig",
     "NodeProgress",
@@ -173,6 +184,7 @@ __all__ = [
     "WorkflowTimedOut",
     "World",
     "WorldError",
+    "actor",
     "call",
     "checkpoint",
     "compute",
@@ -183,6 +195,7 @@ __all__ = [
     "fail_at",
     "flows",
     "gather",
+    "get_actor",
     "get_handle",
     "local_cluster",
     "logger",
@@ -195,6 +208,7 @@ __all__ = [
     "query",
     "race",
     "random",
+    "remind",
     "resources",
     "saga",
     "signal",

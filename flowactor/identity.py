@@ -2,11 +2,12 @@
 
 from functools import lru_cache
 from hashlib import blake2b
-from typing import NewType
+from typing import Final, NewType
 
 from flowactor.limits import SLOTS
 
 __all__ = [
+    "ACTOR_VERSION",
     "ClusterId",
     "GroupId",
     "NodeId",
@@ -15,6 +16,7 @@ __all__ = [
     "Slot",
     "StepKey",
     "TimerKey",
+    "actor_of",
     "describe_key",
     "slot_of",
 ]
@@ -53,3 +55,13 @@ def slot_of(name: str) -> Slot:
     """
     digest = blake2b(name.encode(), digest_size=8).digest()
     return Slot(int.from_bytes(digest, "big") % SLOTS)
+
+
+ACTOR_VERSION: Final = 0
+"""The version of every keyed actor. Those of workflows count from 1."""
+
+
+def actor_of(workflow_id: str) -> tuple[str, str]:
+    """Split the id of a keyed actor, ``Cart/alice``, into type and key."""
+    name, _, key = workflow_id.partition("/")
+    return name, key

@@ -239,6 +239,23 @@ SNAPSHOT_TICK_BYTES_MAX: Final = 16 * 1024 * 1024
 """Snapshot bytes that a group sends in one tick, to all receivers. Beyond 160 MB/s a transfer would
 starve all other traffic.
 """
+ACTOR_IDLE_SECONDS: Final = 60
+"""By default, a keyed actor leaves memory after this long without a message."""
+ACTORS_RESTING_MAX: Final = 2000
+"""Keyed actors that a group keeps in memory while they wait for a message."""
+ACTOR_MESSAGES_MAX: Final = 256
+"""Messages in one activation of a keyed actor. They share a commit, so the first waits for all."""
+ACTOR_HISTORY_ROWS: Final = 100
+"""Rows that the history of a keyed actor keeps for people, at least. At twice as many it is cut."""
+ACTOR_ANSWER_SECONDS: Final = 86_400
+"""How long a keyed actor remembers the id and the answer of an update, at least."""
+ACTOR_PAGE_ROWS: Final = 64
+"""Rows of a keyed actor that are read at once. Most actors need one page."""
+ACTOR_CACHE_BYTES_MAX: Final = 1024 * 1024
+"""Rows that the owner of a keyed actor keeps in memory from one activation to the next."""
+REPLAY_PAGE_ROWS: Final = 1000
+"""History rows that the engine reads at once for a replay: about 2 ms of its time."""
+
 ACTIVATION_COMMANDS_MAX: Final = 1000
 ACTIVATION_BYTES_MAX: Final = 512 * 1024
 """An activation whose commands exceed either limit is recorded before the code goes on. Results

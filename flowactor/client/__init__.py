@@ -7,6 +7,7 @@ error, or outcome unknown. ``channel`` is the interface to a node: the node itse
 process, ``remote`` over the network. ``docs/design/client.md`` describes the design.
 """
 
+from flowactor.client.actor_handle import ActorHandle
 from flowactor.client.channel import Channel
 from flowactor.client.client import Client
 from flowactor.client.cluster import Cluster
@@ -19,6 +20,7 @@ from flowactor.client.typed_calls import Call, call
 from flowactor.client.versions import Versioned
 
 __all__ = [
+    "ActorHandle",
     "Call",
     "Channel",
     "Client",

@@ -6,6 +6,7 @@ from typing import Any, TypeVar, TypeVarTuple, overload
 
 from flowactor.bridge import Home
 from flowactor.client import typed_calls
+from flowactor.client.actor_handle import ActorHandle
 from flowactor.client.channel import Channel
 from flowactor.client.cluster import Cluster
 from flowactor.client.cluster_variable import ClusterVariable
@@ -27,7 +28,7 @@ from flowactor.machine.replies import Done, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
-from flowactor.workflow import Span
+from flowactor.workflow import Span, actor_id
 from flowactor.workflow.scopes import timeout_ns
 
 __all__ = ["Client"]
@@ -216,6 +217,18 @@ class Client:
             moment_ns("started_before", started_before),
         )
         return Selection(self._sender, criteria)
+
+    @overload
+    def get_actor(self, actor: type[T], key: str) -> ActorHandle[T]: ...
+    @overload
+    def get_actor(self, actor: str, key: str) -> ActorHandle[Any]: ...
+    def get_actor(self, actor: Any, key: str) -> ActorHandle[Any]:
+        """The keyed actor of a class, or of the name of a type. Sends no request.
+
+        Raises:
+            InvalidInput: the class is no actor, or the key is no text.
+        """
+        return ActorHandle(self.get_handle(actor_id(actor, key)))
 
     async def list(
         self,

@@ -18,11 +18,13 @@ from flowactor.identity import StepKey, TimerKey, describe_key
 from flowactor.machine.commands import (
     AnswerUpdate,
     ArmTimer,
+    BeginMessage,
     CancelStep,
     CancelTimer,
     Command,
     CompleteRun,
     CreatePromise,
+    EndMessage,
     FailRun,
     MarkPatch,
     RunEndedCancelled,
@@ -39,31 +41,36 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep, RunState, StepState
 from flowactor.machine.traces import child_trace
 
-__all__ = ["ENDS_TOO_EARLY", "apply_advance", "leaves_signals", "level_of"]
+__all__ = ["ENDS_TOO_EARLY", "apply_advance", "commit_advance", "leaves_signals", "level_of"]
 
 ENDS_TOO_EARLY: Final = "it ends the run while unseen signals are waiting"
 
 Terminal = CompleteRun | FailRun | RunEndedCancelled
 
 
-def apply_advance(live: LiveState, advance: Advance, kept: bytes | None) -> None:
+def apply_advance(live: LiveState, advance: Advance, kept: bytes | None) -> int:
     """Apply one activation, or refuse it and change nothing. ``kept`` is the encoded advance, if
-    its bytes were kept.
+    its bytes were kept. Returns the number of its history row, or 0.
     """
     run = live.open.get(advance.run_id)
     if run is None:
         live.refuse(advance.run_id, "Advance", "the run is not open")
-        return
+        return 0
     if stale := _stale(run, advance):
         live.refuse(advance.run_id, "Advance", stale)
-        return
+        return 0
     if leaves_signals(run, advance) and not live.may_leave_signals:
         live.count_refused_end(run, run.refused_ends + 1)
         live.refuse(advance.run_id, "Advance", ENDS_TOO_EARLY)
-        return
+        return 0
     if reason := _unavailable(run, advance) or _impossible(run, advance):
         live.refuse(advance.run_id, "Advance", reason, stale=False)
-        return
+        return 0
+    return commit_advance(live, run, advance, kept)
+
+
+def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes | None) -> int:
+    """Like ``apply_advance``, for an activation that is known to be valid."""
     if advance.now_ns < run.now_ns:
         advance, kept = attrs.evolve(advance, now_ns=run.now_ns), None
     run.now_ns = advance.now_ns
@@ -73,8 +80,10 @@ def apply_advance(live: LiveState, advance: Advance, kept: bytes | None) -> None
     events = tuple([_consume(live, run, item) for item in advance.consumed])
     live.record(run, advance, 1 + len(events) + len(advance.commands), kept)
     live.notices.append(Advanced(run.run_id, run.position, advance, events))
+    row = run.history_length
     for command in advance.commands:
         _perform(live, run, command)
+    return row
 
 
 def leaves_signals(run: RunState, advance: Advance) -> bool:
@@ -180,6 +189,8 @@ def _perform(live: LiveState, run: RunState, command: Command) -> None:
             live.promises.create(run.run_id, command, live.clock_ns)
         case MarkPatch():
             pass
+        case BeginMessage() | EndMessage():
+            live.drop_waits(run)  # ``KeyedActors`` does the rest
         case CompleteRun(result):
             live.close_run(run, RunStatus.COMPLETED, result=result)
         case FailRun(failure):

@@ -8,17 +8,19 @@ from attrs import field, frozen
 
 from flowactor.codec.records import record
 from flowactor.identity import StepKey, TimerKey
-from flowactor.machine.events import Failure
+from flowactor.machine.events import Failure, RunEvent
 from flowactor.machine.message_kinds import Message, Wanted
 
 __all__ = [
     "AnswerUpdate",
     "ArmTimer",
+    "BeginMessage",
     "CancelStep",
     "CancelTimer",
     "Command",
     "CompleteRun",
     "CreatePromise",
+    "EndMessage",
     "FailRun",
     "MarkPatch",
     "RetryRule",
@@ -172,6 +174,40 @@ class RunEndedCancelled:
     site: str = field(default="", eq=False)
 
 
+@record(601)
+@frozen
+class BeginMessage:
+    """A keyed actor begins inbox item ``number``, and does not end it in this activation. All later
+    commands belong to it, so a replay starts here.
+    """
+
+    number: int
+    event: RunEvent
+    site: str = field(default="", eq=False)
+
+
+@record(602)
+@frozen
+class EndMessage:
+    """A keyed actor has handled inbox item ``number``. Its steps and timers are dropped.
+
+    Attributes:
+        name: that of the handler.
+        idle_ns: how long the actor stays in memory without another message.
+        cleared: prefixes of the actor's rows that are deleted first.
+        writes: keys and values of rows; an empty value deletes one.
+        failure: the error of a message that has no caller, or was skipped.
+    """
+
+    number: int
+    name: str
+    idle_ns: int
+    cleared: tuple[bytes, ...] = ()
+    writes: tuple[tuple[bytes, bytes], ...] = ()
+    failure: Failure | None = None
+    site: str = field(default="", eq=False)
+
+
 Command = (
     ScheduleStep
     | CancelStep
@@ -185,4 +221,6 @@ Command = (
     | CompleteRun
     | FailRun
     | RunEndedCancelled
+    | BeginMessage
+    | EndMessage
 )

@@ -14,6 +14,7 @@ __all__ = [
     "MessageAnswered",
     "Outcome",
     "PromiseSettled",
+    "Reminder",
     "ReplyReceived",
     "RunEvent",
     "RunStarted",
@@ -22,6 +23,8 @@ __all__ = [
     "StepEnded",
     "TimerFired",
     "UpdateReceived",
+    "handler_name",
+    "is_actor_message",
 ]
 
 
@@ -134,6 +137,18 @@ class ReplyReceived:
     on_end: str = ""
 
 
+@record(600)
+@frozen
+class Reminder:
+    """A message from a keyed actor to itself. Message number ``set_by`` has set it."""
+
+    name: str
+    key: str
+    arguments: bytes
+    due_ns: int
+    set_by: int
+
+
 RunEvent = (
     MessageAnswered
     | ReplyReceived
@@ -145,4 +160,17 @@ RunEvent = (
     | UpdateReceived
     | PromiseSettled
     | CancelRequested
+    | Reminder
 )
+
+
+def handler_name(event: RunEvent) -> str:
+    """The handler of a keyed actor that the event calls; empty if it is no message."""
+    if isinstance(event, ReplyReceived):
+        return event.on_end
+    return event.name if isinstance(event, UpdateReceived | SignalReceived | Reminder) else ""
+
+
+def is_actor_message(event: RunEvent) -> bool:
+    """True if a keyed actor handles the event in its turn. Others are for its current message."""
+    return bool(handler_name(event))

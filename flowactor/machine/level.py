@@ -25,6 +25,7 @@ __all__ = [
     "ENDLESS_LOOPS_FAIL",
     "EVENTS_REACH_BUSY_CODE",
     "EXACT_VALUES",
+    "KEYED_ACTORS",
     "MESSAGES",
     "MISUSE_IS_EXPLAINED",
     "MOVES_AFTER_A_SPLIT",
@@ -89,6 +90,9 @@ UPDATES: Final = 4
 
 MESSAGES: Final = 4
 """From this level on, runs can send messages to each other and start children."""
+
+KEYED_ACTORS: Final = 4
+"""From this level on, the first message to the id of a keyed actor creates it."""
 
 SETS_IN_ORDER: Final = 3
 """In runs that start at this level or a later one, workflow code iterates over sets in a fixed

@@ -252,16 +252,39 @@ class LiveState:
             self.due.discard((run.deadline_ns, run.run_id, DueKind.RUN_TIMEOUT, ()))
         for number in list(run.inbox):
             self.take_from_inbox(run, number)
+        self.drop_waits(run)
+        self.updates.close(run)
+        self.records.close(run.run_id)
+        self.unload_run(run)
+        self.notices.append(RunClosed(run.run_id, status))
+        self.outbox.closed(run)
+
+    def drop_waits(self, run: RunState) -> None:
+        """Remove all steps and timers of a run."""
         for step in list(run.steps):
             self.drop_step(run, step)
         for timer in list(run.timers):
             self.disarm(run, timer)
-        self.updates.close(run)
-        self.records.close(run.run_id)
-        del self.open[run.run_id]
-        self._closed[run.run_id] = run
-        self.notices.append(RunClosed(run.run_id, status))
-        self.outbox.closed(run)
+
+    def unload_run(self, run: RunState) -> None:
+        """Take a closed run or an idle actor out of the open runs. It soon leaves memory."""
+        self._closed[run.run_id] = self.open.pop(run.run_id)
+        self._changed_runs[run.run_id] = None
+
+    def load_run(self, run_id: RunId) -> RunState:
+        """Put an idle actor among the open runs."""
+        run = self._closed.pop(run_id, None)
+        if run is None:
+            run = tables.run_from_values(run_id, self._rows.get("runs", (run_id,)) or ())
+            self._opened.add(run_id)
+        self.open[run_id], self._by_workflow[run.workflow_id] = run, run_id
+        self._changed_runs[run_id] = None
+        return run
+
+    def forget_history(self, run: RunState, numbers: range) -> None:
+        """Delete rows of a history."""
+        self._rows.add(self.journal.take_rows())
+        self._rows.add(RowWrite("history", (run.run_id, number), None) for number in numbers)
 
     def time_out(self, run: RunState) -> None:
         """End a run at its deadline, even if this is noticed later."""

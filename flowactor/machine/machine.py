@@ -14,6 +14,7 @@ from flowactor.machine.advance import apply_advance
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
 from flowactor.machine.history import Journal
+from flowactor.machine.keyed_actors import KeyedActors
 from flowactor.machine.level import Level, RaiseLevel
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.exchange import Exchange
@@ -53,7 +54,7 @@ from flowactor.machine.slots import ALL_SLOTS, NOBODY, SlotPlacement, Slots
 from flowactor.machine.state import RegisteredNode, RunState, RunSummary, VariableState
 from flowactor.machine.steps import fail_attempt, retry
 from flowactor.machine.tables import META_KEY
-from flowactor.machine.timers import DueItem, DueKind
+from flowactor.machine.timers import DueItem, DueKind, earliest
 from flowactor.ports import RowReader, RowWrite
 
 __all__ = ["Machine"]
@@ -96,7 +97,9 @@ class Machine:
         self._ownership = Ownership(self._live, overlay, voters)
         self._sessions = Sessions(overlay)
         self._variables = Variables(overlay)
-        self._state = MachineState(self._live, self._ownership, self._variables)
+        self.actors = KeyedActors(overlay, self._slots, self._live, self._ownership)
+        """Keyed actors, read-only."""
+        self._state = MachineState(self._live, self._ownership, self._variables, self.actors)
         self._exchange = Exchange(self._state, self._slots, at_once)
         self._migrations = SlotMigrations(
             overlay,
@@ -138,7 +141,9 @@ class Machine:
         self._fire_due()
         for operation, kept in zip(batch.operations, batch.kept, strict=True):
             if isinstance(operation, Advance):
-                apply_advance(self._live, operation, kept)
+                row = apply_advance(self._live, operation, kept)
+                if row and operation.run_id in self.actors.active:
+                    self.actors.advanced(operation, row)
             else:
                 self._perform(operation, term)
             self._exchange.handle_new()
@@ -163,6 +168,7 @@ class Machine:
         while due := self._live.due.pop(self._clock_ns):
             self._fire(due)
             self._exchange.handle_new()
+        self.actors.fire_due()
 
     def _fire(self, due: DueItem) -> None:
         due_ns, run_id, kind, key = due
@@ -204,6 +210,7 @@ class Machine:
                 | ForgetSlots()
             ):
                 self._migrations.perform(operation)
+                self.actors.load()
             case RaiseLevel():
                 self._level.apply(operation)
                 self._ownership.level_raised()
@@ -266,7 +273,7 @@ class Machine:
         """When the next timer, retry or run time-out falls due. May be in the past until a batch is
         applied.
         """
-        return self._live.due.next_ns
+        return earliest(self._live.due.next_ns, self.actors.next_due_ns)
 
     def find(self, workflow_id: str, run_id: str) -> RunSummary | None:
         """Find an open or closed run.

@@ -15,6 +15,8 @@ from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 
 __all__ = [
+    "ActorIdled",
+    "ActorWoke",
     "Advanced",
     "Applied",
     "InboxGrew",
@@ -122,6 +124,22 @@ class RunArrived:
 
 
 @frozen
+class ActorIdled:
+    """A keyed actor has left the open runs. Everything decided before ``epoch`` is void."""
+
+    run_id: RunId
+    epoch: int
+
+
+@frozen
+class ActorWoke:
+    """An idle keyed actor is among the open runs again."""
+
+    run_id: RunId
+    owner: NodeId
+
+
+@frozen
 class SlotsLeft:
     """These slots were frozen. This group no longer serves their contents."""
 
@@ -199,6 +217,8 @@ Notice = (
     | VariableChanged
     | NodeAnnounced
     | OperationRefused
+    | ActorIdled
+    | ActorWoke
 )
 
 

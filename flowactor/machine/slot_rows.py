@@ -11,7 +11,13 @@ from typing import Any, Final
 
 from flowactor.identity import RunId, Slot
 from flowactor.machine.messages import tables as message_tables
-from flowactor.machine.tables import RESIDENT_RECORDS, STORED_RECORDS, TABLES, history_length
+from flowactor.machine.tables import (
+    REMINDERS,
+    RESIDENT_RECORDS,
+    STORED_RECORDS,
+    TABLES,
+    history_length,
+)
 from flowactor.ports import RowReader, RowWrite
 
 __all__ = ["Place", "copies", "deletions"]
@@ -25,13 +31,15 @@ _Values = tuple[Any, ...] | None
 
 _RUN: Final = 0
 _VARIABLE: Final = 1
-_BY_SLOT: Final = tuple(enumerate(message_tables.BY_SLOT, 10))
+_BY_SLOT: Final = tuple(enumerate((*message_tables.BY_SLOT, REMINDERS), 10))
 """Other tables whose keys begin with the slot, each with its kind."""
 _HEAD_FIRST: Final = 0
 _INBOX, _STEPS, _TIMERS, _VARIABLES, _HISTORY = range(1, 6)
 _RECORD: Final = 5.5
 """Between two parts, as places are stored, and those of older levels keep their numbers."""
 _HEAD_LAST: Final = 6
+
+_PAGE_ROWS: Final = 200
 
 _SCANNED: Final = (
     (_INBOX, "inbox"),
@@ -40,7 +48,7 @@ _SCANNED: Final = (
     (_VARIABLES, "run_variables"),
 )
 
-_RECORDS: Final = sorted((*RESIDENT_RECORDS, *STORED_RECORDS))
+_RECORDS: Final = sorted((*RESIDENT_RECORDS, *STORED_RECORDS, "actor_state"))
 """Their rows follow the history, by table and key."""
 
 _MOVED: Final = {"runs", "history", *_RECORDS} | {table for _, table in _SCANNED}
@@ -122,11 +130,31 @@ def _run(
     if run := rows.get("runs", (run_id,)):
         first = begun[1] if begun[:1] == (_HISTORY,) else 1
         if begun[:1] <= (_HISTORY,):
-            for number in range(first, history_length(run) + 1):
+            for number in _history_numbers(rows, run_id, first, history_length(run)):
                 yield _HISTORY, number, "history", (run_id, number), None
     for table in _RECORDS:
-        if is_open or table in STORED_RECORDS:
-            for _, key, *values in rows.scan(table, (run_id,)):
+        if is_open or table not in RESIDENT_RECORDS:
+            for _, key, *values in _records(rows, table, run_id, begun):
                 yield _RECORD, (table, key), table, (run_id, key), tuple(values)
     if head == _HEAD_LAST:
         yield from heads
+
+
+def _history_numbers(rows: RowReader, run_id: RunId, first: int, last: int) -> Iterator[int]:
+    """The numbers from ``first`` to ``last``. A history that was cut has a gap after its row 1."""
+    yield first
+    kept = rows.page("history", (run_id,), first + 1, 1)
+    yield from range(kept[0][1] if kept else first + 1, last + 1)
+
+
+def _records(rows: RowReader, table: str, run_id: RunId, begun: _Key) -> Iterator[_Key]:
+    """The rows of a run in one of ``_RECORDS``, at least from ``begun`` on."""
+    start = b"" if table == "actor_state" else ""
+    if begun[:1] == (_RECORD,) and begun[1][0] == table:
+        start = begun[1][1]
+    elif begun > (_RECORD, (table,)):
+        return
+    while len(page := rows.page(table, (run_id,), start, _PAGE_ROWS + 1)) > _PAGE_ROWS:
+        start = page.pop()[1]
+        yield from page
+    yield from page

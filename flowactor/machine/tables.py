@@ -25,6 +25,7 @@ from flowactor.ports import Table
 __all__ = [
     "LISTED",
     "META_KEY",
+    "REMINDERS",
     "RESIDENT_RECORDS",
     "RUN_COLUMNS",
     "STORED_RECORDS",
@@ -77,8 +78,14 @@ RUN_COLUMNS: Final = (
 )
 
 RESIDENT_RECORDS: Final = ("updates", "promises")
-STORED_RECORDS: Final = ("update_answers", "settled_promises")
+STORED_RECORDS: Final = ("actors", "actor_answers", "update_answers", "settled_promises")
 """The tables of ``run_records``."""
+
+REMINDERS: Final = Table(
+    "reminders",
+    (("slot", "INTEGER"), ("due_ns", "INTEGER"), ("run_id", "TEXT"), ("name", "BLOB")),
+    (),
+)
 
 TABLES: Final[tuple[Table, ...]] = (
     Table(
@@ -157,6 +164,8 @@ TABLES: Final[tuple[Table, ...]] = (
         for name in (*RESIDENT_RECORDS, *STORED_RECORDS)
     ),
     Table("timers", (("run_id", "TEXT"), ("timer", "BLOB")), (("due_ns", "INTEGER"),)),
+    Table("actor_state", (("run_id", "TEXT"), ("name", "BLOB")), (("value", "BLOB"),)),
+    REMINDERS,
     Table("run_variables", (("run_id", "TEXT"), ("name", "TEXT")), (("value", "BLOB"),)),
     Table(
         "history",

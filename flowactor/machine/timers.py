@@ -5,7 +5,7 @@ from heapq import heapify, heappop, heappush
 
 from flowactor.identity import RunId, StepKey
 
-__all__ = ["DueItem", "DueKind", "DueQueue"]
+__all__ = ["DueItem", "DueKind", "DueQueue", "earliest"]
 
 
 class DueKind(enum.IntEnum):
@@ -14,6 +14,7 @@ class DueKind(enum.IntEnum):
     RUN_TIMEOUT = 0
     TIMER = 1
     RETRY = 2
+    IDLE = 9  # keyed actors have a queue of their own
 
 
 DueItem = tuple[int, RunId, DueKind, StepKey | tuple[()]]
@@ -66,3 +67,8 @@ class DueQueue:
     def _drop_stale(self) -> None:
         while self._heap and self._heap[0] not in self._live:
             heappop(self._heap)
+
+
+def earliest(one_ns: int | None, other_ns: int | None) -> int | None:
+    """The earlier of two times; None means never."""
+    return one_ns if other_ns is None or (one_ns is not None and one_ns < other_ns) else other_ns

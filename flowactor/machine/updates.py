@@ -70,6 +70,10 @@ class Updates:
         for caller in update.callers:
             self.on_answer(run, caller, kept)
 
+    def forget(self, run_id: RunId, update_id: str) -> None:
+        """Delete an answer. Its id counts as new from then on."""
+        self._answers.delete(run_id, update_id)
+
     def close(self, run: RunState) -> None:
         """Fail the pending updates of a run that has ended."""
         for update_id in sorted(self.pending(run.run_id)):

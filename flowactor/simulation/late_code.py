@@ -27,6 +27,7 @@ from flowactor.cluster.user_code import (
     Ticket,
     UserCode,
 )
+from flowactor.cluster.user_code.hosted_actor import hosted
 from flowactor.errors import Unavailable
 from flowactor.identity import RunId
 from flowactor.limits import CODE_TRIES_MAX
@@ -79,6 +80,10 @@ class LateCode:
         """See ``UserCode``."""
         return _LateRun(self, source, on_answer)
 
+    def in_engine(self, function: Callable[[*Ts], T], /) -> Callable[[*Ts], T]:
+        """See ``UserCode``."""
+        return function
+
     async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
         """See ``UserCode``."""
         answered = trio.Event()
@@ -110,7 +115,7 @@ class _LateRun:
     def __init__(self, side: LateCode, source: CodeSource, on_answer: OnAnswer) -> None:
         self._side: Final = side
         self._run_id: Final = source.info.run_id
-        self._run: HostedRun | None = HostedRun(source)
+        self._run: HostedRun | None = hosted(source)
         self._on_answer: Final = on_answer
         self._last_ns = 0
 

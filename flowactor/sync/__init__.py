@@ -4,6 +4,7 @@ The methods of these clients are those of ``flowactor.Client``, and wait instead
 Any thread may use them. Most of this package is generated from ``flowactor.client``.
 """
 
+from flowactor.sync.actor_handle import ActorHandle
 from flowactor.sync.client import Client
 from flowactor.sync.cluster import Cluster
 from flowactor.sync.cluster_variable import ClusterVariable
@@ -13,6 +14,7 @@ from flowactor.sync.node import Node
 from flowactor.sync.selection import Selection
 
 __all__ = [
+    "ActorHandle",
     "Client",
     "Cluster",
     "ClusterVariable",

@@ -20,13 +20,14 @@ from flowactor.machine.promises import parse_token
 from flowactor.machine.replies import Done, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.placement.operations import ManagementBody
+from flowactor.sync.actor_handle import ActorHandle
 from flowactor.sync.cluster import Cluster
 from flowactor.sync.cluster_variable import ClusterVariable
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.request_sender import BlockingSender
 from flowactor.sync.selection import Selection
 from flowactor.sync.streams import EventStream
-from flowactor.workflow import Span
+from flowactor.workflow import Span, actor_id
 from flowactor.workflow.scopes import timeout_ns
 
 __all__ = ["Client"]
@@ -208,6 +209,18 @@ class Client:
             moment_ns("started_before", started_before),
         )
         return Selection(self._sender, criteria)
+
+    @overload
+    def get_actor(self, actor: type[T], key: str) -> ActorHandle[T]: ...
+    @overload
+    def get_actor(self, actor: str, key: str) -> ActorHandle[Any]: ...
+    def get_actor(self, actor: Any, key: str) -> ActorHandle[Any]:
+        """The keyed actor of a class, or of the name of a type. Sends no request.
+
+        Raises:
+            InvalidInput: the class is no actor, or the key is no text.
+        """
+        return ActorHandle(self.get_handle(actor_id(actor, key)))
 
     def list(
         self,

@@ -57,11 +57,15 @@ from flowactor.workflow.failures import (
 )
 from flowactor.workflow.handles import RunHandle, get_handle
 from flowactor.workflow.interpreter import Activation, Interpreter
+from flowactor.workflow.keyed.collections import Log, Map
+from flowactor.workflow.keyed.definition import actor, actor_id
+from flowactor.workflow.keyed.handles import ActorRef, get_actor
 from flowactor.workflow.locks import Lock, Semaphore
 from flowactor.workflow.logs import is_repeated, logger, run_context
 from flowactor.workflow.nursery import Nursery, gather, open_nursery, race
 from flowactor.workflow.patches import deprecate_patch, patched
 from flowactor.workflow.promises import Promise, promise
+from flowactor.workflow.reminders import remind
 from flowactor.workflow.replay import Activated, Divergence, activations, find_divergence, replay
 from flowactor.workflow.resources import Lifespan, Resources, resources
 from flowactor.workflow.scheduler import RunInfo
@@ -91,6 +95,7 @@ from flowactor.workflow.variables import Variable, variable
 __all__ = [
     "Activated",
     "Activation",
+    "ActorRef",
     "App",
     "CallUserCode",
     "CancelScope",
@@ -101,7 +106,9 @@ __all__ = [
     "Interpreter",
     "Lifespan",
     "Lock",
+    "Log",
     "LoopKind",
+    "Map",
     "Mismatch",
     "Nursery",
     "PlainStep",
@@ -120,6 +127,8 @@ __all__ = [
     "Variable",
     "WorkflowDefinition",
     "activations",
+    "actor",
+    "actor_id",
     "checkpoint",
     "compare",
     "compute",
@@ -134,6 +143,7 @@ __all__ = [
     "failure_lines",
     "find_divergence",
     "gather",
+    "get_actor",
     "get_handle",
     "handler_of",
     "is_repeated",
@@ -150,6 +160,7 @@ __all__ = [
     "query",
     "race",
     "random",
+    "remind",
     "replay",
     "resources",
     "result_of",

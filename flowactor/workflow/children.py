@@ -20,6 +20,7 @@ from flowactor.workflow.handles import RunHandle, result_of
 from flowactor.workflow.mail import Sent
 from flowactor.workflow.messages import Encoded, answer_to, encoded, reply_to, sender
 from flowactor.workflow.names import checked_name
+from flowactor.workflow.reminders import own_handler
 from flowactor.workflow.scopes import Span, timeout_ns
 
 __all__ = ["ChildOptions", "execute_child", "start_child"]
@@ -36,12 +37,15 @@ class ChildOptions(TypedDict, total=False):
         version: by default that of the class, or for a name the newest one.
         timeout: it is ended as timed out after so many seconds.
         on_parent_close: what happens to it if its parent ends first; by default ``"cancel"``.
+        on_end: in an actor, one of its handlers. When the child has ended, it is called as a
+            message, with the child's ``RunHandle``.
     """
 
     id: str | None
     version: int
     timeout: Span | None
     on_parent_close: Literal["cancel", "terminate", "abandon"]
+    on_end: Callable[[RunHandle[Any]], object] | None
 
 
 @overload
@@ -101,7 +105,7 @@ async def _child(
     name = (
         f"{call.name:.200}-{run_id:.20}" if given is None else checked_name(given, "child (its id)")
     )
-    sent, to = Sent(call.signature, has_reply=True), (name, run_id)
+    sent, to = Sent(call.signature, has_reply=not start.on_end), (name, run_id)
     await mail.send(task, key, to, start, sent, Wanted.REFUSAL if to_end else Wanted.ANY)
     try:
         if to_end:
@@ -113,7 +117,7 @@ async def _child(
             cancel = SendCancel(f"its parent {scheduler.info.workflow_id!r} has stopped waiting")
             mail.emit(task, mail.key(task, "cancel"), to, cancel, Wanted.NONE)
         raise
-    return RunHandle(name, run_id, call.returns, sent)
+    return RunHandle(name, run_id, call.returns, None if start.on_end else sent)
 
 
 def _start_of(
@@ -140,5 +144,20 @@ def _start_of(
             encoded(definition.name, definition.run, args),
             version or definition.version,
         )
+    on_end = _on_end(what, options.get("on_end"))
     limit_ns = timeout_ns(options.get("timeout"))
-    return call, StartChild(call.name, version, call.arguments, limit_ns, ParentClose(policy))
+    return call, StartChild(
+        call.name, version, call.arguments, limit_ns, ParentClose(policy), on_end
+    )
+
+
+def _on_end(what: str, method: object) -> str:
+    """The name of the handler that gets the end of the child, if there is one."""
+    if method is None:
+        return ""
+    if what != "start_child":
+        raise InvalidInput(f"{what} waits for the end itself: use start_child with on_end")
+    handler = own_handler(method, "on_end")
+    if len(handler.signature.names) != 1:
+        raise InvalidInput(f"on_end: {handler.name} must take one argument, a fa.RunHandle")
+    return handler.name

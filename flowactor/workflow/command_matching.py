@@ -11,14 +11,17 @@ from flowactor.codec import payloads
 from flowactor.codec.payload_forms import first_form
 from flowactor.errors import EndlessLoop, ForeignAwait, InvalidInput, WorkflowMisuse
 from flowactor.identity import describe_key
+from flowactor.machine.actor_rows import subject_of
 from flowactor.machine.commands import (
     AnswerUpdate,
     ArmTimer,
+    BeginMessage,
     CancelStep,
     CancelTimer,
     Command,
     CompleteRun,
     CreatePromise,
+    EndMessage,
     FailRun,
     MarkPatch,
     RunEndedCancelled,
@@ -179,8 +182,19 @@ def _text(command: Command) -> str:
             return f"answer update {command.name} ({command.id}) with {outcome}"
         case CreatePromise():
             return f"create promise {command.key:.8} of {command.expects}"
+        case BeginMessage():
+            return f"wait in message {command.number}"
+        case EndMessage():
+            return _end_text(command)
         case RunEndedCancelled():
             return f"end cancelled ({command.reason:.200})"
+
+
+def _end_text(end: EndMessage) -> str:
+    if end.failure is not None:
+        return f"fail {end.name} with {end.failure.error_type}: {end.failure.message:.200}"
+    changes = ", ".join(f"{subject_of(key)} = {_shown(value)}" for key, value in end.writes[:5])
+    return f"end {end.name} with {changes or 'no change'}"
 
 
 def _shown(data: bytes) -> str:

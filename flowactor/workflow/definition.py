@@ -13,12 +13,14 @@ from flowactor.workflow.names import checked_name
 from flowactor.workflow.signatures import Signature, looks_async
 
 __all__ = [
+    "DEFINITION",
     "HandlerDefinition",
     "HandlerKind",
     "WorkflowDefinition",
     "declare_handler",
     "definition_of",
     "handler_of",
+    "handlers_of",
     "query",
     "signal",
     "single_step",
@@ -31,7 +33,7 @@ Standby = Literal["hot", "warm", "cold"]
 
 _Handlers = dict[str, "HandlerDefinition"]
 
-_DEFINITION: Final = "__flowactor_definition__"
+DEFINITION: Final = "__flowactor_definition__"
 _HANDLER: Final = "__flowactor_handler__"
 
 
@@ -165,7 +167,7 @@ def workflow(
     """
 
     def decorate(cls: C) -> C:
-        setattr(cls, _DEFINITION, _define(cls, name or cls.__name__, version, standby))
+        setattr(cls, DEFINITION, _define(cls, name or cls.__name__, version, standby))
         return cls
 
     return decorate if cls is None else decorate(cls)
@@ -230,7 +232,7 @@ def single_step(name: str, step: Callable[..., Coroutine[Any, Any, Any]], run: S
 
     SingleStep.__qualname__, SingleStep.__module__ = name, step.__module__
     definition = WorkflowDefinition(name, 1, SingleStep, "warm", run, {}, {})
-    setattr(SingleStep.run, _DEFINITION, definition)
+    setattr(SingleStep.run, DEFINITION, definition)
     return SingleStep.run
 
 
@@ -241,9 +243,9 @@ def definition_of(reference: object) -> WorkflowDefinition:
     Raises:
         InvalidInput: ``reference`` is neither.
     """
-    found = getattr(reference, _DEFINITION, None)
+    found = getattr(reference, DEFINITION, None)
     if not isinstance(found, WorkflowDefinition) or (
-        isinstance(reference, type) and _DEFINITION not in vars(reference)
+        isinstance(reference, type) and DEFINITION not in vars(reference)
     ):
         raise InvalidInput(_no_workflow(reference))
     return found
@@ -271,7 +273,7 @@ def _no_workflow(reference: object) -> str:
         return f"{name} is no workflow: decorate it with @fa.workflow(version=1)"
     if method == "run" and not owner.endswith("<locals>"):
         return f"{name}: decorate {owner} with @fa.workflow(version=1)"
-    if _DEFINITION in vars(getattr(reference, "run", None) or object):
+    if DEFINITION in vars(getattr(reference, "run", None) or object):
         return f"{name} is no workflow, but a step: start {name}.run"
     return f"{name or repr(reference)} is no workflow: give its class, or the run of its class"
 
@@ -296,14 +298,14 @@ def _define(cls: type, name: str, version: int, standby: Standby) -> WorkflowDef
         raise ConfigurationError(f"{name} needs its code as 'async def run(self, ...)'")
     _check_method(run, f"{name}.run")
     _check_init(cls, name)
-    if _DEFINITION in vars(run):
+    if DEFINITION in vars(run):
         # An inherited ``run`` belongs to the base class. A copy lets ``Sub.run`` refer to this
         # class.
         run = _copy_of(run)
         cls.run = run  # type: ignore[attr-defined]
     signature = Signature(run, f"arguments of {name}", skip_self=True)
-    definition = WorkflowDefinition(name, version, cls, standby, signature, *_handlers(cls, name))
-    setattr(run, _DEFINITION, definition)
+    definition = WorkflowDefinition(name, version, cls, standby, signature, *handlers_of(cls, name))
+    setattr(run, DEFINITION, definition)
     return definition
 
 
@@ -339,7 +341,8 @@ def _check_init(cls: type, name: str) -> None:
             )
 
 
-def _handlers(cls: type, name: str) -> tuple[_Handlers, _Handlers, _Handlers]:
+def handlers_of(cls: type, name: str) -> tuple[_Handlers, _Handlers, _Handlers]:
+    """The signal handlers, queries and updates of a class, by name."""
     found: dict[HandlerKind, dict[str, HandlerDefinition]] = {kind: {} for kind in HandlerKind}
     attributes = dict.fromkeys(
         attribute for base in reversed(cls.__mro__) for attribute in vars(base)

@@ -34,7 +34,7 @@ from flowactor.workflow.mail import Sent
 from flowactor.workflow.messages import answer_to, encoded_call, reply_to, send, sender
 from flowactor.workflow.names import checked_name
 
-__all__ = ["RunHandle", "get_handle", "result_of"]
+__all__ = ["RunHandle", "call_handler", "get_handle", "result_of"]
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -111,15 +111,7 @@ class RunHandle(Generic[R]):
             UpdateFailed: the validator or the handler raised the ``__cause__``, or the run ended
                 before the handler.
         """
-        await sender("update")
-        call = encoded_call(HandlerKind.UPDATE, update, args)
-        given = "" if id is None else checked_name(id, "call (its id)")
-        message = SendUpdate(call.name, call.arguments, given)
-        end = (
-            await reply_to(await send(self._to, message, call.signature, has_reply=True))
-        ).outcome
-        answer = AnswerUpdate(given, end.result, end.failure, end.refused)
-        return updates.result_of(answer, call.name, call.returns)
+        return await call_handler(self._to, HandlerKind.UPDATE, update, args, id)
 
     @must_await
     async def cancel(self, reason: str = "") -> bool:
@@ -158,6 +150,21 @@ class RunHandle(Generic[R]):
             if sent.reply is not None or isinstance(sent.answer, Rejected):
                 ends.pop(self._to, None)
         return result
+
+
+async def call_handler(
+    to: tuple[str, str], kind: HandlerKind, handler: Any, args: tuple[Any, ...], call_id: str | None
+) -> Any:
+    """Send an update to (workflow id, run id), or a query to an actor, and return its result."""
+    scheduler, _ = await sender(kind.value)
+    if to[0] == scheduler.info.workflow_id:
+        scheduler.check_no_actor("waiting for a message to itself", "call the method, or fa.remind")
+    call = encoded_call(kind, handler, args)
+    given = "" if call_id is None else checked_name(call_id, "call (its id)")
+    message = SendUpdate(call.name, call.arguments, given)
+    end = (await reply_to(await send(to, message, call.signature, has_reply=True))).outcome
+    answer = AnswerUpdate(given, end.result, end.failure, end.refused)
+    return updates.result_of(answer, call.name, call.returns)
 
 
 def _checked(reason: object) -> str:

@@ -29,6 +29,7 @@ from flowactor.machine.events import (
     Failure,
     MessageAnswered,
     PromiseSettled,
+    Reminder,
     ReplyReceived,
     RunEvent,
     RunStarted,
@@ -55,7 +56,7 @@ from flowactor.workflow.run_updates import Refusals, RunUpdates, refusals_in
 from flowactor.workflow.scheduler import Rest, RunInfo, Scheduler
 from flowactor.workflow.steps import AwaitedStep, StepCall
 
-__all__ = ["Activation", "Interpreter"]
+__all__ = ["Activation", "ActiveRun", "Interpreter"]
 
 
 @frozen
@@ -219,7 +220,7 @@ class Interpreter:
         """Go on with an activation. Returns False at its end."""
         self._scheduler.live = self.live
         with (
-            _ActiveRun(self._scheduler, strict=self._strict),
+            ActiveRun(self._scheduler, strict=self._strict),
             calls_noticed(self.definition.cls, is_live=self.live),
         ):
             self._call_user_code(self.consume, work)
@@ -239,7 +240,7 @@ class Interpreter:
         """
         if name == PRECHECK:
             self._scheduler.live = False
-            with _ActiveRun(self._scheduler):
+            with ActiveRun(self._scheduler):
                 run = (self.definition, self._scheduler, self._instance)
                 return self._call_user_code(precheck, *run, arguments)
         handler = self.definition.query_named(name)
@@ -249,7 +250,7 @@ class Interpreter:
         caller = f"query {name}"
         self._scheduler.live = False
         try:
-            with _ActiveRun(self._scheduler), read_only_view(self._instance, caller) as view:
+            with ActiveRun(self._scheduler), read_only_view(self._instance, caller) as view:
                 answer = self._call_user_code(
                     self._scheduler.read_only,
                     caller,
@@ -318,7 +319,7 @@ class Interpreter:
         """Remove the run from memory. Its suspended coroutines are closed and cannot act or log."""
         self.closed = True
         self._scheduler.live = False
-        with _ActiveRun(self._scheduler):
+        with ActiveRun(self._scheduler):
             self._call_user_code(self._scheduler.dispose)
         self._root.release()
 
@@ -387,6 +388,8 @@ class Interpreter:
                 settle_promise(scheduler, event)
             case RunStarted():
                 self._start(event)
+            case Reminder():
+                raise AssertionError("only keyed actors have reminders")
             case CancelRequested():
                 self._cancel(event.reason)
             case _:
@@ -484,7 +487,7 @@ def _rewritten(data: bytes, hint: Any, level: int) -> bytes:
     return payloads.encode_payload(value, hint, "recorded value", level=level)
 
 
-class _ActiveRun:
+class ActiveRun:
     """Inside the block, flowactor's functions act on this run.
 
     Also removes the event loop's async generator hooks: otherwise the node's event loop would adopt

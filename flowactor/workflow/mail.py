@@ -60,12 +60,10 @@ class Mail:
     """The messages of one run.
 
     Attributes:
-        era: part of each key. It must change whenever the keys of tasks start anew.
         ends: the requests for the outcome of other runs that are under way, by their ids.
     """
 
     def __init__(self, scheduler: "Scheduler") -> None:
-        self.era = 0
         self.ends: Final[dict[tuple[str, str], Sent]] = {}
         self._scheduler: Final = scheduler
         self._sent: Final[dict[StepKey, Sent]] = {}
@@ -74,7 +72,7 @@ class Mail:
 
     def key(self, task: Task, name: str) -> StepKey:
         """The key of the task's next message of this name."""
-        return task.next_key(f"{name}@{self.era}" if self.era else name, "message ")
+        return task.next_key(name, "message ")
 
     async def send(
         self,

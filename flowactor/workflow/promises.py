@@ -88,6 +88,7 @@ def promise(type: Any) -> Promise[Any]:  # noqa: A002 - the name in the public A
         WorkflowMisuse: the caller is not workflow code, or ``type`` is not a type.
     """
     scheduler = writable_run("fa.promise")
+    scheduler.check_no_actor("fa.promise", "let a child wait for it, with on_end=")
     expects = check_type("fa.promise", type)
     task, info = scheduler.task, scheduler.info
     place = len(scheduler.promises) if task is None else task.next_key("", "promise ")

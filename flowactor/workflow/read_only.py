@@ -8,7 +8,7 @@ from typing import Any
 
 from flowactor.errors import ReadOnlyViolation
 
-__all__ = ["read_only_view"]
+__all__ = ["fields_of", "read_only_view"]
 
 
 @contextmanager
@@ -19,7 +19,7 @@ def read_only_view(instance: Any, caller: str) -> Iterator[Any]:
     Raises:
         ReadOnlyViolation: on leaving the block, if an attribute was changed in place.
     """
-    fields = _fields_of(instance)
+    fields = fields_of(instance)
     memo: dict[int, Any] = {}
     view: Any = object.__new__(_view_class(instance.__class__, _kind_of(caller)))
     comparable: list[tuple[str, Any]] = []
@@ -38,7 +38,8 @@ def _kind_of(caller: str) -> str:
     return "a query" if caller.startswith("query") else "a validator"
 
 
-def _fields_of(instance: Any) -> dict[str, Any]:
+def fields_of(instance: Any) -> dict[str, Any]:
+    """The attributes of an object, by name."""
     slots = [name for cls in type(instance).__mro__ for name in getattr(cls, "__slots__", ())]
     values = {
         name: getattr(instance, name)

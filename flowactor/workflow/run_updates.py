@@ -2,6 +2,7 @@
 
 import inspect
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from typing import Any, Final
 
 from flowactor.codec import payloads, records
@@ -39,9 +40,16 @@ def refusals_in(commands: Sequence[Command]) -> Refusals:
 
 
 def refusal_of(
-    scheduler: Scheduler, instance: Any, handler: HandlerDefinition, arguments: bytes
+    scheduler: Scheduler,
+    instance: Any,
+    handler: HandlerDefinition,
+    arguments: bytes,
+    *,
+    copies: bool = True,
 ) -> Failure | None:
-    """Call the validator of an update, if it has one, and return its error."""
+    """Call the validator of an update, if it has one, and return its error. Without ``copies``
+    it gets ``instance`` itself.
+    """
     if not handler.validators:
         return None
     (validator,) = handler.validators
@@ -52,7 +60,7 @@ def refusal_of(
             bound = inspect.signature(handler.function).bind(None, *args, **kwargs)
             bound.apply_defaults()
             args, kwargs = bound.args[1:], bound.kwargs
-        with read_only_view(instance, caller) as view:
+        with read_only_view(instance, caller) if copies else nullcontext(instance) as view:
             verdict = scheduler.read_only(caller, lambda: validator(view, *args, **kwargs))
     except BaseException as error:
         if is_ctrl_c(error):

@@ -16,7 +16,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from flowactor.errors import ReadOnlyViolation, WorkflowMisuse
-from flowactor.identity import RunId, StepKey, TimerKey
+from flowactor.identity import ACTOR_VERSION, RunId, StepKey, TimerKey
 from flowactor.limits import (
     ACTIVATION_BYTES_MAX,
     ACTIVATION_COMMANDS_MAX,
@@ -77,6 +77,8 @@ class Scheduler:
         now_ns: the timestamp of the current activation.
         commands: the commands issued since ``begin``.
         level: the level of the group at which the run started (``RunStarted``).
+        era: counts up whenever the code of a run begins anew. Unless it is 0, it is part of all
+            task paths and of the seed.
         steps: pending steps by key, in the order they were scheduled.
         variables: replicated variables by name (owned by the module ``variables``).
         patches: the answers of ``patched`` so far.
@@ -105,6 +107,7 @@ class Scheduler:
         "_turns_max",
         "commands",
         "disposed",
+        "era",
         "forgotten",
         "info",
         "level",
@@ -125,6 +128,7 @@ class Scheduler:
         self.now_ns = info.started_ns
         self.commands: list[Command] = []
         self.level = 1
+        self.era = 0
         self.steps: dict[StepKey, Any] = {}
         self.promises: dict[str, Any] = {}
         self.variables: dict[str, Any] = {}
@@ -154,7 +158,7 @@ class Scheduler:
     def random(self) -> random.Random:
         """The run's generator, seeded with its id. Created on first use because it is large."""
         if self._random is None:
-            self._random = random.Random(self.info.run_id)
+            self._random = random.Random(self.info.run_id + (f"/{self.era}" if self.era else ""))
         return self._random
 
     @property
@@ -317,6 +321,11 @@ class Scheduler:
             raise ReadOnlyViolation(
                 f"{what} changes the run; {self._read_only} may only look at it"
             )
+
+    def check_no_actor(self, what: str, advice: str) -> None:
+        """Raise ``WorkflowMisuse`` if the caller is a keyed actor."""
+        if self.info.version == ACTOR_VERSION:
+            raise WorkflowMisuse(f"{what} does not work in an actor: {advice}")
 
     def acting_task(self, what: str) -> Task:
         """The calling task.

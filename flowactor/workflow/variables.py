@@ -53,6 +53,7 @@ async def variable(name: str, initial: T) -> Variable[T]:
         InvalidInput: the name or the value cannot be stored.
     """
     scheduler = current("variable")
+    scheduler.check_no_actor("fa.variable", "use an attribute")
     checked_name(name, "variable")
     existing: Variable[T] | None = scheduler.variables.get(name)
     if existing is not None:

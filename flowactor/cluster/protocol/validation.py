@@ -42,7 +42,7 @@ from flowactor.errors import (
     Refused,
     by_code,
 )
-from flowactor.identity import NodeId
+from flowactor.identity import ACTOR_VERSION, NodeId
 from flowactor.limits import (
     NAME_BYTES_MAX,
     OPERATION_BYTES_MAX,
@@ -51,6 +51,7 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.events import Failure
+from flowactor.machine.keyed_actors import NOT_STARTED
 from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
@@ -185,6 +186,8 @@ def checked_start(
     Raises:
         InvalidInput: the arguments do not match ``run``; the message has the path of the field.
     """
+    if definition.version == ACTOR_VERSION:
+        raise InvalidInput(NOT_STARTED.format(definition.name))
     return StartRun(
         body.workflow_id,
         body.run_id,

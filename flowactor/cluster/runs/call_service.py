@@ -124,10 +124,10 @@ class CallService:
         check = partial(validation.checked_start, start, definition, self._node)
         start = None if run else await self._parts.checked(definition.run, check)
         if isinstance(body, SignalRun):
-            await self._payload(body.arguments, definition.signal_named(body.name).signature)
+            await self.payload(body.arguments, definition.signal_named(body.name).signature)
             return await self._parts.change(request, evolve(body, start=start))
-        await self._payload(body.arguments, definition.update_named(body.name).signature)
-        return await self._submit(request, evolve(body, start=start))
+        await self.payload(body.arguments, definition.update_named(body.name).signature)
+        return await self.submit(request, evolve(body, start=start))
 
     async def _update(self, request: Request, body: UpdateRun | UpdateRunJson) -> Answer:
         run = await self._parts.locate(body.workflow_id, body.run_id, request)
@@ -138,7 +138,7 @@ class CallService:
                 f"run {run.workflow_id} is {run.status.value} and accepts no updates"
             )
         if isinstance(body, UpdateRun) and body.refusal is not None:
-            return await self._submit(request, evolve(body, start=None))
+            return await self.submit(request, evolve(body, start=None))
         definition = self._app.find(run.workflow_type, run.version)
         handler = None if definition is None else definition.updates.get(body.name)
         if definition is None or (
@@ -146,12 +146,12 @@ class CallService:
         ):
             return await self._relay(request, run)
         handler = definition.update_named(body.name)
-        arguments = await self._payload(body.arguments, handler.signature)
+        arguments = await self.payload(body.arguments, handler.signature)
         update = UpdateRun(run.workflow_id, run.run_id, body.id, body.name, arguments)
         if handler.validators and (refusal := await self._refusal(request, run, update)):
             text = f"update {body.name} was refused: {summary(refusal)}"
             return Rejected(UpdateFailed.__name__, text, cause=refusal)
-        return await self._submit(request, update)
+        return await self.submit(request, update)
 
     async def _refusal(
         self, request: Request, run: RunSummary, update: UpdateRun
@@ -173,7 +173,8 @@ class CallService:
         # The update's own effect may be the reason, if it was sent twice.
         return None if self._group.machine.updates.find(run.run_id, update.id) else refusal
 
-    async def _submit(self, request: Request, update: UpdateRun) -> Answer:
+    async def submit(self, request: Request, update: UpdateRun) -> Answer:
+        """Propose an update, and wait a moment for its answer."""
         return await self._outcome(request, update, await self._parts.change(request, update))
 
     async def _outcome(
@@ -208,7 +209,8 @@ class CallService:
             else:
                 return UpdateState(run.run_id, known.name, None)
 
-    async def _payload(self, given: bytes | str, signature: Signature) -> bytes:
+    async def payload(self, given: bytes | str, signature: Signature) -> bytes:
+        """Check arguments, and return them encoded."""
         check = partial(validation.checked_payload, given, signature)
         payload: bytes = await self._parts.checked(signature, check)
         return payload

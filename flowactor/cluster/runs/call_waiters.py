@@ -10,7 +10,10 @@ from flowactor.identity import RunId
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.notices import Advanced, Notice, RunClosed, RunLeft
 
-__all__ = ["CallWaiters"]
+__all__ = ["ADVANCED", "CallWaiters"]
+
+ADVANCED: Final = "\0advanced"
+"""The subject of those who wait for any activation."""
 
 
 class CallWaiters:
@@ -42,6 +45,7 @@ class CallWaiters:
             if isinstance(notice, RunClosed | RunLeft):
                 self._wake(notice.run_id, *self._runs.get(notice.run_id, ()))
             elif isinstance(notice, Advanced) and notice.run_id in self._runs:
+                self._wake(notice.run_id, ADVANCED)
                 for command in notice.advance.commands:
                     if isinstance(command, AnswerUpdate):
                         self._wake(notice.run_id, command.id)

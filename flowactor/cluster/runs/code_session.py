@@ -136,11 +136,11 @@ class CodeSession:
         self._is_paused = False
         self.calls.clear()
 
-    def replay(self, rows: tuple[bytes, ...]) -> None:
+    def replay(self, request: Replay) -> None:
         """Create an interpreter that replays the history."""
         self.open()
         self._awaited = CaughtUp
-        self._submit(Replay(rows))
+        self._submit(request)
 
     def follow(self, committed: Advanced) -> None:
         """Follow a committed activation."""

@@ -16,9 +16,10 @@ from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.cluster.protocol import requests, validation
 from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.protocol.selection import SelectRuns
+from flowactor.cluster.runs.actor_service import ActorService
 from flowactor.cluster.runs.call_service import CallRequest, CallService, ServiceParts
 from flowactor.cluster.runs.owner_leases import OwnerLeases
-from flowactor.cluster.runs.replay_history import history_rows, source_of
+from flowactor.cluster.runs.replay_history import HistoryPages, source_of
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_queries import RunQueries
 from flowactor.cluster.runs.run_spans import RunSpans
@@ -29,14 +30,16 @@ from flowactor.errors import (
     AlreadyClosed,
     DeterminismViolation,
     FlowactorError,
+    InvalidInput,
     NotFound,
     Refused,
     SessionExpired,
     Unavailable,
     UnknownWorkflowType,
 )
-from flowactor.identity import NodeId, SessionId
+from flowactor.identity import ACTOR_VERSION, NodeId, SessionId
 from flowactor.machine.entries import ClientOperation
+from flowactor.machine.keyed_actors import NEVER_ENDS
 from flowactor.machine.messages.operations import Deliver
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import (
@@ -202,6 +205,7 @@ class GroupService:
             leases.announced,
         )
         self._calls: Final = CallService(node, app, group, run_actors, parts)
+        self._actors: Final = ActorService(app, group, run_actors.waiters, code, self._calls, parts)
 
     async def answer(self, request: Request) -> Answer:
         """Return the answer, within the request's timeout.
@@ -224,6 +228,8 @@ class GroupService:
         body = request.body
         if isinstance(body, RunControl):
             return await self._control(request, body)
+        if self._actors.is_for_actor(body):
+            return await self._actors.answer(request)
         if isinstance(body, CallRequest) or (isinstance(body, SignalRun) and body.start):
             return await self._calls.answer(request, body)
         match body:
@@ -429,7 +435,7 @@ class GroupService:
                 answer = await self._code.call(
                     query_history,
                     source_of(run, definition),
-                    history_rows(self.group, run.run_id),
+                    HistoryPages(self.group, run.run_id, self._code),
                     body.name,
                     arguments,
                 )
@@ -439,6 +445,8 @@ class GroupService:
 
     async def _result(self, request: Request, body: requests.GetResult) -> Answer:
         run = await self._locate(body.workflow_id, body.run_id, request)
+        if run.version == ACTOR_VERSION and body.wait_ms:
+            raise InvalidInput(NEVER_ENDS.format(run.workflow_id))
         if run.status.is_open:
             # This needs no barrier: an end is final, and this node will apply it in any case.
             await self._run_actors.wait_closed(run.run_id, body.wait_ms / 1000)
@@ -457,7 +465,12 @@ class GroupService:
         run = self.group.machine.find(workflow_id, run_id)
         if run is None:
             raise NotFound(
-                f"there is no run {workflow_id}" + (f" with run id {run_id}" if run_id else "")
+                f"there is no run {workflow_id}"
+                + (
+                    f" with run id {run_id}"
+                    if run_id
+                    else self.group.machine.actors.hint(workflow_id)
+                )
             )
         return run
 

@@ -1,21 +1,86 @@
 """Reads the committed history of a run from its rows."""
 
+from collections.abc import Iterator
+from typing import Any, Final
+
+from attrs import evolve
+
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.trio_isolation import without_trio
-from flowactor.cluster.user_code import CodeSource, query_history
-from flowactor.identity import RunId
+from flowactor.cluster.user_code import CodeSource, InlineCode, Replay, UserCode, query_history
+from flowactor.errors import Unavailable
+from flowactor.identity import ACTOR_VERSION, RunId
+from flowactor.limits import REPLAY_PAGE_ROWS
 from flowactor.machine import RunState, RunSummary
+from flowactor.machine.actor_rows import StatePage
+from flowactor.machine.tables import history_length
 from flowactor.workflow import CallUserCode, RunInfo, WorkflowDefinition
 
-__all__ = ["history_rows", "query_by_replay", "source_of"]
+__all__ = ["HistoryPages", "query_by_replay", "replay_of", "source_of", "with_state"]
 
 
-def history_rows(group: ExecutionGroup, run_id: RunId) -> tuple[bytes, ...]:
-    """Return the encoded history of a run, open or closed, that this node has applied; oldest row
-    first.
+class HistoryPages:
+    """The encoded history of a run, open or closed, as this node has applied it by now; oldest row
+    first. The workflow side iterates over it once, and the engine reads a page at a time.
+
+    The iteration raises ``Unavailable`` if rows were deleted meanwhile.
+
+    Attributes:
+        total: the number of rows.
+        done: how many of them were taken.
     """
-    group.hand_over_rows()
-    return tuple(row[-1] for row in group.state.scan("history", (run_id,)))
+
+    def __init__(
+        self, group: ExecutionGroup, run_id: RunId, side: UserCode, first: int = 2
+    ) -> None:
+        group.hand_over_rows()
+        self._group: Final = group
+        self._run_id: Final = run_id
+        self._side: Final = side
+        run = group.state.get("runs", (run_id,))
+        if run is None:
+            raise Unavailable(f"run {run_id} has moved to another group")
+        self._last: Final = history_length(run)
+        self._page = self._read(first)
+        self.total: Final[int] = self._last - self._page[0][1] + 1 if self._page else 0
+        self.done = 0
+
+    def _read(self, first: int) -> list[tuple[Any, ...]]:
+        count = min(REPLAY_PAGE_ROWS, self._last - first + 1)
+        return self._group.state.page("history", (self._run_id,), first, count)
+
+    def __iter__(self) -> Iterator[bytes]:
+        page, self._page = iter(self._page), []
+        for number in range(self._last - self.total + 1, self._last + 1):
+            row = next(page, None)
+            if row is None:
+                page = iter(self._side.in_engine(self._read)(number))
+                row = next(page, None)
+            if row is None or row[1] != number:
+                raise Unavailable(f"the history of run {self._run_id} was cut or moved in a replay")
+            self.done += 1
+            yield row[-1]
+
+
+def replay_of(group: ExecutionGroup, run_id: RunId, side: UserCode) -> Replay:
+    """Return the request that brings a new interpreter to the present state of an open run."""
+    actors = group.machine.actors
+    actor = actors.active.get(run_id)
+    if actor is None:
+        return Replay(HistoryPages(group, run_id, side))
+    rows = HistoryPages(group, run_id, side, actor.current_row) if actor.current else ()
+    return Replay(rows, actors.rows.page(run_id, b""))
+
+
+def with_state(source: CodeSource, group: ExecutionGroup, side: UserCode) -> CodeSource:
+    """Let the code read its rows, if it is that of a keyed actor."""
+    if source.info.version != ACTOR_VERSION:
+        return source
+
+    def read(start: bytes) -> StatePage:
+        return group.machine.actors.rows.page(source.info.run_id, start)
+
+    return evolve(source, read_state=side.in_engine(read))
 
 
 def source_of(
@@ -38,5 +103,5 @@ def query_by_replay(
     """Answer a query of a run that has no interpreter on this node, because it is closed, or cold
     and parked. Raises like ``query_history``.
     """
-    rows = history_rows(group, run.run_id)
+    rows = HistoryPages(group, run.run_id, InlineCode())
     return query_history(source_of(run, definition), rows, name, arguments)

@@ -23,8 +23,9 @@ from flowactor.actors import Mailbox, MailboxClosed
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.runs.code_session import CodeSession, QueryRequest
+from flowactor.cluster.runs.next_activation import next_activation
 from flowactor.cluster.runs.pending_proposals import PendingProposals
-from flowactor.cluster.runs.replay_history import history_rows, source_of
+from flowactor.cluster.runs.replay_history import replay_of, source_of, with_state
 from flowactor.cluster.runs.steps import DueAttempt, StepRunner
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import (
@@ -36,9 +37,8 @@ from flowactor.cluster.user_code import (
 )
 from flowactor.codec.records import encode
 from flowactor.errors import Overloaded, Unavailable
-from flowactor.identity import NodeId, RunId, StepKey, describe_key
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, describe_key
 from flowactor.limits import (
-    ACTIVATION_BYTES_MAX,
     CODE_TRIES_MAX,
     INSTANCE_MESSAGES_MAX,
     LEVEL,
@@ -46,11 +46,11 @@ from flowactor.limits import (
     RESEND_SECONDS,
 )
 from flowactor.machine.advance import Terminal, leaves_signals, level_of
-from flowactor.machine.commands import CancelStep, FailRun
-from flowactor.machine.events import RunEvent, StepCompleted, TimerFired
+from flowactor.machine.commands import CancelStep, EndMessage, FailRun
+from flowactor.machine.events import StepCompleted
 from flowactor.machine.level import ENDLESS_LOOPS_FAIL, awaits_level
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
-from flowactor.machine.operations import Advance, Consumed, FailAttempt, InboxRef, ParkRun
+from flowactor.machine.operations import Advance, FailAttempt, ParkRun
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import Parking, RunState, StepState
 from flowactor.observability.events import Observer, RunDiverged
@@ -71,12 +71,11 @@ class Recheck:
 
 RunActorMessage = Advanced | StepsDue | OwnerChanged | OperationRefused | Recheck | QueryRequest
 
-_RESULT_BYTES: Final = 64
-"""The overhead that is counted for a result beside its payload."""
 _TOO_LARGE: Final = (
     "one activation records {} bytes, more than a message can carry: let the workflow wait in"
     " between, for example with fa.checkpoint"
 )
+_ENDS: Final = Terminal | EndMessage
 _ADVANCE: Final = "advance"
 _PARK: Final = "park"
 
@@ -129,8 +128,11 @@ class RunActor:
         self._observer: Final = observer
         run = group.machine.runs[run_id]
         self._workflow_id: Final = run.workflow_id
+        self._is_keyed: Final = run.version == ACTOR_VERSION
         source = None if definition is None else source_of(run, definition, call)
-        self._code: Final = CodeSession(run_id, source, side or InlineCode(), self)
+        self._side: Final = side or InlineCode()
+        source = source and with_state(source, group, self._side)
+        self._code: Final = CodeSession(run_id, source, self._side, self)
         if not run.position and self._follows(run):
             self._code.open()  # without activations, there is nothing to replay
         self._followed = 0  # advances passed to the interpreter, without a proposed one
@@ -187,7 +189,7 @@ class RunActor:
     @property
     def activations(self) -> int:
         """The length of the history that a new interpreter would have to replay."""
-        return self._followed
+        return 0 if self._is_keyed else self._followed
 
     @property
     def is_idle(self) -> bool:
@@ -301,7 +303,10 @@ class RunActor:
             return
         if committed.advance.loop_turns:
             return  # the run has ended, so there is no reason to repeat the endless loop
-        self._code.follow(committed)
+        if self._is_keyed:
+            self._discard_code()  # it has no standbys, and its state is in rows
+        else:
+            self._code.follow(committed)
 
     def on_diverged(self, mismatch: str) -> None:
         """See ``CodeClient``."""
@@ -323,7 +328,7 @@ class RunActor:
         """Create an interpreter that replays the whole committed history."""
         if self._follows(run):
             self._followed = run.position
-            self._code.replay(history_rows(self._group, self.run_id))
+            self._code.replay(replay_of(self._group, self.run_id, self._side))
 
     @property
     def waits_for_code(self) -> bool:
@@ -401,17 +406,12 @@ class RunActor:
     def _activate(self, run: RunState) -> None:
         """Activate the code with all that is new."""
         assert self._followed == run.position, "an interpreter behind its history must not continue"
-        consumed: list[Consumed] = []
-        events: list[RunEvent] = []
-        for number in sorted(run.inbox):
-            consumed.append(InboxRef(number))
-            events.append(run.inbox[number])
-        for result in self._next_results(run):
-            consumed.append(result)
-            events.append(result)
-        if events or self._code.continues:
-            now_ns = self._activation_time(run, events)
-            self._code.activate(run, Activate(now_ns, tuple(consumed), tuple(events)))
+        singly = bool(self._blocked or run.suspicion)
+        request = next_activation(
+            self._group, run, self._results, continues=self._code.continues, singly=singly
+        )
+        if request is not None:
+            self._code.activate(run, request)
 
     def on_activated(self, ticket: Ticket, request: Activate, outcome: Activated) -> None:
         """Propose the outcome of an activation, unless the run has changed meanwhile."""
@@ -447,29 +447,6 @@ class RunActor:
         self.diverged = reason
         self._give_up(run)
 
-    def _next_results(self, run: RunState) -> list[StepCompleted]:
-        """Return step results for the next activation: at least one, and no more than fit.
-
-        Each result is kept until it is recorded, so that it survives a lost proposal.
-        """
-        for step in [step for step in self._results if step not in run.steps]:
-            del self._results[step]
-        batch: list[StepCompleted] = []
-        size = 0
-        for result in self._results.values():
-            size += len(result.result) + _RESULT_BYTES
-            if batch and size > ACTIVATION_BYTES_MAX:
-                break
-            batch.append(result)
-        return batch
-
-    def _activation_time(self, run: RunState, events: list[RunEvent]) -> int:
-        """Return ``fa.now()`` for the next activation. It is never before earlier activations, nor
-        before the due time of a timer that fired.
-        """
-        dues = (event.due_ns for event in events if isinstance(event, TimerFired))
-        return max(self._group.clock.now_ns(), run.now_ns, *dues)
-
     def _check_refusal(self, refused: OperationRefused) -> None:
         """Check why an operation was refused. Stale proposals are refused because they were
         repeated or come from an earlier owner. An ``Advance`` refused at its own epoch and position
@@ -486,7 +463,7 @@ class RunActor:
             self._bodies.pop(step)[1].cancel()
         # Steps that the code has cancelled in an activation that is not committed yet.
         ahead = self._proposed.commands if self._proposed is not None else ()
-        if ahead and isinstance(ahead[-1], Terminal):
+        if any(isinstance(command, _ENDS) for command in ahead):
             return  # the code has ended, and does not know them any more
         given_up = {command.step for command in ahead if isinstance(command, CancelStep)}
         due: list[tuple[StepKey, int]] = []

@@ -44,7 +44,7 @@ from flowactor.cluster.runs.young_runs import YoungRuns
 from flowactor.codec.records import encode
 from flowactor.codec.truncation import shortened
 from flowactor.errors import NotFound, Unavailable
-from flowactor.identity import NodeId, RunId
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.limits import (
     INSTANCE_BACKOFF_SECONDS,
     INSTANCE_RESTARTS_MAX,
@@ -161,9 +161,9 @@ class RunActors:
                     self._tell(notice.run_id, Recheck())
                 case notices.RunOpened():
                     self._opened(notice.run_id)
-                case notices.RunArrived():
+                case notices.RunArrived() | notices.ActorWoke():
                     self._start_actor(notice.run_id)
-                case notices.RunLeft():
+                case notices.RunLeft() | notices.ActorIdled():
                     self._remove(notice.run_id)
                 case notices.RunClosed():
                     self._run_closed(notice)
@@ -288,6 +288,8 @@ class RunActors:
         run = self._group.machine.runs.get(run_id)
         if run is None or run.owner != self._node:
             return False
+        if (keyed := self._group.machine.actors.active.get(run_id)) and keyed.current:
+            return True
         return bool(run.inbox) or any(s.state is StepState.RUNNING for s in run.steps.values())
 
     def _adopt(self, run_ids: Iterable[RunId]) -> None:
@@ -314,7 +316,7 @@ class RunActors:
 
     def _opened(self, run_id: RunId) -> None:
         run = self._group.machine.runs.get(run_id)
-        if run is not None and not self._young.admit(run):
+        if run is not None and (run.version == ACTOR_VERSION or not self._young.admit(run)):
             self._start_actor(run_id)
 
     def _advanced(self, notice: notices.Advanced) -> None:
@@ -326,7 +328,10 @@ class RunActors:
         self._tell(run_id, notice)
 
     def _start_actor(self, run_id: RunId) -> None:
-        if run_id in self._group.machine.runs:  # otherwise the same log entry closed it
+        run = self._group.machine.runs.get(run_id)
+        if run is not None and run.version == ACTOR_VERSION and run.owner != self._node:
+            self._dropped.add(run_id)  # keyed actors have no standbys
+        elif run is not None:  # otherwise the same log entry closed it
             self._turns.add(self._create_actor(run_id), self._actor_ended)
 
     def _remove(self, run_id: RunId) -> None:

@@ -29,6 +29,7 @@ from flowactor.cluster.protocol.requests import (
     SelectedRuns,
 )
 from flowactor.cluster.protocol.selection import Criteria, SelectRuns
+from flowactor.cluster.runs.actor_views import actor_view
 from flowactor.cluster.runs.call_views import calls_view
 from flowactor.cluster.runs.listing import check_selection, select_runs
 from flowactor.cluster.runs.message_views import family_view
@@ -41,7 +42,7 @@ from flowactor.cluster.runs.views import (
     run_view,
 )
 from flowactor.errors import InvalidInput, NotFound, StorageError
-from flowactor.identity import RunId
+from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
 from flowactor.machine.state import RunSummary
 from flowactor.storage import StateFiles
@@ -95,11 +96,13 @@ class RunQueries:
         """Return the view of a run, with its pending steps and timers."""
         live = self._group.machine.runs.get(summary.run_id)
         view = run_view(summary, live, self._run_actors.diverged(summary.run_id))
-        return evolve(
+        view = evolve(
             view,
             calls=calls_view(self._group.machine, summary),
             family=family_view(self._group.machine.outbox, summary),
         )
+        is_actor = summary.version == ACTOR_VERSION
+        return actor_view(view, self._group.machine.actors) if is_actor else view
 
     def run_variable(self, summary: RunSummary, name: str) -> PayloadAnswer:
         """Return the committed value of a run's variable, also after the run is closed.

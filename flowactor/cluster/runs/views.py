@@ -1,6 +1,6 @@
 """Converts replicated state to the views that clients get: runs, steps and histories."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from flowactor.cluster.protocol.requests import EventView, RunView, StepView
@@ -10,12 +10,20 @@ from flowactor.codec.truncation import shortened
 from flowactor.identity import GroupId, NodeId, RunId, describe_key
 from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine import commands, events, history
+from flowactor.machine.actor_rows import subject_of
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep, RunState, RunSummary
 from flowactor.workflow import message_of
 
-__all__ = ["HistoryRow", "event_bytes", "event_views", "failing_steps", "run_view"]
+__all__ = [
+    "HistoryRow",
+    "event_bytes",
+    "event_views",
+    "failing_steps",
+    "fitting_values",
+    "run_view",
+]
 
 _REASON_BYTES_MAX: Final = 4096
 """The longest reason or error message in a view with many items."""
@@ -42,7 +50,7 @@ class HistoryRow(NamedTuple):
 
 def run_view(summary: RunSummary, live: RunState | None = None, diverged: str = "") -> RunView:
     """Return the view of a run. With ``live``, it includes pending steps, timers and variables."""
-    shown, large = _variables(live) if live else ((), ())
+    shown, large = fitting_values(live.variables) if live else ((), ())
     return RunView(
         workflow_id=summary.workflow_id,
         run_id=summary.run_id,
@@ -72,12 +80,14 @@ def run_view(summary: RunSummary, live: RunState | None = None, diverged: str = 
     )
 
 
-def _variables(run: RunState) -> tuple[tuple[tuple[str, bytes], ...], tuple[tuple[str, int], ...]]:
+def fitting_values(
+    values: Mapping[str, bytes],
+) -> tuple[tuple[tuple[str, bytes], ...], tuple[tuple[str, int], ...]]:
     """Return the variables that fit a description, and the sizes of the others."""
     shown: list[tuple[str, bytes]] = []
     large: list[tuple[str, int]] = []
     room = PAGE_BYTES_MAX
-    for name, value in sorted(run.variables.items()):
+    for name, value in sorted(values.items()):
         if len(value) <= room:
             room -= len(value)
             shown.append((name, value))
@@ -206,6 +216,8 @@ def _arrival(event: events.RunEvent) -> _Fact:
             return "cancel_requested", event.reason, b""
         case events.MessageAnswered() | events.ReplyReceived():
             return message_fact(event)
+        case events.Reminder():
+            return "reminded", f"{event.name} {event.key}".rstrip(), event.arguments
         case events.TimerFired():
             return "timer_fired", describe_key(event.timer), b""
         case events.StepEnded():
@@ -242,6 +254,8 @@ def _command(command: commands.Command) -> _Fact:
             return _answer(command)
         case commands.CreatePromise():
             return "promise_created", f"{command.key:.8} of {command.expects}", b""
+        case commands.BeginMessage() | commands.EndMessage():
+            return _actor_message(command)
         case commands.CompleteRun():
             return "completed", "", command.result
         case commands.FailRun():
@@ -256,6 +270,16 @@ def _answer(answer: commands.AnswerUpdate) -> _Fact:
         return "update_completed", update, answer.result
     kind = "update_refused" if answer.refused else "update_failed"
     return kind, f"{update}: {_failure(answer.failure)}", b""
+
+
+def _actor_message(command: commands.BeginMessage | commands.EndMessage) -> _Fact:
+    if isinstance(command, commands.BeginMessage):
+        return "handler_waits", events.handler_name(command.event), b""
+    if command.failure is not None:
+        return "handler_failed", f"{command.name}: {_failure(command.failure)}", b""
+    keys = (*command.cleared, *(key for key, _ in command.writes))
+    changed = ", ".join(sorted({*map(subject_of, keys)})) or "nothing"
+    return "handler_ended", f"{command.name} changed {changed}", b""
 
 
 def _failure(failure: events.Failure) -> str:

@@ -4,6 +4,7 @@ The engine (Raft, storage, connections, run actors) sends requests to it and get
 records cross in between, so the engine neither calls nor holds objects of users.
 """
 
+from flowactor.cluster.user_code.hosted_actor import query_rows
 from flowactor.cluster.user_code.hosted_run import HostedRun, history_events, query_history
 from flowactor.cluster.user_code.inline import InlineCode
 from flowactor.cluster.user_code.interface import (
@@ -63,4 +64,5 @@ __all__ = [
     "history_events",
     "open_code",
     "query_history",
+    "query_rows",
 ]

@@ -8,6 +8,7 @@ from flowactor.cluster.user_code.interface import (
     Activate,
     Activated,
     Answer,
+    Blocked,
     CaughtUp,
     CodeSource,
     Diverged,
@@ -38,6 +39,7 @@ from flowactor.workflow import (
     compare,
     replay,
 )
+from flowactor.workflow.keyed.interpreter import ActorInterpreter
 
 __all__ = ["HostedRun", "history_events", "query_history", "sendable_error"]
 
@@ -98,7 +100,10 @@ class HostedRun:
             case Follow():
                 return self._follow(request)
             case Replay():
-                return self._replay(request)
+                try:
+                    return self._replay(request)
+                except Unavailable as gone:  # the history has changed, so the engine asks again
+                    return Blocked(self._diverge(gone).mismatch, counts=False)
             case FindSteps():
                 return self._find(request)
             case Query():
@@ -117,6 +122,9 @@ class HostedRun:
             source = self._source
             self._interpreter = Interpreter(source.definition, source.info, source.call)
         return self._interpreter
+
+    def _code(self) -> Interpreter | ActorInterpreter:
+        return self._opened()
 
     def replay(self, rows: Iterable[bytes]) -> None:
         """Create an interpreter from a history. Raises like ``workflow.replay``."""
@@ -196,11 +204,11 @@ class HostedRun:
         return Paused()
 
     def _find(self, request: FindSteps) -> StepsFound:
-        return StepsFound(self._calls(request.steps), self._opened().unfinished)
+        return StepsFound(self._calls(request.steps), self._code().unfinished)
 
     def _calls(self, steps: Iterable[StepKey]) -> dict[StepKey, StepCall]:
         """Return the calls of those steps for which the code waits."""
-        interpreter, calls = self._opened(), {}
+        interpreter, calls = self._code(), {}
         for step in steps:
             try:
                 calls[step] = interpreter.call_of(step)

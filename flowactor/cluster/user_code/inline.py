@@ -5,6 +5,7 @@ each request at once.
 from collections.abc import Callable
 from typing import Final, TypeVar, TypeVarTuple
 
+from flowactor.cluster.user_code.hosted_actor import hosted
 from flowactor.cluster.user_code.hosted_run import HostedRun
 from flowactor.cluster.user_code.interface import CodeSource, OnAnswer, Request, RunCode, Ticket
 
@@ -21,7 +22,11 @@ class InlineCode:
 
     def open(self, source: CodeSource, on_answer: OnAnswer) -> RunCode:
         """See ``UserCode``."""
-        return _InlineRun(HostedRun(source), on_answer)
+        return _InlineRun(hosted(source), on_answer)
+
+    def in_engine(self, function: Callable[[*Ts], T], /) -> Callable[[*Ts], T]:
+        """See ``UserCode``."""
+        return function
 
     async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
         """See ``UserCode``."""

@@ -5,13 +5,14 @@ handled in order, one at a time. Answers may be late. Each carries the ticket of
 that the engine recognises those that it must discard.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple, Protocol, TypeVar, TypeVarTuple
 
-from attrs import frozen
+from attrs import Factory, frozen
 
 from flowactor.errors import FlowactorError
 from flowactor.identity import RunId, StepKey
+from flowactor.machine.actor_rows import StatePage
 from flowactor.machine.events import RunEvent
 from flowactor.machine.operations import Advance, Consumed
 from flowactor.workflow import CallUserCode, RunInfo, StepCall, WorkflowDefinition
@@ -64,10 +65,11 @@ class Ticket(NamedTuple):
 @frozen
 class Replay:
     """Replay the committed history, given as its encoded rows. Answered by ``CaughtUp`` or
-    ``Diverged``.
+    ``Diverged``. ``state`` has the first rows of a keyed actor.
     """
 
-    rows: tuple[bytes, ...]
+    rows: Iterable[bytes]
+    state: StatePage = Factory(StatePage)
 
 
 @frozen
@@ -206,11 +208,14 @@ OnAnswer = Callable[[Ticket, Answer], None]
 
 @frozen
 class CodeSource:
-    """What the workflow side needs to interpret a run. ``call`` calls the code."""
+    """What the workflow side needs to interpret a run. ``call`` calls the code, and
+    ``read_state`` reads the rows of a keyed actor.
+    """
 
     definition: WorkflowDefinition
     info: RunInfo
     call: CallUserCode
+    read_state: Callable[[bytes], StatePage] | None = None
 
 
 class RunCode(Protocol):
@@ -233,6 +238,11 @@ class UserCode(Protocol):
     def open(self, source: CodeSource, on_answer: OnAnswer) -> RunCode:
         """Prepare an interpreter without a history. ``on_answer`` is called in the event loop of
         the engine.
+        """
+
+    def in_engine(self, function: Callable[[*Ts], T], /) -> Callable[[*Ts], T]:
+        """Wrap a function that reads the state, so that the workflow side can call it. The call
+        waits until the engine has run it, and raises ``Unavailable`` if the node stops.
         """
 
     async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:

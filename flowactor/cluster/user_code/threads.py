@@ -12,17 +12,18 @@ and the interpreter's lock is free. Answers come back in bursts, too.
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import count
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Any, Final, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
 from flowactor.actors import Promise
 from flowactor.bridge import Crossing, has_mock_clock
-from flowactor.cluster.user_code.hosted_run import HostedRun, sendable_error
+from flowactor.cluster.user_code.hosted_actor import hosted
+from flowactor.cluster.user_code.hosted_run import sendable_error
 from flowactor.cluster.user_code.inline import InlineCode
 from flowactor.cluster.user_code.interface import (
     Answer,
@@ -57,6 +58,8 @@ Ts = TypeVarTuple("Ts")
 
 _NUMBERS: Final = count(1)
 """For the names of threads."""
+_CLOSED_SECONDS: Final = 0.1
+"""How often a thread that waits for the engine checks whether the node has stopped."""
 _FLUSH_NS: Final = NANOSECONDS // 250
 """Answers wait for at most 4 ms for others, so that they share a wake-up of the engine."""
 
@@ -87,6 +90,7 @@ class CodeThreads(trio.abc.Instrument):
         self._ready: Final[deque[_Work]] = deque()
         self.back: Final = Crossing()
         self.back.open(trio.lowlevel.current_trio_token().run_sync_soon)
+        self._is_closed = False
         self._active = _Worker(self._serve)
         self._watch: Final = CodeWatch(clock, limits, observer, self._displace)
         self._watch.add(self._active)
@@ -100,6 +104,23 @@ class CodeThreads(trio.abc.Instrument):
     def open(self, source: CodeSource, on_answer: OnAnswer) -> RunCode:
         """See ``UserCode``."""
         return _ThreadRun(self, source, on_answer)
+
+    def in_engine(self, function: Callable[[*Ts], T], /) -> Callable[[*Ts], T]:
+        """See ``UserCode``."""
+
+        def call(*args: *Ts) -> T:
+            outcome: SimpleQueue[T | Exception] = SimpleQueue()
+            self.back.put(_run_into, outcome, function, *args)
+            self.back.flush()
+            while not self._is_closed:
+                with suppress(Empty):
+                    result = outcome.get(timeout=_CLOSED_SECONDS)
+                    if isinstance(result, Exception):
+                        raise result
+                    return result
+            raise Unavailable("the node has stopped")
+
+        return call
 
     async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
         """See ``UserCode``."""
@@ -117,6 +138,7 @@ class CodeThreads(trio.abc.Instrument):
 
     def close(self) -> None:
         """Tell the thread to end, without waiting for it. It closes all interpreters before."""
+        self._is_closed = True
         trio.lowlevel.remove_instrument(self)
         self.before_io_wait(0)
         self._active.inbox.put(False)
@@ -180,6 +202,13 @@ class CodeThreads(trio.abc.Instrument):
         back.flush()
 
 
+def _run_into(outcome: "SimpleQueue[Any]", function: Callable[..., Any], *args: Any) -> None:
+    try:
+        outcome.put(function(*args))
+    except Exception as error:  # noqa: BLE001  # raised in the thread that waits
+        outcome.put(error)
+
+
 class _ThreadRun:
     """The code of one run. The engine appends requests; any worker handles them, one at a time."""
 
@@ -199,7 +228,7 @@ class _ThreadRun:
         self._side: Final = side
         self._back: Final = side.back
         self._on_answer: Final = on_answer
-        self._run: Final = HostedRun(source)
+        self._run: Final = hosted(source)
         self._requests: Final[deque[tuple[Ticket, Request] | None]] = deque()
         self._lock: Final = threading.Lock()
         self._is_given_up = False

@@ -8,9 +8,10 @@ from typing import assert_never
 from attrs import evolve
 
 from flowactor.codec import records
-from flowactor.identity import NodeId, RunId, slot_of
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId, slot_of
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
+from flowactor.machine.keyed_actors import NEVER_ENDS
 from flowactor.machine.message_kinds import (
     Address,
     AwaitEnd,
@@ -41,12 +42,13 @@ def receive(
         reply = Rejected("Overloaded", f"{send.target!r} is about to end and accepts no messages")
     if not isinstance(reply, Rejected):
         return reply if isinstance(reply, Done) else Done()
-    return None if not late and _may_pass(state, reply) else reply
+    return None if not late and _may_pass(state, send, reply) else reply
 
 
-def _may_pass(state: MachineState, refusal: Rejected) -> bool:
+def _may_pass(state: MachineState, send: Send, refusal: Rejected) -> bool:
     """True if the reason of a refusal may soon be gone."""
-    if refusal.code == "UnknownWorkflowType":  # the group may be new
+    is_unknown_actor = refusal.code == "NotFound" and state.actors.hint(send.target)
+    if refusal.code == "UnknownWorkflowType" or is_unknown_actor:  # the group may be new
         return any(voter not in state.live.nodes for voter in state.ownership.voters)
     return refusal.code == "Overloaded"
 
@@ -135,6 +137,8 @@ def _watch(state: MachineState, watcher: Address, send: Send) -> Reply:
     run, outbox = state.live.find(send.target, send.run_id), state.live.outbox
     if run is None:
         return Rejected("NotFound", f"there is no workflow {send.target!r}")
+    if run.version == ACTOR_VERSION:
+        return Rejected("InvalidInput", NEVER_ENDS.format(send.target))
     if run.status.is_open:
         outbox.relations.add_watcher((slot_of(run.workflow_id), run.run_id), watcher)
     else:

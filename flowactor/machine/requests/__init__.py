@@ -10,6 +10,7 @@ from flowactor.machine.requests.control import (
     ResumeRun,
     RetryRun,
     RunControl,
+    SkipMessage,
     TerminateRun,
 )
 from flowactor.machine.requests.promise import SettlePromise
@@ -28,6 +29,7 @@ __all__ = [
     "RunControl",
     "SettlePromise",
     "SignalRun",
+    "SkipMessage",
     "StartRun",
     "TerminateRun",
     "UpdateRun",

@@ -10,14 +10,25 @@ from typing import ClassVar, Final, get_args
 from attrs import frozen
 
 from flowactor.codec.records import record
+from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.events import CancelRequested
+from flowactor.machine.keyed_actors import NEVER_ENDS
+from flowactor.machine.level import KEYED_ACTORS
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.state import RunState, StepState
 from flowactor.machine.steps import retry_at_once
 from flowactor.security import Role
 
-__all__ = ["CONTROLS", "CancelRun", "ResumeRun", "RetryRun", "RunControl", "TerminateRun"]
+__all__ = [
+    "CONTROLS",
+    "CancelRun",
+    "ResumeRun",
+    "RetryRun",
+    "RunControl",
+    "SkipMessage",
+    "TerminateRun",
+]
 
 
 @frozen
@@ -30,6 +41,7 @@ class _Control(ABC):
         otherwise: the output if nothing changed.
         level: the lowest group level whose log may contain the request.
         needs: the role that may send it.
+        ends: it ends a run, so keyed actors refuse it.
     """
 
     command: ClassVar[str]
@@ -37,6 +49,7 @@ class _Control(ABC):
     otherwise: ClassVar[str] = "nothing to change"
     level: ClassVar[int] = 1
     needs: ClassVar[Role] = Role.OPERATOR
+    ends: ClassVar[bool] = False
     span: ClassVar[str] = "{0.command}"
 
     workflow_id: str
@@ -45,6 +58,8 @@ class _Control(ABC):
     def apply(self, state: MachineState) -> Reply:
         """Apply the request to an open run."""
         run = state.open_run(self.workflow_id, self.run_id)
+        if self.ends and isinstance(run, RunState) and run.version == ACTOR_VERSION:
+            return Rejected("InvalidInput", NEVER_ENDS.format(run.workflow_id))
         return run if isinstance(run, Rejected) else Done(changed=self.change(run, state))
 
     @abstractmethod
@@ -59,6 +74,7 @@ class CancelRun(_Control):
 
     command = "cancel"
     done = "cancellation requested"
+    ends = True
 
     reason: str
 
@@ -78,6 +94,7 @@ class TerminateRun(_Control):
 
     command = "terminate"
     done = "terminated"
+    ends = True
 
     reason: str
 
@@ -124,7 +141,24 @@ class RetryRun(_Control):
         return bool(waiting)
 
 
-RunControl = CancelRun | TerminateRun | ResumeRun | RetryRun
+@record(603)
+@frozen
+class SkipMessage(_Control):
+    """Give up the message in which a keyed actor waits or is parked. Its state stays as before."""
+
+    command = "skip"
+    done = "message skipped"
+    otherwise = "no message to skip"
+    level = KEYED_ACTORS
+
+    reason: str
+
+    def change(self, run: RunState, state: MachineState) -> bool:
+        """Fail the message, and resume the actor."""
+        return run.version == ACTOR_VERSION and state.actors.skip(run, self.reason)
+
+
+RunControl = CancelRun | TerminateRun | ResumeRun | RetryRun | SkipMessage
 CONTROLS: Final[tuple[type[RunControl], ...]] = get_args(RunControl)
 
 _named = {control.__name__ for control in CONTROLS}

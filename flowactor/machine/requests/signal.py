@@ -39,7 +39,7 @@ class SignalRun:
         """Add the signal to the run's inbox."""
         if self.start is not None and (rejected := self.start.apply_if_new(state)):
             return rejected
-        run = state.open_run(self.workflow_id, self.run_id)
+        run = state.receiver(self.workflow_id, self.run_id)
         if isinstance(run, Rejected):
             return run
         if len(run.inbox) >= INBOX_ITEMS_MAX:

@@ -6,9 +6,10 @@ from attrs import frozen
 
 from flowactor.codec.payload_forms import first_form
 from flowactor.codec.records import record, since
-from flowactor.identity import NodeId, RunId
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.machine.events import RunStarted
-from flowactor.machine.level import EXACT_VALUES
+from flowactor.machine.keyed_actors import NOT_STARTED
+from flowactor.machine.level import EXACT_VALUES, KEYED_ACTORS
 from flowactor.machine.live_state import INTEGER_MAX
 from flowactor.machine.notices import RunParked
 from flowactor.machine.ownership import Ownership
@@ -62,6 +63,12 @@ class StartRun:
         version = self._choose_version(state.ownership)
         if isinstance(version, Rejected):
             return version
+        if version == ACTOR_VERSION and state.live.level >= KEYED_ACTORS:
+            return Rejected("InvalidInput", NOT_STARTED.format(self.workflow_type))
+        if state.actors.is_actor_id(self.workflow_id):
+            return Rejected(
+                "InvalidInput", f"{self.workflow_id!r} is the id of a keyed actor: choose another"
+            )
         self._open(state, version, digest)
         return Started(self.workflow_id, self.run_id, version, created=True)
 

@@ -2,7 +2,9 @@
 
 from attrs import frozen
 
+from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.cluster_variables import Variables
+from flowactor.machine.keyed_actors import KeyedActors
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.replies import Rejected
@@ -18,17 +20,28 @@ class MachineState:
     live: LiveState
     ownership: Ownership
     variables: Variables
+    actors: KeyedActors
+
+    def receiver(self, workflow_id: str, run_id: str, salt: str = "") -> RunState | Rejected:
+        """Like ``open_run``, for a signal or an update: the first one creates a keyed actor."""
+        run = self.open_run(workflow_id, run_id)
+        is_new = isinstance(run, Rejected) and run.code == "NotFound" and not run_id
+        if is_new and self.actors.is_actor_id(workflow_id):
+            return self.actors.create(workflow_id, salt)
+        return run
 
     def open_run(self, workflow_id: str, run_id: str) -> RunState | Rejected:
         """An open run, or the rejection if there is none. An empty ``run_id`` means the current run
-        of the workflow id.
+        of the workflow id. An idle actor becomes active.
         """
         run = self.live.find(workflow_id, run_id)
         if isinstance(run, RunState):
             return run
+        if run is not None and run.version == ACTOR_VERSION:
+            return self.actors.wake(run.run_id)
         name = (
             f"run {run_id!r} of workflow {workflow_id!r}" if run_id else f"workflow {workflow_id!r}"
         )
         if run is None:
-            return Rejected("NotFound", f"there is no {name}")
+            return Rejected("NotFound", f"there is no {name}{self.actors.hint(workflow_id)}")
         return Rejected("AlreadyClosed", f"{name} has ended: {run.status.value}")

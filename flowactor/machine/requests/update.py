@@ -48,7 +48,7 @@ class UpdateRun:
         found = live.find(self.workflow_id, self.run_id)
         if found is not None and (known := live.updates.find(found.run_id, self.id)):
             return same_update(self.id, self.name, known)
-        run = state.open_run(self.workflow_id, self.run_id)
+        run = state.receiver(self.workflow_id, self.run_id, self.id)
         if isinstance(run, Rejected):
             return run
         pending = len(live.updates.pending(run.run_id))

@@ -11,15 +11,24 @@ from attrs import Factory, define, frozen
 
 from flowactor.codec.records import decode
 from flowactor.errors import DeterminismViolation
-from flowactor.identity import NodeId, RunId, SessionId, StepKey, TimerKey, describe_key
+from flowactor.identity import (
+    ACTOR_VERSION,
+    NodeId,
+    RunId,
+    SessionId,
+    StepKey,
+    TimerKey,
+    describe_key,
+)
 from flowactor.machine import Applied, Machine, notices
 from flowactor.machine.advance import ENDS_TOO_EARLY
-from flowactor.machine.commands import ArmTimer, CancelStep, CancelTimer, ScheduleStep
+from flowactor.machine.commands import ArmTimer, CancelStep, CancelTimer, EndMessage, ScheduleStep
 from flowactor.machine.events import StepCompleted, StepEnded, TimerFired
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState
 from flowactor.raft import Configuration, Entry, EntryKind
+from flowactor.simulation.checks.actors import ActorBook, check_activation, check_state
 from flowactor.simulation.checks.clients import RepliedOnce
 from flowactor.simulation.checks.messages import MessagesChecker
 from flowactor.simulation.checks.steps import StepsChecker
@@ -53,6 +62,7 @@ class RunBook:
         away: True while it moves between groups.
         left_ns: latest log time at which it left a group. Timers due by then have fired there.
         level: level of its group when it ended.
+        actor: set for a keyed actor.
     """
 
     info: RunInfo
@@ -68,6 +78,7 @@ class RunBook:
     away: bool = False
     left_ns: int = 0
     level: int = 0
+    actor: ActorBook | None = None
 
 
 @frozen
@@ -176,6 +187,9 @@ class RunsChecker:
         if entry.kind is EntryKind.CONFIGURATION:
             self._check_voters(entry, machine)
         self._check_owners(outcome, machine)
+        for run_id in sorted(machine.actors.active):
+            if actor := self.runs[run_id].actor:
+                check_state(actor, machine)
 
     def _lost(self, entry: Entry, owner: int, machine: Machine) -> None:
         """Check why a run changed its owner. A parked or moving run has none.
@@ -233,6 +247,12 @@ class RunsChecker:
             case notices.RunParked(run_id=run_id):
                 self.runs[run_id].status = RunStatus.PARKED
                 self.runs[run_id].owner = 0
+            case notices.ActorIdled(run_id=run_id, epoch=epoch):
+                self.runs[run_id].epoch, self.runs[run_id].owner = epoch, 0
+                self.runs[run_id].status = RunStatus.RUNNING
+            case notices.ActorWoke(run_id=run_id, owner=owner):
+                self.runs[run_id].owner = NodeId(owner)
+                self._marks["idle actor woken"] += 1
             case notices.RunResumed(run_id=run_id):
                 self.runs[run_id].status = RunStatus.RUNNING
             case notices.StepsDue(run_id=run_id, steps=steps):
@@ -262,7 +282,8 @@ class RunsChecker:
             raise CheckFailed("I19", f"workflow {run.workflow_id} has a second run {run_id}")
         info = RunInfo(run.workflow_id, run_id, run.workflow_type, run.version, run.started_ns)
         # More notices about it may follow in this entry.
-        self.books.runs[run_id] = RunBook(info, epoch=1, owner=run.owner)
+        actor = ActorBook(info) if run.version == ACTOR_VERSION else None
+        self.books.runs[run_id] = RunBook(info, epoch=1, owner=run.owner, actor=actor)
         self._told(node, "opened", (run_id, run.workflow_id, run.workflow_type, run.owner, index))
 
     def _left(self, run_id: RunId, epoch: int, machine: Machine) -> None:
@@ -307,13 +328,16 @@ class RunsChecker:
         book.past.append(
             Activated(advance.now_ns, fact.events, advance.commands, advance.last_turn)
         )
+        if book.actor is not None:
+            check_activation(self._app, book.actor, fact)
+            book.past.clear()
         self._consumed(fact, book, machine)
         self._asked_for(fact.run_id, advance, book)
         self._told(node, "advanced", (fact.run_id, book.position, len(advance.commands), index))
 
     def _consumed(self, fact: notices.Advanced, book: RunBook, machine: Machine) -> None:
         for item in fact.advance.consumed:
-            if isinstance(item, InboxRef):
+            if isinstance(item, InboxRef) and book.actor is None:
                 if item.number <= book.inbox:
                     raise CheckFailed("I27", f"run {fact.run_id} consumes item {item.number} late")
                 book.inbox = item.number
@@ -341,6 +365,9 @@ class RunsChecker:
                     book.steps.discard(step)
                 case ArmTimer(timer=timer, due_ns=due_ns):
                     book.timers[timer] = due_ns
+                case EndMessage():
+                    book.taken_back |= book.timers
+                    book.timers, book.steps = {}, set()
                 case CancelTimer(timer=timer):
                     book.taken_back[timer] = book.timers.pop(timer, 0)
                 case _:

@@ -1,0 +1,119 @@
+"""``ActorHandle``: the keyed actor of one key, as clients see it."""
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Generic, TypeVar, TypeVarTuple, overload
+
+from flowactor.client.handle import WorkflowHandle
+from flowactor.cluster.protocol.requests import RunView
+from flowactor.identity import actor_of
+from flowactor.machine.requests import SkipMessage
+from flowactor.workflow import Span
+from flowactor.workflow.keyed.definition import delete
+
+__all__ = ["ActorHandle"]
+
+A = TypeVar("A")
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+
+class ActorHandle(Generic[A]):
+    """The actor of a key. The first message creates it; creating a handle sends no request.
+
+    Attributes:
+        key: its key.
+        id: type and key, as the command line takes them: ``Cart/alice``.
+    """
+
+    def __init__(self, run: WorkflowHandle[Any]) -> None:
+        self.id = run.id
+        self.key = actor_of(run.id)[1]
+        self._run = run
+
+    def __repr__(self) -> str:
+        return f"<ActorHandle {self.id!r}>"
+
+    @overload
+    async def update(
+        self,
+        update: Callable[[A, *Ts], Coroutine[Any, Any, T]],
+        /,
+        *args: *Ts,
+        id: str | None = None,
+        timeout: Span | None = None,
+    ) -> T: ...
+    @overload
+    async def update(
+        self,
+        update: Callable[[A, *Ts], T],
+        /,
+        *args: *Ts,
+        id: str | None = None,
+        timeout: Span | None = None,
+    ) -> T: ...
+    @overload
+    async def update(
+        self, update: str, /, *args: object, id: str | None = None, timeout: Span | None = None
+    ) -> Any: ...
+    async def update(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
+        self,
+        update: Any,
+        /,
+        *args: Any,
+        id: str | None = None,  # noqa: A002 - the name in the public API
+        timeout: Span | None = None,
+    ) -> Any:
+        """Call an update, given as ``Cart.add`` or by name, and wait for its result. Calls with the
+        same ``id`` within 24 hours take effect once and get the same answer.
+
+        Raises:
+            UpdateFailed: the validator or the handler raised the ``__cause__``; nothing changed.
+            InvalidInput: an argument has the wrong type; the message contains its path.
+            NotFound: no node has registered the actor type, or it has no such update.
+            DeadlineExceeded: no answer within ``timeout`` seconds. The update goes on.
+        """
+        return await self._run.update(update, *args, id=id, timeout=timeout)
+
+    @overload
+    async def signal(
+        self, signal: Callable[[A, *Ts], Coroutine[Any, Any, None] | None], /, *args: *Ts
+    ) -> None: ...
+    @overload
+    async def signal(self, signal: str, /, *args: object) -> None: ...
+    async def signal(self, signal: Any, /, *args: Any) -> None:  # type: ignore[misc]  # as for update
+        """Send a signal: a message without an answer. Returns when it is recorded."""
+        await self._run.signal(signal, *args)
+
+    @overload
+    async def query(self, query: Callable[[A, *Ts], T], /, *args: *Ts) -> T: ...
+    @overload
+    async def query(self, query: str, /, *args: object) -> Any: ...
+    async def query(self, query: Any, /, *args: Any) -> Any:  # type: ignore[misc]  # as for update
+        """Call a query. It sees the state after the last message that has ended, and neither
+        creates nor wakes the actor.
+        """
+        return await self._run.query(query, *args)
+
+    async def delete(self) -> bool:
+        """Remove its attributes and reminders, after all earlier messages. The next message finds a
+        new actor. Returns False if it had no state.
+        """
+        return await self._run.update(delete)
+
+    async def describe(self) -> RunView:
+        """Its status, attributes, reminders and current message.
+
+        Raises:
+            NotFound: it has never had a message.
+        """
+        return await self._run.describe()
+
+    async def resume(self) -> bool:
+        """Continue a parked actor after a repair. Returns False if it is not parked."""
+        return await self._run.resume()
+
+    async def skip(self, reason: str = "") -> bool:
+        """Give up the message in which it waits or is parked, and go on with the next one. Returns
+        False if there is none.
+        """
+        return await self._run.control(SkipMessage, reason=reason)

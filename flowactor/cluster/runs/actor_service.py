@@ -1,0 +1,140 @@
+"""Answers signals, updates and queries for the keyed actors of one group."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+
+import trio
+from attrs import frozen
+
+from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.protocol.calls import UpdateRunJson
+from flowactor.cluster.protocol.requests import (
+    Answer,
+    Body,
+    PayloadAnswer,
+    Query,
+    QueryJson,
+    Request,
+    SignalJson,
+)
+from flowactor.cluster.runs.call_service import CallService, ServiceParts
+from flowactor.cluster.runs.call_waiters import ADVANCED, CallWaiters
+from flowactor.cluster.runs.trio_isolation import without_trio
+from flowactor.cluster.user_code import CodeSource, UserCode, query_rows
+from flowactor.errors import Refused, Unavailable
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId, actor_of, slot_of
+from flowactor.limits import RESEND_SECONDS
+from flowactor.machine import RunState
+from flowactor.machine.actor_rows import StatePage
+from flowactor.machine.level import KEYED_ACTORS
+from flowactor.machine.live_state import waiting_signals
+from flowactor.machine.requests import SignalRun, UpdateRun
+from flowactor.workflow import App, HandlerDefinition, RunInfo, WorkflowDefinition
+
+__all__ = ["ActorService", "actor_query"]
+
+
+@contextmanager
+def actor_query(
+    group: ExecutionGroup, side: UserCode, definition: WorkflowDefinition, actor_id: str
+) -> Iterator[Callable[[str, bytes], bytes]]:
+    """A function for the workflow side that answers a query, given its name and arguments. It sees
+    the present state, even if the actor handles messages meanwhile.
+    """
+    machine, now_ns, slot = group.machine, group.clock.now_ns(), slot_of(actor_id)
+    run, placement = machine.find(actor_id, ""), machine.placement(slot)
+    run_id, started_ns = (run.run_id, run.started_ns) if run else (RunId(""), now_ns)
+    info = RunInfo(actor_id, run_id, definition.name, ACTOR_VERSION, started_ns)
+    with machine.actors.rows.snapshot(run_id) as snapshot:
+
+        def read(start: bytes) -> StatePage:
+            if group.machine is not machine or machine.placement(slot) != placement:
+                raise Unavailable(f"the state of {actor_id} was moved during the query")
+            return machine.actors.rows.page(run_id, start, snapshot)
+
+        source = CodeSource(definition, info, without_trio, side.in_engine(read))
+        yield partial(query_rows, source, read(b""), now_ns)
+
+
+_Body = UpdateRun | UpdateRunJson | SignalRun | SignalJson | Query | QueryJson
+
+
+@frozen
+class ActorService:
+    """The part of a ``GroupService`` for keyed actors. Any node with the code can check a message
+    or answer a query, so nothing is relayed to the owner.
+    """
+
+    _app: App
+    _group: ExecutionGroup
+    _waiters: CallWaiters
+    _code: UserCode
+    _calls: CallService
+    _parts: ServiceParts
+
+    def is_for_actor(self, body: Body) -> bool:
+        """True if the request is one of those, and names an actor that may not exist yet."""
+        if not isinstance(body, _Body) or getattr(body, "start", None):
+            return False
+        (name, key), machine = actor_of(body.workflow_id), self._group.machine
+        if not key:
+            return False
+        if run := machine.find(body.workflow_id, ""):
+            return run.version == ACTOR_VERSION
+        return bool(self._app.find(name, ACTOR_VERSION)) or machine.actors.is_actor_id(
+            body.workflow_id
+        )
+
+    async def answer(self, request: Request) -> Answer:
+        """Return the answer to such a request."""
+        body, parts = request.body, self._parts
+        assert isinstance(body, _Body)
+        name, _ = actor_of(body.workflow_id)
+        definition = self._app.find(name, ACTOR_VERSION)
+        if definition is None:
+            return await parts.relay(request, name, ACTOR_VERSION, NodeId(0))
+        if isinstance(body, Query | QueryJson):
+            return await self._query(request, body, definition)
+        await parts.announced()
+        if self._group.machine.level < KEYED_ACTORS:
+            raise Refused(
+                f"actors need level {KEYED_ACTORS}: upgrade all nodes of the cluster first"
+            )
+        ids = (body.workflow_id, body.run_id)
+        if isinstance(body, SignalRun | SignalJson):
+            arguments = await self._arguments(body, definition.signal_named(body.name))
+            return await parts.change(request, SignalRun(*ids, body.name, arguments))
+        arguments = await self._arguments(body, definition.update_named(body.name))
+        return await self._calls.submit(request, UpdateRun(*ids, body.id, body.name, arguments))
+
+    async def _arguments(self, body: _Body, handler: HandlerDefinition) -> bytes:
+        return await self._calls.payload(body.arguments, handler.signature)
+
+    async def _query(
+        self, request: Request, body: Query | QueryJson, definition: WorkflowDefinition
+    ) -> Answer:
+        arguments = await self._arguments(body, definition.query_named(body.name))
+        await self._parts.barrier(request)
+        if await self._wait_for_signals(body.workflow_id):
+            await self._parts.locate(body.workflow_id, "", request)  # it may have moved
+        with actor_query(self._group, self._code, definition, body.workflow_id) as query:
+            return PayloadAnswer(await self._code.call(query, body.name, arguments))
+
+    async def _wait_for_signals(self, actor_id: str) -> bool:
+        """Let the actor handle acknowledged signals, unless a message holds them up. Return False
+        if there were none.
+        """
+        run = self._free(actor_id)
+        last = max(waiting_signals(run), default=0) if run else 0
+        while run is not None and last in run.inbox:
+            await self._waiters.wait(run.run_id, ADVANCED, trio.current_time() + RESEND_SECONDS)
+            run = self._free(actor_id)
+        return bool(last)
+
+    def _free(self, actor_id: str) -> RunState | None:
+        """The run of an actor that is ready for its next message."""
+        machine = self._group.machine
+        run = machine.find(actor_id, "")
+        actor = machine.actors.active.get(run.run_id) if run and run.owner else None
+        return machine.runs[run.run_id] if run and actor and not actor.current else None

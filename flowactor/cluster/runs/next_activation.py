@@ -1,0 +1,72 @@
+"""Chooses the events and the time of a run's next activation."""
+
+from typing import Final
+
+from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.user_code import Activate
+from flowactor.identity import StepKey
+from flowactor.limits import ACTIVATION_BYTES_MAX, ACTOR_MESSAGES_MAX
+from flowactor.machine.events import Reminder, RunEvent, StepCompleted, TimerFired, is_actor_message
+from flowactor.machine.operations import Consumed, InboxRef
+from flowactor.machine.state import RunState
+
+__all__ = ["next_activation"]
+
+_RESULT_BYTES: Final = 64
+"""The overhead that is counted for a result beside its payload."""
+
+
+def next_activation(
+    group: ExecutionGroup,
+    run: RunState,
+    results: dict[StepKey, StepCompleted],
+    *,
+    continues: bool,
+    singly: bool,
+) -> Activate | None:
+    """Return the request with all that is new, or None if the code has nothing to do.
+
+    Args:
+        group: has the run.
+        run: an open run.
+        results: of its steps. Those that were recorded are removed.
+        continues: the code needs no event to go on.
+        singly: the code has blocked or killed a process. A keyed actor then gets one message at a
+            time, so that it is parked at the message that is to blame.
+    """
+    numbers, completed = sorted(run.inbox), _next_results(run, results)
+    if actor := group.machine.actors.active.get(run.run_id):
+        messages = [number for number in numbers if is_actor_message(run.inbox[number])]
+        numbers = sorted(run.inbox.keys() - messages)
+        if actor.current is None or (not singly and (numbers or completed or continues)):
+            numbers += messages[: 1 if singly else ACTOR_MESSAGES_MAX]
+    events = [*map(run.inbox.__getitem__, numbers), *completed]
+    if not events and not continues:
+        return None
+    consumed: tuple[Consumed, ...] = (*map(InboxRef, numbers), *completed)
+    return Activate(_activation_time(group, run, events), consumed, tuple(events))
+
+
+def _next_results(run: RunState, results: dict[StepKey, StepCompleted]) -> list[StepCompleted]:
+    """Return step results for the next activation: at least one, and no more than fit.
+
+    Each result is kept until it is recorded, so that it survives a lost proposal.
+    """
+    for step in [step for step in results if step not in run.steps]:
+        del results[step]
+    batch: list[StepCompleted] = []
+    size = 0
+    for result in results.values():
+        size += len(result.result) + _RESULT_BYTES
+        if batch and size > ACTIVATION_BYTES_MAX:
+            break
+        batch.append(result)
+    return batch
+
+
+def _activation_time(group: ExecutionGroup, run: RunState, events: list[RunEvent]) -> int:
+    """Return ``fa.now()`` for the next activation. It is never before earlier activations, nor
+    before the due time of a timer that fired.
+    """
+    dues = (event.due_ns for event in events if isinstance(event, TimerFired | Reminder))
+    return max(group.clock.now_ns(), run.now_ns, *dues)

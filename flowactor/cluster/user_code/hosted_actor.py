@@ -1,0 +1,96 @@
+"""The interpreter of one keyed actor on the workflow side. Only its owner has one."""
+
+from collections.abc import Generator
+
+from flowactor.cluster.user_code.hosted_run import HostedRun, sendable_error
+from flowactor.cluster.user_code.interface import (
+    Activate,
+    Activated,
+    Answer,
+    CaughtUp,
+    CodeSource,
+    Replay,
+    Request,
+    Ticket,
+)
+from flowactor.codec import records
+from flowactor.errors import DeterminismViolation
+from flowactor.machine.actor_rows import StatePage
+from flowactor.machine.commands import ScheduleStep
+from flowactor.machine.entries import encode_kept
+from flowactor.machine.operations import Advance
+from flowactor.workflow.keyed.collections import UnreadableState
+from flowactor.workflow.keyed.definition import ActorDefinition
+from flowactor.workflow.keyed.interpreter import ActorInterpreter
+from flowactor.workflow.keyed.message import query_actor
+from flowactor.workflow.keyed.rows import StateRows
+
+__all__ = ["hosted", "query_rows"]
+
+
+def hosted(source: CodeSource) -> HostedRun:
+    """The code of a run or of an actor."""
+    is_actor = isinstance(source.definition, ActorDefinition)
+    return _HostedActor(source) if is_actor else HostedRun(source)
+
+
+def query_rows(
+    source: CodeSource, first: StatePage, now_ns: int, name: str, arguments: bytes
+) -> bytes:
+    """Answer a query of an actor. Raises like ``query_history``."""
+    definition, rows = _parts(source, first)
+    try:
+        return source.call(query_actor, definition, source.info, rows, now_ns, name, arguments)
+    except (Exception, SystemExit) as error:  # noqa: BLE001  # the query is user code: its caller gets any error
+        sendable = sendable_error(name, error)
+    raise sendable
+
+
+def _parts(source: CodeSource, first: StatePage) -> tuple[ActorDefinition, StateRows]:
+    assert isinstance(source.definition, ActorDefinition)
+    assert source.read_state is not None
+    return source.definition, StateRows(source.read_state, first)
+
+
+class _HostedActor(HostedRun):
+    __slots__ = ("_actor",)
+
+    def __init__(self, source: CodeSource) -> None:
+        super().__init__(source)
+        self._open(StatePage())
+
+    def _open(self, first: StatePage) -> None:
+        definition, rows = _parts(self._source, first)
+        self._actor = ActorInterpreter(definition, self._source.info, rows, self._source.call)
+
+    def handle(self, ticket: Ticket, request: Request) -> Answer | None:
+        try:
+            return super().handle(ticket, request)
+        except (DeterminismViolation, UnreadableState) as error:
+            actor = self._source.info.workflow_id
+            return self._diverge(
+                f"{error}\nRepair the code and `flowactor resume {actor}`, or give up the message"
+                f" with `flowactor skip {actor}`"
+            )
+
+    def close(self) -> None:
+        super().close()
+        self._actor.close()
+
+    def _code(self) -> ActorInterpreter:
+        return self._actor
+
+    def _replay(self, request: Replay) -> Answer:
+        self._open(request.state)
+        self._actor.replay(map(records.decode, self._counted(request.rows)))
+        return CaughtUp(self._actor.unfinished)
+
+    def _activate(self, ticket: Ticket, request: Activate) -> Generator[None, None, Activated]:
+        actor, now_ns = self._actor, request.now_ns
+        actor.live = True
+        consumed, commands = yield from actor.activate_in_slices(
+            now_ns, request.consumed, request.events
+        )
+        advance = Advance(ticket.run_id, ticket.epoch, ticket.position, now_ns, consumed, commands)
+        calls = self._calls(each.step for each in commands if isinstance(each, ScheduleStep))
+        return Activated(advance, encode_kept(advance), calls, actor.unfinished, None)

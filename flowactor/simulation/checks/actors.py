@@ -1,0 +1,119 @@
+"""The checker of keyed actors (I70, I71). It keeps the state of each actor by itself.
+
+Actors have no standbys that would compare their commands. So each activation is repeated here, by a
+new interpreter and from the checker's state.
+"""
+
+from typing import Final
+
+from attrs import Factory, define
+
+from flowactor.codec import records
+from flowactor.errors import FlowactorError
+from flowactor.machine import Machine
+from flowactor.machine.actor_rows import PAST_ALL, REMINDER, StatePage, subject_of
+from flowactor.machine.commands import BeginMessage, EndMessage
+from flowactor.machine.events import is_actor_message
+from flowactor.machine.history import Arrived, HistoryRecord
+from flowactor.machine.keyed_actors import SKIPPED
+from flowactor.machine.notices import Advanced
+from flowactor.machine.operations import InboxRef
+from flowactor.simulation.failure import CheckFailed
+from flowactor.workflow import App, RunInfo, compare
+from flowactor.workflow.keyed.definition import ActorDefinition
+from flowactor.workflow.keyed.interpreter import ActorInterpreter
+from flowactor.workflow.keyed.rows import StateRows
+
+__all__ = ["ActorBook", "check_activation", "check_state"]
+
+_PAGE_ROWS: Final = 3
+"""Fewer than nodes read, so that an outcome that depends on pages is noticed."""
+
+
+@define(eq=False)
+class ActorBook:
+    """The checker's record of an actor.
+
+    Attributes:
+        rows: its state.
+        current: the history of the message that waits.
+        last: the number of the last message that has begun.
+        consumed: how many inbox items it has consumed.
+    """
+
+    info: RunInfo
+    rows: dict[bytes, bytes] = Factory(dict)
+    current: list[HistoryRecord] = Factory(list)
+    last: int = 0
+    consumed: int = 0
+
+    def page(self, start: bytes) -> StatePage:
+        """See ``ReadPage``."""
+        rows = sorted(row for row in self.rows.items() if row[0] >= start)
+        end = rows[_PAGE_ROWS][0] if len(rows) > _PAGE_ROWS else PAST_ALL
+        return StatePage(tuple(rows[:_PAGE_ROWS]), end)
+
+    def failure(self, invariant: str, text: str) -> CheckFailed:
+        """The error for a broken invariant."""
+        return CheckFailed(invariant, f"actor {self.info.workflow_id} {text}", [self.info.run_id])
+
+
+def check_activation(app: App, book: ActorBook, fact: Advanced) -> None:
+    """I70: messages are handled one at a time and in order, each from the state that the one before
+    left. Handling one again gives the same answer and the same changes.
+    """
+    advance = fact.advance
+    pairs = zip(advance.consumed, fact.events, strict=True)
+    arrived = [Arrived(item.number, event) for item, event in pairs if isinstance(item, InboxRef)]
+    book.consumed += len(arrived)
+    ends = [each for each in advance.commands if isinstance(each, EndMessage)]
+    messages = [each.number for each in arrived if is_actor_message(each.event)]
+    if messages != sorted(number for number in messages if number > book.last):
+        raise book.failure("I70", f"handles messages {messages} after {book.last}")
+    book.last = max([book.last, *messages])
+    if not any(end.failure and end.failure.error_type == SKIPPED for end in ends):
+        _repeat(app, book, fact)
+    for end in ends:
+        kept = {key: value for key, value in book.rows.items() if not key.startswith(end.cleared)}
+        book.rows = {key: value for key, value in (kept | dict(end.writes)).items() if value}
+        book.current.clear()
+    if book.current or any(isinstance(each, BeginMessage) for each in advance.commands):
+        book.current += [*arrived, advance]
+
+
+def _repeat(app: App, book: ActorBook, fact: Advanced) -> None:
+    advance, definition = fact.advance, app.find(book.info.workflow_type, book.info.version)
+    if not isinstance(definition, ActorDefinition):
+        return
+    interpreter = ActorInterpreter(definition, book.info, StateRows(book.page), strict=True)
+    try:
+        interpreter.replay(book.current)
+        slices = interpreter.activate_in_slices(advance.now_ns, advance.consumed, fact.events)
+        while True:
+            next(slices)
+    except StopIteration as end:
+        problem: object = compare(advance.commands, end.value[1])
+    except FlowactorError as error:
+        problem = error
+    finally:
+        interpreter.close()
+    if problem:
+        raise book.failure("I70", f"acts differently if it gets a message again: {problem}")
+
+
+def check_state(book: ActorBook, machine: Machine) -> None:
+    """I71: an active actor has all rows that its messages wrote, and all messages that it has not
+    consumed, also after it was idle or has moved. Its reminders will fall due, or are in its inbox.
+    """
+    run = machine.runs[book.info.run_id]
+    rows = dict(machine.actors.rows.between(run.run_id, b"", PAST_ALL))
+    for key, _ in sorted(rows.items() ^ book.rows.items()):
+        raise book.failure("I71", f"has another {subject_of(key)} than its messages left")
+    if lost := run.inbox_last - book.consumed - len(run.inbox):
+        raise book.failure("I71", f"has lost {lost} items of its inbox")
+    current, next_ns = machine.actors.active[run.run_id].current, machine.actors.next_due_ns
+    fired = [*run.inbox.values(), *([current.event] if current else [])]
+    for reminder in (records.decode(rows[key]) for key in rows if key.startswith(REMINDER)):
+        will_fire = next_ns is not None and machine.clock_ns < next_ns <= reminder.due_ns
+        if not will_fire and reminder not in fired:
+            raise book.failure("I71", f"is not reminded of {reminder.name} in time")

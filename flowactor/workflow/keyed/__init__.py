@@ -1,0 +1,1 @@
+"""Keyed actors: objects whose attributes are stored, and that handle one message at a time."""

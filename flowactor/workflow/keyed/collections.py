@@ -1,0 +1,203 @@
+"""``Map`` and ``Log``: collections of an actor with a row for each entry."""
+
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
+from heapq import merge
+from itertools import groupby, islice
+from typing import Any, Final, Generic, TypeVar, overload
+
+from attrs import frozen
+
+from flowactor.codec import payloads
+from flowactor.errors import InvalidInput
+from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
+from flowactor.workflow.keyed.rows import StateRows
+
+__all__ = ["Entries", "Log", "Map", "UnreadableState", "read_value"]
+
+# ruff: noqa: SLF001  # Entries stores the collections of this module
+
+K = TypeVar("K")
+T = TypeVar("T")
+V = TypeVar("V")
+
+_DELETED: Final = object()
+_SHOWN_MAX: Final = 10
+
+
+class UnreadableState(InvalidInput):
+    """The stored state of an actor does not fit its class."""
+
+
+def read_value(rows: StateRows, key: bytes, hint: Any, where: str) -> Any:
+    """Decode a row. If it does not fit its type, the rows count as lost."""
+    data = rows.get(key)
+    try:
+        return payloads.decode_payload(data, hint, where)
+    except InvalidInput as error:
+        rows.lost = UnreadableState(f"the stored state does not fit this code: {error}")
+        raise rows.lost from None
+
+
+class Map(MutableMapping[K, V], Generic[K, V]):
+    """A dict that is sorted by its keys. As an attribute of an actor it has a row for each entry,
+    and a message reads and writes only the entries that it uses. Anywhere else it is in memory.
+
+    Keys are ``str``, ``int``, ``bytes``, ``UUID`` or tuples of these. Values may be changed in
+    place, and entries may be deleted during an iteration.
+    """
+
+    def __init__(self, entries: Mapping[K, V] | Iterable[tuple[K, V]] = (), /) -> None:
+        self._stored: Entries | None = None
+        self._used: dict[bytes, Any] = {}
+        self._length = 0
+        if entries:
+            self.update(entries)
+
+    def _has(self, packed: bytes) -> bool:
+        if packed in self._used:
+            return self._used[packed] is not _DELETED
+        return self._stored is not None and self._stored.has(packed)
+
+    def __contains__(self, key: object, /) -> bool:
+        return self._has(pack_key(key))
+
+    def __getitem__(self, key: K, /) -> V:
+        packed = pack_key(key)
+        if not self._has(packed):
+            raise KeyError(key)
+        if packed not in self._used and self._stored is not None:
+            self._used[packed] = self._stored.value(packed)
+        value: V = self._used[packed]
+        return value
+
+    def __setitem__(self, key: K, value: V, /) -> None:
+        packed = pack_key(key)
+        self._length += not self._has(packed)
+        self._used[packed] = value
+
+    def __delitem__(self, key: K, /) -> None:
+        packed = pack_key(key)
+        if not self._has(packed):
+            raise KeyError(key)
+        self._length -= 1
+        if self._stored is None:
+            del self._used[packed]
+        else:
+            self._used[packed] = _DELETED
+
+    def __iter__(self) -> Iterator[K]:
+        stored = () if self._stored is None else self._stored.keys()
+        for packed, _ in groupby(merge(sorted(self._used), stored)):
+            if self._has(packed):
+                yield unpack_key(packed)
+
+    def __len__(self) -> int:
+        return self._length
+
+    def __repr__(self) -> str:
+        shown = [f"{key!r}: {value!r}" for key, value in islice(self.items(), _SHOWN_MAX)]
+        return f"Map({{{', '.join(shown + ['...'] * (len(self) > _SHOWN_MAX))}}})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Map, (dict(self),)  # a copy is in memory, and shares nothing with this one
+
+    def clear(self) -> None:
+        """Remove all entries, without reading them."""
+        self._stored, self._used, self._length = None, {}, 0
+
+
+class Log(Sequence[T], Generic[T]):
+    """A list that grows at its end and may lose its beginning. It is stored like a ``Map``."""
+
+    def __init__(self, values: Iterable[T] = (), /) -> None:
+        self._map: Map[int, T] = Map(enumerate(values))
+        self._first = 0
+
+    @overload
+    def __getitem__(self, index: int, /) -> T: ...
+    @overload
+    def __getitem__(self, index: slice, /) -> list[T]: ...
+    def __getitem__(self, index: int | slice, /) -> T | list[T]:
+        keys = range(self._first, self._first + len(self))
+        if isinstance(index, slice):
+            return [self._map[key] for key in keys[index]]
+        if not -len(self) <= index < len(self):
+            raise IndexError("Log index out of range")
+        return self._map[keys[index]]
+
+    def __len__(self) -> int:
+        return len(self._map)
+
+    def __repr__(self) -> str:
+        shown = list(map(repr, self[:_SHOWN_MAX]))
+        return f"Log([{', '.join(shown + ['...'] * (len(self) > _SHOWN_MAX))}])"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Log, (list(self),)
+
+    def append(self, value: T, /) -> None:
+        """Add a value at the end."""
+        self._map[self._first + len(self)] = value
+
+    def drop(self, count: int, /) -> None:
+        """Remove the oldest ``count`` values, or all if there are fewer."""
+        for _ in range(min(count, len(self))):
+            del self._map[self._first]
+            self._first += 1
+
+
+@frozen
+class Entries:
+    """The rows of the collection in one attribute. Its *head* is ``{"entries": n}``, and for a
+    ``Log`` also has ``"first"``.
+
+    Attributes:
+        prefix: the beginning of their keys.
+        hint: the type of the values.
+        where: the attribute, for error messages.
+    """
+
+    rows: StateRows
+    prefix: bytes
+    hint: Any
+    where: str
+
+    def has(self, packed: bytes) -> bool:
+        return bool(self.rows.get(self.prefix + packed))
+
+    def value(self, packed: bytes) -> Any:
+        return read_value(self.rows, self.prefix + packed, self.hint, self._place(packed))
+
+    def keys(self) -> Iterator[bytes]:
+        return (key.removeprefix(self.prefix) for key in self.rows.keys(self.prefix))
+
+    def load(self, head: Mapping[str, int]) -> Map[Any, Any] | Log[Any]:
+        """The stored collection. Reads no entry."""
+        entries: Map[Any, Any] = Map()
+        entries._stored, entries._length = self, head["entries"]
+        if "first" not in head:
+            return entries
+        log: Log[Any] = Log()
+        log._map, log._first = entries, head["first"]
+        return log
+
+    def store(
+        self, collection: Map[Any, Any] | Log[Any], writes: dict[bytes, bytes]
+    ) -> tuple[dict[str, int], bool]:
+        """Add the entries that have changed to ``writes``. Return the head, and whether the
+        collection replaces all stored entries.
+        """
+        head = {"entries": len(collection)}
+        if isinstance(collection, Log):
+            head["first"], collection = collection._first, collection._map
+        replaces = collection._stored != self
+        for packed, value in (Map(collection) if replaces else collection)._used.items():
+            data = b""
+            if value is not _DELETED:
+                data = payloads.encode_payload(value, self.hint, self._place(packed))
+            if replaces or data != self.rows.get(self.prefix + packed):
+                writes[self.prefix + packed] = data
+        return head, replaces
+
+    def _place(self, packed: bytes) -> str:
+        return f"{self.where}[{unpack_key(packed)!r:.80}]"

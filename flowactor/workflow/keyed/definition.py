@@ -1,0 +1,161 @@
+"""The decorator for actor classes."""
+
+import inspect
+import typing
+from collections.abc import Callable
+from dataclasses import InitVar
+from typing import Any, ClassVar, Final, TypeVar, overload
+
+from attrs import field, frozen
+
+from flowactor.errors import ConfigurationError, InvalidInput
+from flowactor.identity import ACTOR_VERSION
+from flowactor.limits import ACTOR_IDLE_SECONDS
+from flowactor.workflow.definition import (
+    DEFINITION,
+    HandlerKind,
+    WorkflowDefinition,
+    handler_of,
+    handlers_of,
+)
+from flowactor.workflow.names import checked_name
+from flowactor.workflow.scopes import Span, span_ns
+from flowactor.workflow.signatures import Signature
+from flowactor.workflow.updates import update
+
+__all__ = ["DELETE", "ActorDefinition", "actor", "actor_id", "delete"]
+
+C = TypeVar("C", bound=type)
+
+DELETE: Final = "__delete__"
+"""The update that every actor has."""
+
+
+@update(name=DELETE)
+def delete(_actor: Any) -> bool:
+    """Declares the update that removes an actor's state. It returns whether there was any."""
+    raise AssertionError("the interpreter deletes the state without making an object of it")
+
+
+@frozen(eq=False, kw_only=True)
+class ActorDefinition(WorkflowDefinition):
+    """The engine's description of an actor class; created by ``@actor``.
+
+    Attributes:
+        takes_key: ``__init__`` is called with the key.
+        hints: the types of the annotated attributes, once they are resolved.
+    """
+
+    idle_ns: int
+    takes_key: bool
+    hints: dict[str, Any] = field(factory=dict, repr=False)
+
+    def resolve(self) -> None:
+        """See ``WorkflowDefinition``. Also resolves the types of the attributes."""
+        super().resolve()
+        if self.takes_key != _takes_key(self.cls):
+            raise ConfigurationError(f"{self.name}: write @fa.actor above its other decorators")
+        try:
+            hints = typing.get_type_hints(self.cls, include_extras=True)
+        except NameError as error:
+            raise ConfigurationError(
+                f"{self.name}: {error}; a type hint must name something at the top of its module"
+            ) from error
+        for name, hint in hints.items():
+            if ClassVar not in (hint, typing.get_origin(hint)) and not isinstance(hint, InitVar):
+                self.hints[name] = hint
+
+
+@overload
+def actor(cls: C, /) -> C: ...
+@overload
+def actor(*, idle: Span = ACTOR_IDLE_SECONDS, name: str | None = None) -> Callable[[C], C]: ...
+def actor(cls: Any = None, /, *, idle: Span = ACTOR_IDLE_SECONDS, name: str | None = None) -> Any:
+    """Declare a class as an actor type. There is one actor for each key, and its attributes are its
+    state. ``__init__`` takes the key or nothing.
+
+    An actor handles its updates and signals one at a time, and queries beside them. A handler that
+    raises leaves the state unchanged.
+
+    Args:
+        cls: the class, when used without parentheses.
+        idle: an actor leaves memory after this long without a message, or earlier if many are idle.
+        name: the actor type; defaults to the name of the class.
+
+    Raises:
+        ConfigurationError: the class is not a valid actor; says what to change.
+    """
+
+    def decorate(cls: C) -> C:
+        setattr(cls, DEFINITION, _define(cls, name, idle))
+        return cls
+
+    return decorate if cls is None else decorate(cls)
+
+
+def actor_id(actor: object, key: object) -> str:
+    """The id of an actor, given by its class or the name of its type: ``Cart/alice``.
+
+    Raises:
+        InvalidInput: the class is no actor, or the key is no text.
+    """
+    if not isinstance(actor, str):
+        found = vars(actor).get(DEFINITION) if isinstance(actor, type) else None
+        if not isinstance(found, ActorDefinition):
+            shown = getattr(actor, "__qualname__", repr(actor))
+            raise InvalidInput(f"{shown} is no actor type: give a class decorated with @fa.actor")
+        actor = found.name
+    if not isinstance(key, str) or not key:
+        raise InvalidInput(f"the key of {actor} must be a str that is not empty, not {key!r:.80}")
+    return checked_name(f"{actor}/{key}", "keyed actor")
+
+
+def _define(cls: object, name: str | None, idle: Span) -> ActorDefinition:
+    if not isinstance(cls, type):
+        raise ConfigurationError(f"@actor decorates a class, not {cls!r}")
+    name = checked_name(name or cls.__name__, "keyed actor", ConfigurationError)
+    if "/" in name:
+        raise ConfigurationError(f"actor type {name!r} has a '/', which separates type and key")
+    if hasattr(cls, "__pydantic_fields__"):
+        raise ConfigurationError(
+            f"{name}: make it a dataclass; its attributes may be Pydantic models"
+        )
+    try:
+        idle_ns = span_ns(idle)
+    except (TypeError, ValueError):
+        idle_ns = 0
+    if idle_ns <= 0:
+        raise ConfigurationError(f"{name}: idle is {idle!r}, it must be more than 0 seconds")
+    signals, queries, updates = handlers_of(cls, name)
+    if not signals and not updates:
+        raise ConfigurationError(f"{name} handles no message: decorate a method with @fa.update")
+    updates[DELETE] = handler_of(delete, HandlerKind.UPDATE)
+    no_input = Signature(lambda: None, f"arguments of {name}")
+    return ActorDefinition(
+        name,
+        ACTOR_VERSION,
+        cls,
+        "cold",
+        no_input,
+        signals,
+        queries,
+        updates,
+        idle_ns=idle_ns,
+        takes_key=_takes_key(cls),
+    )
+
+
+def _takes_key(cls: type) -> bool:
+    required = [
+        each
+        for each in inspect.signature(cls).parameters.values()
+        if each.default is each.empty and each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)
+    ]
+    for number, each in enumerate(required):
+        is_text = not isinstance(each.annotation, type) or each.annotation in (str, each.empty)
+        if number or each.kind is each.KEYWORD_ONLY or not is_text:
+            raise ConfigurationError(
+                f"{cls.__name__}.__init__ takes the key, a str by position, or nothing: give"
+                f" {each.name!r} a default"
+            )
+    return bool(required)

@@ -1,0 +1,95 @@
+"""``ActorRef``: a keyed actor, as workflows and other actors see it."""
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, Generic, TypeVar, TypeVarTuple, overload
+
+from flowactor.errors import WorkflowMisuse
+from flowactor.identity import actor_of
+from flowactor.workflow.context import inside
+from flowactor.workflow.definition import HandlerKind
+from flowactor.workflow.forgotten_awaits import must_await
+from flowactor.workflow.handles import call_handler, get_handle
+from flowactor.workflow.keyed.definition import actor_id, delete
+
+__all__ = ["ActorRef", "get_actor"]
+
+A = TypeVar("A")
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+
+class ActorRef(Generic[A]):
+    """The actor of a key. Each call is a message, with the guarantees and errors of ``RunHandle``.
+
+    Attributes:
+        key: its key.
+        id: type and key: ``Cart/alice``.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.id: Final = name
+        self.key: Final = actor_of(name)[1]
+
+    def __repr__(self) -> str:
+        return f"<ActorRef {self.id!r}>"
+
+    @overload
+    async def update(
+        self,
+        update: Callable[[A, *Ts], Coroutine[Any, Any, T]],
+        /,
+        *args: *Ts,
+        id: str | None = None,
+    ) -> T: ...
+    @overload
+    async def update(
+        self, update: Callable[[A, *Ts], T], /, *args: *Ts, id: str | None = None
+    ) -> T: ...
+    @overload
+    async def update(self, update: str, /, *args: object, id: str | None = None) -> Any: ...
+    @must_await  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
+    async def update(self, update: Any, /, *args: Any, id: str | None = None) -> Any:  # noqa: A002
+        """Call an update and wait for its result."""
+        return await call_handler((self.id, ""), HandlerKind.UPDATE, update, args, id)
+
+    @overload
+    async def signal(
+        self, signal: Callable[[A, *Ts], Coroutine[Any, Any, None] | None], /, *args: *Ts
+    ) -> None: ...
+    @overload
+    async def signal(self, signal: str, /, *args: object) -> None: ...
+    @must_await  # type: ignore[misc]  # as for update
+    async def signal(self, signal: Any, /, *args: Any) -> None:
+        """Send a signal. Returns when it is in the actor's inbox."""
+        await get_handle(self.id).signal(signal, *args)
+
+    @overload
+    async def query(self, query: Callable[[A, *Ts], T], /, *args: *Ts) -> T: ...
+    @overload
+    async def query(self, query: str, /, *args: object) -> Any: ...
+    @must_await  # type: ignore[misc]  # as for update
+    async def query(self, query: Any, /, *args: Any) -> Any:
+        """Call a query. Its answer must be recorded, so it waits its turn and fails like an
+        update.
+        """
+        return await call_handler((self.id, ""), HandlerKind.QUERY, query, args, None)
+
+    @must_await
+    async def delete(self) -> bool:
+        """Remove its attributes and reminders. Returns False if it had none."""
+        return await self.update(delete)
+
+
+@overload
+def get_actor(actor: type[A], key: str) -> ActorRef[A]: ...
+@overload
+def get_actor(actor: str, key: str) -> ActorRef[Any]: ...
+def get_actor(actor: Any, key: str) -> ActorRef[Any]:
+    """In a workflow or an actor: the actor of a class, or of the name of a type. Sends nothing.
+
+    Raises:
+        InvalidInput: the class is no actor, or the key is no text.
+    """
+    if not inside():
+        raise WorkflowMisuse("fa.get_actor works only in workflow code: use client.get_actor")
+    return ActorRef(actor_id(actor, key))

@@ -1,0 +1,155 @@
+"""The interpreter of a keyed actor: it handles the messages of the inbox one after another."""
+
+from collections.abc import Generator, Iterable, Sequence
+from typing import Final
+
+from flowactor.codec import records
+from flowactor.errors import DeterminismViolation, NotFound
+from flowactor.identity import StepKey, describe_key
+from flowactor.limits import ACTIVATION_BYTES_MAX, ACTIVATION_COMMANDS_MAX
+from flowactor.machine.commands import BeginMessage, Command
+from flowactor.machine.events import RunEvent, is_actor_message
+from flowactor.machine.history import Arrived, HistoryRecord
+from flowactor.machine.operations import Advance, Consumed, InboxRef
+from flowactor.workflow.command_matching import compare
+from flowactor.workflow.context import CallUserCode, call_directly
+from flowactor.workflow.keyed.definition import ActorDefinition
+from flowactor.workflow.keyed.message import MessageInterpreter
+from flowactor.workflow.keyed.rows import StateRows
+from flowactor.workflow.scheduler import RunInfo
+from flowactor.workflow.steps import StepCall
+
+__all__ = ["ActorInterpreter"]
+
+
+class ActorInterpreter:
+    """Runs the code of one actor. The duties of the driver are those for an ``Interpreter``.
+
+    Args:
+        rows: the state after the last message that has ended.
+        call_user_code, strict: see ``Interpreter``.
+
+    Attributes:
+        live: see ``Interpreter``.
+    """
+
+    def __init__(
+        self,
+        definition: ActorDefinition,
+        info: RunInfo,
+        rows: StateRows,
+        call_user_code: CallUserCode = call_directly,
+        *,
+        strict: bool = False,
+    ) -> None:
+        self.live = False
+        self._definition: Final = definition
+        self._info: Final = info
+        self._rows: Final = rows
+        self._call_user_code: Final = call_user_code
+        self._strict: Final = strict
+        self._message: MessageInterpreter | None = None
+
+    @property
+    def unfinished(self) -> bool:
+        """See ``Interpreter``."""
+        return self._message is not None and self._message.unfinished
+
+    def activate_in_slices(
+        self, now_ns: int, offered: Sequence[Consumed], events: Sequence[RunEvent]
+    ) -> Generator[None, None, tuple[tuple[Consumed, ...], tuple[Command, ...]]]:
+        """Go on with the current message. Then handle the messages among ``events``, until one
+        waits or the activation is full. Returns the consumed part of ``offered``, and the commands.
+
+        Raises:
+            UnreadableState: a stored value does not fit its type.
+        """
+        self._rows.shrink()
+        pairs = list(zip(offered, events, strict=True))
+        others = [pair for pair in pairs if not is_actor_message(pair[1])]
+        consumed, commands = [item for item, _ in others], list[Command]()
+        if self._message is not None:
+            commands += yield from self._go_on(self._message, now_ns, [e for _, e in others])
+        size = counted = 0
+        for item, event in pairs:
+            if not is_actor_message(event):
+                continue
+            size += sum(len(records.encode(command)) for command in commands[counted:])
+            counted = len(commands)
+            if self._message or size >= ACTIVATION_BYTES_MAX or counted >= ACTIVATION_COMMANDS_MAX:
+                break
+            assert isinstance(item, InboxRef), "messages come through the inbox"
+            consumed.append(item)
+            begin = BeginMessage(item.number, event)
+            message = self._begin(begin, validates=True)
+            issued = yield from self._go_on(message, now_ns, ())
+            commands += issued if message.closed else (begin, *issued)
+        return tuple(consumed), tuple(commands)
+
+    def replay(self, history: Iterable[HistoryRecord]) -> None:
+        """Replay the current message. ``history`` starts with the activation in which it began.
+
+        Raises:
+            DeterminismViolation: the code issued other commands.
+            UnreadableState: a stored value does not fit its type.
+        """
+        inbox: dict[int, RunEvent] = {}
+        for record in history:
+            if isinstance(record, Arrived):
+                inbox[record.number] = record.event
+            elif isinstance(record, Advance):
+                self._follow(record, inbox)
+
+    def _follow(self, advance: Advance, inbox: dict[int, RunEvent]) -> None:
+        recorded, events = advance.commands, list[RunEvent]()
+        message = self._message
+        if message is None:
+            (begin,) = (command for command in recorded if isinstance(command, BeginMessage))
+            recorded = recorded[recorded.index(begin) + 1 :]
+            message = self._begin(begin, validates=False)
+        else:
+            for item in advance.consumed:
+                if not isinstance(item, InboxRef):
+                    events.append(item)
+                elif item.number in inbox:  # otherwise it was meant for an earlier message
+                    events.append(inbox.pop(item.number))
+        produced = message.activate(advance.now_ns, events, recorded=recorded).commands
+        if self._rows.lost is not None:
+            raise self._rows.lost
+        if mismatch := compare(recorded, produced, message.reread):
+            raise DeterminismViolation(f"{self._info.workflow_id}, in {message.name}: {mismatch}")
+
+    def _begin(self, begin: BeginMessage, *, validates: bool) -> MessageInterpreter:
+        self._message = MessageInterpreter(
+            self._definition,
+            self._info,
+            self._call_user_code,
+            begin,
+            self._rows,
+            strict=self._strict,
+            validates=validates,
+        )
+        return self._message
+
+    def _go_on(
+        self, message: MessageInterpreter, now_ns: int, events: Sequence[RunEvent]
+    ) -> Generator[None, None, tuple[Command, ...]]:
+        message.live = self.live
+        activation = yield from message.activate_in_slices(now_ns, events)
+        if self._rows.lost is not None:
+            raise self._rows.lost
+        if message.closed:
+            self.close()
+        return activation.commands
+
+    def call_of(self, step: StepKey) -> StepCall:
+        """See ``Interpreter``."""
+        if self._message is None:
+            raise NotFound(f"the actor does not wait for step {describe_key(step)}")
+        return self._message.call_of(step)
+
+    def close(self) -> None:
+        """Remove the current message from memory."""
+        message, self._message = self._message, None
+        if message is not None:
+            message.close()

@@ -1,0 +1,202 @@
+"""One message or query of an actor. To the scheduler, a message is a short run of its own."""
+
+from collections.abc import Mapping
+from typing import Any, get_args
+
+from flowactor.codec import payloads, records
+from flowactor.errors import InvalidInput, ReadOnlyViolation
+from flowactor.identity import actor_of
+from flowactor.machine.actor_rows import ENTRY, reminder_key
+from flowactor.machine.commands import AnswerUpdate, BeginMessage, Command, EndMessage
+from flowactor.machine.events import (
+    Failure,
+    Reminder,
+    ReplyReceived,
+    RunStarted,
+    SignalReceived,
+    UpdateReceived,
+    handler_name,
+)
+from flowactor.machine.level import KEYED_ACTORS
+from flowactor.machine.replies import Done
+from flowactor.workflow import call_sites
+from flowactor.workflow.context import CallUserCode
+from flowactor.workflow.definition import HandlerDefinition
+from flowactor.workflow.failures import encode_failure
+from flowactor.workflow.handles import RunHandle
+from flowactor.workflow.interpreter import ActiveRun, Interpreter
+from flowactor.workflow.keyed.definition import DELETE, ActorDefinition
+from flowactor.workflow.keyed.rows import StateRows
+from flowactor.workflow.keyed.state import ActorObject
+from flowactor.workflow.logs import logger
+from flowactor.workflow.mail import Sent
+from flowactor.workflow.reminders import HANDLING, Handling
+from flowactor.workflow.run_updates import refusal_of
+from flowactor.workflow.scheduler import RunInfo, Scheduler
+
+__all__ = ["MessageInterpreter", "query_actor"]
+
+
+class MessageInterpreter(Interpreter):
+    """Handles one message. Its last command is an ``EndMessage``, which it applies to ``rows``.
+
+    Args:
+        validates: False in a replay, because the message has passed its validator.
+
+    Attributes:
+        name: that of the handler.
+    """
+
+    def __init__(
+        self,
+        definition: ActorDefinition,
+        info: RunInfo,
+        call_user_code: CallUserCode,
+        message: BeginMessage,
+        rows: StateRows,
+        *,
+        strict: bool,
+        validates: bool,
+    ) -> None:
+        super().__init__(definition, info, call_user_code, strict=strict)
+        self.name = handler_name(message.event)
+        self._actor = definition
+        self._number, self._event = message.number, message.event
+        self._rows = rows
+        self._validates = validates
+        self._refusal: Failure | None = None
+        self._is_accepted = False
+        self._result = b""
+        self._used: dict[bytes, bytes] = {}  # the row of its reminder goes, whatever the outcome
+        self._writes: dict[bytes, bytes] = {}
+        self._cleared: list[bytes] = []
+        self._events.append(RunStarted(b"", KEYED_ACTORS))
+
+    def _start(self, event: RunStarted) -> None:
+        # The number is in all keys of steps and in the seed, so that no two messages share them.
+        self._scheduler.level, self._scheduler.era = event.level, self._number
+        self._root.start(self._run(), "")
+
+    async def _run(self) -> None:
+        event, rows = self._event, self._rows
+        if isinstance(event, Reminder):
+            key = reminder_key(event.name, event.key)
+            if rows.get(key) != records.encode(event):
+                return  # it was replaced or removed while it waited
+            self._used[key] = b""
+        if self.name == DELETE:
+            self._result = payloads.encode_payload(any(rows.keys(b"")), bool, DELETE)
+            self._cleared = [b""]
+            return
+        if self.name in self._actor.queries and isinstance(event, UpdateReceived):
+            query = (self._scheduler.now_ns, self.name, event.arguments)
+            self._result = query_actor(self._actor, self.info, rows, *query)
+            return
+        handler = self._actor.signals.get(self.name) or self._actor.update_named(self.name)
+        self._root.site = call_sites.of_function(handler.function)
+        args, kwargs = self._arguments(handler)
+        if isinstance(event, UpdateReceived) and handler.validators and self._validates:
+            self._refusal = self._validate(handler, event.arguments)
+        if self._refusal is None:
+            self._is_accepted = True
+            await self._call(handler, args, kwargs)
+
+    def _arguments(self, handler: HandlerDefinition) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        if isinstance(end := self._event, ReplyReceived):
+            sent = Sent(None, has_reply=True)
+            sent.answer, sent.reply = Done(), end
+            returns, *_ = get_args(next(iter(handler.signature.hints.values()), Any)) or (Any,)
+            return (RunHandle(end.workflow_id, end.run_id, returns, sent),), {}
+        assert isinstance(self._event, SignalReceived | UpdateReceived | Reminder)
+        return handler.signature.decode(self._event.arguments)
+
+    def _validate(self, handler: HandlerDefinition, arguments: bytes) -> Failure | None:
+        # With an object and a scheduler of its own, it leaves no trace that a replay would lack.
+        scheduler = _observer(self.info, self._scheduler.now_ns)
+        with ActiveRun(scheduler):
+            instance = _object_of(self._actor, self.info, self._rows).instance
+            return refusal_of(scheduler, instance, handler, arguments, copies=False)
+
+    async def _call(
+        self, handler: HandlerDefinition, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> None:
+        actor = _object_of(self._actor, self.info, self._rows)
+        HANDLING.set(handling := Handling(self._actor, self._number))
+        result = handler.function(actor.instance, *args, **kwargs)
+        if handler.is_async:
+            result = await result
+        if forgotten := self._scheduler.forgotten.error(result):
+            raise forgotten
+        if isinstance(self._event, UpdateReceived):
+            where = f"result of update {self.name}"
+            self._result = payloads.encode_payload(result, handler.signature.returns, where)
+        self._writes, self._cleared = actor.changes()
+        self._writes |= handling.reminders
+
+    def _last_command(self) -> Command:
+        error, failure, site = self._root.error, self._refusal, self._root.site
+        if error is not None:
+            failure = encode_failure(error, level=KEYED_ACTORS)
+            self._result, self._writes, self._cleared = b"", {}, []
+        if isinstance(self._event, UpdateReceived):
+            refused = failure is not None and not self._is_accepted
+            self._scheduler.emit(
+                AnswerUpdate(self._event.id, self._result, failure, refused, self.name, site)
+            )
+            failure = None  # the answer has it
+        elif error is not None and self._rows.lost is None:
+            with ActiveRun(self._scheduler):
+                logger.error(
+                    "%s of %s failed and changed nothing",
+                    self.name,
+                    self.info.workflow_id,
+                    exc_info=error,
+                )
+        writes = tuple(sorted((self._used | self._writes).items()))
+        idle_ns, cleared = self._actor.idle_ns, tuple(self._cleared)
+        end = EndMessage(self._number, self.name, idle_ns, cleared, writes, failure, site)
+        self._rows.apply(end)
+        return end
+
+
+def query_actor(
+    definition: ActorDefinition,
+    info: RunInfo,
+    rows: StateRows,
+    now_ns: int,
+    name: str,
+    arguments: bytes,
+) -> bytes:
+    """Answer a query from an actor's rows. Raises like ``Interpreter.query``."""
+    handler, caller = definition.query_named(name), f"query {name}"
+    args, kwargs = handler.signature.decode(arguments)
+    scheduler = _observer(info, now_ns)
+    with ActiveRun(scheduler):
+        actor = _object_of(definition, info, rows)
+        before = _attributes(actor)
+        answer = scheduler.read_only(
+            caller, lambda: handler.function(actor.instance, *args, **kwargs)
+        )
+        if rows.lost is not None:
+            raise rows.lost
+        if _attributes(actor) != before:
+            raise ReadOnlyViolation(f"{caller} changed the actor; a query may only look")
+        return payloads.encode_payload(answer, handler.signature.returns, f"answer of {caller}")
+
+
+def _attributes(actor: ActorObject) -> dict[bytes, bytes] | None:
+    try:
+        return {key: value for key, value in actor.changes()[0].items() if key < ENTRY}
+    except InvalidInput:
+        return None
+
+
+def _object_of(definition: ActorDefinition, info: RunInfo, rows: StateRows) -> ActorObject:
+    return ActorObject(definition, actor_of(info.workflow_id)[1], rows)
+
+
+def _observer(info: RunInfo, now_ns: int) -> Scheduler:
+    """A scheduler for code that only looks."""
+    scheduler = Scheduler(info)
+    scheduler.level, scheduler.now_ns = KEYED_ACTORS, now_ns
+    return scheduler

@@ -1,0 +1,109 @@
+"""The rows of one actor as its code sees them: read in pages as needed, then kept."""
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from flowactor.limits import ACTOR_CACHE_BYTES_MAX
+from flowactor.machine.actor_rows import PAST_ALL, StatePage
+from flowactor.machine.commands import EndMessage
+
+__all__ = ["ReadPage", "StateRows"]
+
+ReadPage = Callable[[bytes], StatePage]
+"""Returns committed rows from a key on."""
+
+_ROW_BYTES: Final = 128
+"""The memory of a row beside its key and value."""
+
+
+class StateRows:
+    """Committed rows, with the changes of all messages that have ended since.
+
+    Args:
+        read: reads committed rows.
+        first: the page from the lowest key on, if it is at hand.
+
+    Attributes:
+        lost: the error with which a row could not be read. The code may have caught it, so
+            everything that the code did afterwards is void.
+    """
+
+    def __init__(self, read: ReadPage, first: StatePage | None = None) -> None:
+        self.lost: Exception | None = None
+        self._read: Final = read
+        self._forget()
+        if first is not None:
+            self._keep(0, b"", first)
+
+    def _forget(self) -> None:
+        self._values: dict[bytes, bytes] = {}
+        self._keys: list[bytes] = []
+        # Disjoint ranges of keys whose rows are all known, sorted.
+        self._starts: list[bytes] = []
+        self._ends: list[bytes] = []
+        self._cleared: set[bytes] = set()
+        self._bytes = 0
+
+    def shrink(self) -> None:
+        """Drop all rows if they take too much memory. All changes must be committed."""
+        if self._bytes > ACTOR_CACHE_BYTES_MAX:
+            self._forget()
+
+    def get(self, key: bytes) -> bytes:
+        """The value of a row; empty if there is none."""
+        self._known_from(key)
+        return self._values.get(key, b"")
+
+    def keys(self, prefix: bytes) -> Iterator[bytes]:
+        """The keys that begin with ``prefix``, in order."""
+        start, stop = prefix, prefix + PAST_ALL
+        while start < stop:
+            end = min(self._known_from(start), stop)
+            at = bisect_left(self._keys, start)
+            if at < len(self._keys) and (key := self._keys[at]) < end:
+                yield key
+                start = key + b"\x00"
+            else:
+                start = end
+
+    def apply(self, end: EndMessage) -> None:
+        """Make the changes of a message."""
+        for prefix in end.cleared:
+            self._cleared.add(prefix)
+            for key in [key for key in self._keys if key.startswith(prefix)]:
+                self._put(key, b"")
+        for key, value in end.writes:
+            self._known_from(key)  # or a later page would bring the old value back
+            self._put(key, value)
+
+    def _put(self, key: bytes, value: bytes) -> None:
+        if before := self._values.pop(key, b""):
+            del self._keys[bisect_left(self._keys, key)]
+            self._bytes -= len(key) + len(before) + _ROW_BYTES
+        if value:
+            insort(self._keys, key)
+            self._values[key] = value
+            self._bytes += len(key) + len(value) + _ROW_BYTES
+
+    def _known_from(self, key: bytes) -> bytes:
+        """Read the page at ``key`` unless it is known. Return the end of the known range."""
+        at = bisect_right(self._starts, key)
+        if at and key < self._ends[at - 1]:
+            return self._ends[at - 1]
+        try:
+            page = self._read(key)
+        except Exception as error:
+            self.lost = error
+            raise
+        return self._keep(at, key, page)
+
+    def _keep(self, at: int, start: bytes, page: StatePage) -> bytes:
+        end, cleared = min([page.end, *self._starts[at : at + 1]]), tuple(self._cleared)
+        self._starts.insert(at, start)
+        self._ends.insert(at, end)
+        self._bytes += _ROW_BYTES
+        for key, value in page.rows:
+            if key < end and not key.startswith(cleared):
+                self._put(key, value)
+        return end

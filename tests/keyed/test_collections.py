@@ -1,0 +1,167 @@
+"""``Map`` and ``Log`` act like a dict and a list, and touch only the rows that they need."""
+
+import copy
+import threading
+from dataclasses import dataclass, field
+from random import Random
+
+import pytest
+import trio
+from hypothesis import given
+from hypothesis import strategies as st
+
+import flowactor as fa
+from flowactor.machine.actor_rows import ActorRows
+from flowactor.machine.commands import EndMessage
+from flowactor.machine.row_overlay import RowOverlay
+from flowactor.workflow import definition_of
+from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
+from flowactor.workflow.keyed.rows import StateRows
+from flowactor.workflow.keyed.state import ActorObject
+from tests.machine.rows import Rows
+
+BEGUN, MOVED = threading.Event(), threading.Event()
+
+
+@fa.actor
+@dataclass
+class Books:
+    left: fa.Map[int, list[int]] = field(default_factory=fa.Map)
+    right: fa.Map[int, list[int]] = field(default_factory=fa.Map)
+
+    @fa.update
+    def fill(self) -> None:
+        self.left.update({number: [1] for number in range(500)})
+
+    @fa.update
+    def move(self) -> None:
+        self.left[0] += self.left.pop(499)
+
+    @fa.query
+    def total(self) -> int:
+        BEGUN.set()
+        MOVED.wait(30)
+        return sum(map(sum, self.left.values()))
+
+
+APP = fa.App([Books])
+
+
+class Store:
+    """Committed rows, and an owner that is some messages ahead of them."""
+
+    def __init__(self):
+        self.rows, self.ahead, self.pages = ActorRows(RowOverlay(Rows())), [], 0
+        self.owner = StateRows(self.read)
+
+    def read(self, start):
+        self.pages += 1
+        return self.rows.page("run", start)
+
+    def begin(self):
+        self.actor = ActorObject(definition_of(Books), "key", self.owner)
+        return self.actor.instance
+
+    def end(self):
+        writes, cleared = self.actor.changes()
+        self.ahead.append(EndMessage(1, "", 1, tuple(cleared), tuple(writes.items())))
+        self.owner.apply(self.ahead[-1])
+        return writes
+
+    def commit(self):
+        for end in self.ahead:
+            gone = [
+                (key, b"")
+                for key, _ in self.rows.between("run", b"", b"\xff")
+                if key.startswith(end.cleared)
+            ]
+            for key, value in (*gone, *end.writes):
+                self.rows.put("run", key, value)
+        self.ahead, self.pages, self.owner = [], 0, StateRows(self.read)
+
+
+def change(books, what, key):
+    if what < 10:
+        books.left[key] = [what]
+    elif what < 14:
+        books.left.pop(key, None)
+    elif what < 18:
+        books.left.get(key, []).append(what)
+    elif what == 18:
+        books.left, books.right = books.right, books.left
+    elif key % 2:
+        books.left.clear()
+    else:
+        books.right = copy.deepcopy(books.left)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_map_is_a_sorted_dict(seed, monkeypatch):
+    """Over messages that fail, that are not committed yet, and over new owners."""
+    monkeypatch.setattr("flowactor.machine.actor_rows.ACTOR_PAGE_ROWS", 3)
+    chance, store, kept = Random(seed), Store(), Books({}, {})
+    for _ in range(150):
+        books, model = store.begin(), copy.deepcopy(kept)
+        for _ in range(chance.randrange(5)):
+            action = (chance.randrange(20), chance.randrange(-12, 12))
+            change(books, *action)
+            change(model, *action)
+        assert (len(books.left), len(books.right)) == (len(model.left), len(model.right))
+        if chance.random() < 0.3:
+            assert list(books.left.items()) == sorted(model.left.items())
+        if chance.random() < 0.8:
+            store.end()
+            kept = model
+        if chance.random() < 0.3:
+            store.commit()
+
+
+def test_only_used_entries_are_read_and_written():
+    """Also to find the first one, as a queue does."""
+    store = Store()
+    store.begin().fill()
+    store.end()
+    store.commit()
+    books = store.begin()
+    books.left[300] += books.left[next(iter(books.left))]
+    assert (len(store.end()), store.pages) == (1, 2)
+
+
+@given(
+    st.lists(
+        st.tuples(
+            st.text("\0\1a€"),
+            st.lists(st.integers(-(2**64), 2**64), max_size=3).map(tuple),
+            st.binary(max_size=4),
+            st.uuids(),
+        ),
+        max_size=5,
+    )
+)
+def test_keys_keep_their_order(keys):
+    """Bytes sort as the keys do, and give them back."""
+    assert list(map(unpack_key, sorted(map(pack_key, keys)))) == sorted(keys)
+
+
+def test_a_log_loses_its_beginning():
+    """Indexes count from the oldest value that is left."""
+    log = fa.Log("abc")
+    log.drop(2)
+    log.append("d")
+    assert (list(log), log[-1], log[:1], repr(log)) == (["c", "d"], "d", ["c"], "Log(['c', 'd'])")
+
+
+async def test_a_slow_query_sees_one_state(tmp_path):
+    """With real threads: an update ends between two pages that a query reads."""
+
+    async def move():
+        await trio.to_thread.run_sync(BEGUN.wait, 30)
+        await books.update(Books.move)
+        MOVED.set()
+
+    async with fa.Node(APP, fa.NodeConfig(data=tmp_path)) as node, trio.open_nursery() as nursery:
+        books = node.client.get_actor(Books, "key")
+        await books.update(Books.fill)
+        nursery.start_soon(move)
+        assert await books.query(Books.total) == 500
+        assert MOVED.is_set()
