@@ -12,6 +12,8 @@ from attrs import frozen
 from flowactor.client import WorkflowHandle
 from flowactor.cluster.protocol.requests import RunView
 from flowactor.errors import InvalidInput
+from flowactor.identity import ACTOR_VERSION
+from flowactor.machine.keyed_actors import IDLE
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import (
     CONTROLS,
@@ -19,6 +21,7 @@ from flowactor.machine.requests import (
     ResumeRun,
     RetryRun,
     RunControl,
+    SkipMessage,
     TerminateRun,
 )
 from flowactor.security import Role
@@ -90,14 +93,17 @@ SIGNAL: Final = Action(
     ),
 )
 
-_TITLES: Final[Mapping[type, str]] = {RetryRun: "Retry now"}
+_TITLES: Final[Mapping[type, str]] = {RetryRun: "Retry now", SkipMessage: "Skip message"}
 _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
+    CancelRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
+    TerminateRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
+    SkipMessage: lambda run: run.version == ACTOR_VERSION and run.reason not in ("", IDLE),
     ResumeRun: lambda run: run.status is RunStatus.PARKED,
     RetryRun: lambda run: (
         run.status is RunStatus.RUNNING and any(step.due_ns for step in run.steps)
     ),
 }
-_HARSH: Final = frozenset({CancelRun, TerminateRun})
+_HARSH: Final = frozenset({CancelRun, TerminateRun, SkipMessage})
 _REASON: Final = Field("reason", "Reason", "for the history of the run")
 
 
@@ -123,7 +129,7 @@ def _of_control(control: type[RunControl]) -> Action:
         (_REASON,) if _takes_reason(control) else (),
         control in _HARSH,
         control.needs,
-        (RunStatus.PARKED,) if control is ResumeRun else OPEN,
+        (RunStatus.PARKED,) if control in (ResumeRun, SkipMessage) else OPEN,
     )
 
 

@@ -122,6 +122,7 @@ def test_only_used_entries_are_read_and_written():
     store.begin().fill()
     store.end()
     store.commit()
+    store.owner.get(b"")  # an owner gets the first page at once
     books = store.begin()
     books.left[300] += books.left[next(iter(books.left))]
     assert (len(store.end()), store.pages) == (1, 2)
@@ -159,7 +160,10 @@ async def test_a_slow_query_sees_one_state(tmp_path):
         await books.update(Books.move)
         MOVED.set()
 
-    async with fa.Node(APP, fa.NodeConfig(data=tmp_path)) as node, trio.open_nursery() as nursery:
+    async with (
+        fa.Node(APP, fa.NodeConfig(data=tmp_path, bootstrap=True)) as node,
+        trio.open_nursery() as nursery,
+    ):
         books = node.client.get_actor(Books, "key")
         await books.update(Books.fill)
         nursery.start_soon(move)

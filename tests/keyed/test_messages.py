@@ -86,6 +86,7 @@ BLUNDERS = {
 }
 
 
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 async def test_a_handler_that_fails_changes_nothing(autojump_clock, tmp_path, caplog):
     """Attributes, entries and reminders stay. The caller gets the error; without one, the log."""
     OUTSIDE.open("charge")

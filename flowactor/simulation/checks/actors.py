@@ -86,13 +86,14 @@ def _repeat(app: App, book: ActorBook, fact: Advanced) -> None:
     if not isinstance(definition, ActorDefinition):
         return
     interpreter = ActorInterpreter(definition, book.info, StateRows(book.page), strict=True)
+    problem: object = None
     try:
         interpreter.replay(book.current)
         slices = interpreter.activate_in_slices(advance.now_ns, advance.consumed, fact.events)
         while True:
             next(slices)
     except StopIteration as end:
-        problem: object = compare(advance.commands, end.value[1])
+        problem = compare(advance.commands, end.value[1])
     except FlowactorError as error:
         problem = error
     finally:
