@@ -1,0 +1,84 @@
+"""Runs as clients see them, alone and in lists."""
+
+from attrs import frozen
+
+from flowactor.cluster.protocol.calls import (
+    CallsView,
+)
+from flowactor.cluster.protocol.family import FamilyView
+from flowactor.codec.records import record, since
+from flowactor.identity import NodeId, RunId
+from flowactor.machine.events import Failure
+from flowactor.machine.replies import RunStatus
+
+__all__ = ["RunPage", "RunView", "SelectedRuns", "StepView"]
+
+
+@record(232)
+@frozen
+class StepView:
+    """A pending step. ``state`` is ``running`` or ``backing off``; ``due_ns`` is the time of the
+    next retry.
+    """
+
+    key: str
+    name: str
+    attempt: int
+    state: str
+    due_ns: int
+    last_failure: Failure | None = None
+
+
+@record(233)
+@frozen
+class RunView:
+    """A run. Times are nanoseconds since the epoch, 0 if not reached yet.
+
+    Attributes:
+        reason: why the run is parked, cancelled or terminated.
+        large: variables whose values do not fit into this answer, with their sizes in bytes. Each
+            can be read on its own.
+    """
+
+    workflow_id: str
+    run_id: RunId
+    workflow_type: str
+    version: int
+    status: RunStatus
+    owner: NodeId
+    epoch: int
+    position: int
+    started_ns: int
+    closed_ns: int
+    reason: str
+    variables: tuple[tuple[str, bytes], ...] = ()
+    steps: tuple[StepView, ...] = ()
+    timers: tuple[tuple[str, int], ...] = ()
+    inbox: int = 0
+    diverged: str = ""
+    large: tuple[tuple[str, int], ...] = ()
+    calls: CallsView = since(4, default=CallsView())  # noqa: RUF009  # a field
+    family: FamilyView = since(4, default=FamilyView())  # noqa: RUF009  # a field
+
+
+@record(234)
+@frozen
+class RunPage:
+    runs: tuple[RunView, ...]
+    total: int
+
+
+@record(653)
+@frozen
+class SelectedRuns:
+    """A page of ``runs`` with their failing steps, and the ``counts`` of all that match, as (type,
+    status, number). Unless ``is_exact``, there are more.
+    """
+
+    runs: tuple[RunView, ...]
+    counts: tuple[tuple[str, str, int], ...]
+    is_exact: bool
+
+    @property
+    def total(self) -> int:
+        return sum(count for _, _, count in self.counts)
