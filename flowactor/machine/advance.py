@@ -34,7 +34,7 @@ from flowactor.machine.commands import (
 )
 from flowactor.machine.events import RunEvent, StepCompleted
 from flowactor.machine.live_state import LiveState, waiting_signals
-from flowactor.machine.message_kinds import StartChild
+from flowactor.machine.message_kinds import SendSignal, SendUpdate, StartChild
 from flowactor.machine.notices import Advanced
 from flowactor.machine.operations import Advance, Consumed, InboxRef
 from flowactor.machine.replies import RunStatus
@@ -202,8 +202,8 @@ def _perform(live: LiveState, run: RunState, command: Command) -> None:
 
 
 def _with_trace(live: LiveState, run: RunState, send: Send) -> Send:
-    """A child belongs to the trace of its parent."""
-    if not isinstance(send.message, StartChild):
+    """A child belongs to the trace of its parent, and a message to that of its sender."""
+    if not isinstance(send.message, StartChild | SendSignal | SendUpdate):
         return send
     trace = child_trace(live.trace_of(run.run_id), run.run_id)
     return attrs.evolve(send, message=attrs.evolve(send.message, trace=trace)) if trace else send

@@ -75,6 +75,7 @@ class SignalReceived:
 
     name: str
     arguments: bytes
+    trace: str = since(4, default="")
 
 
 @record(550)
@@ -85,6 +86,7 @@ class UpdateReceived:
     id: str
     name: str
     arguments: bytes
+    trace: str = since(4, default="")
 
 
 @record(560)

@@ -9,7 +9,7 @@ from hashlib import blake2b
 
 from attrs import frozen
 
-from flowactor.codec.records import encode_plain, record
+from flowactor.codec.records import encode_plain, record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.events import Outcome
 
@@ -79,6 +79,7 @@ class StartChild:
 class SendSignal:
     name: str
     arguments: bytes
+    trace: str = since(4, default="")
 
 
 @record(511)
@@ -89,6 +90,7 @@ class SendUpdate:
     name: str
     arguments: bytes
     id: str = ""
+    trace: str = since(4, default="")
 
 
 @record(507)

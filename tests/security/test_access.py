@@ -17,6 +17,7 @@ from flowactor.observability.audit_file import AuditFile
 from flowactor.observability.events import AccountActed
 from flowactor.security import Account, Role
 from tests.cluster.harness import cluster
+from tests.keyed.shop import Cart
 
 
 @fa.workflow
@@ -43,8 +44,8 @@ APP = fa.App([Order, Refund, Payroll])
 CLERK = Account("clerk", Role.OPERATOR, ("Order", "Refund"))
 
 
-def access(node: fa.Node, observer=ignore) -> Access:
-    return Access(CLERK, node.client._sender._channel.request, observer)
+def access(node: fa.Node, observer=ignore, account=CLERK) -> Access:
+    return Access(account, node.client._sender._channel.request, observer)
 
 
 async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock):
@@ -82,6 +83,16 @@ async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock
             async for event in clerk.events():
                 seen.add(event.workflow_id)
         assert seen == {"a", "b", "c"}
+
+
+async def test_the_first_message_to_an_actor_needs_its_type(tmp_path, autojump_clock):
+    """There is no run yet whose type could be checked."""
+    async with cluster(tmp_path, fa.App([Cart]), 1) as group:
+        with pytest.raises(fa.Forbidden, match="workflow type Cart"):
+            await fa.Client(access(group.node(1))).get_actor(Cart, "a").update(Cart.fill, 1)
+        shop = access(group.node(1), account=Account("shop", Role.OPERATOR, ("Cart",)))
+        cart = fa.Client(shop).get_actor(Cart, "a")
+        assert [await cart.update(Cart.fill, count) for count in (1, 2)] == [1, 2]
 
 
 async def test_hanging_up_does_not_hide_a_change(tmp_path, autojump_clock):

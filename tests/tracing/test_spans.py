@@ -22,7 +22,7 @@ from flowactor.identity import slot_of
 from flowactor.machine.requests import StartRun
 from flowactor.machine.traces import TraceContext
 from tests.cluster import harness
-from tests.tracing.traced import WORKFLOWS, Batch, Order, Report, Stuck
+from tests.tracing.traced import WORKFLOWS, Batch, Delivery, Depot, Order, Report, Stuck
 
 APP = fa.App(WORKFLOWS)
 RUN = [
@@ -149,6 +149,17 @@ async def test_a_log_that_is_applied_again_makes_no_spans(spans, tmp_path, autoj
         await group.start()
         await group.client(1).get_handle(run.id).result()
     assert spans.paths() == ORDER
+
+
+async def test_steps_of_an_actor_are_in_the_trace_of_their_message(spans, tmp_path, autojump_clock):
+    """Whether a client sent it, or a run."""
+    async with cluster(tmp_path, APP, 1) as group:
+        depot = group.client(1).get_actor(Depot, "north")
+        await depot.signal(Depot.hurry)
+        await depot.update(Depot.send)
+        await group.client(1).execute(Delivery.run)
+    senders = [path.rpartition("/")[0] for path in spans.paths() if path.endswith("step ship")]
+    assert senders == ["signal hurry", "start Delivery/run Delivery", "update send"]
 
 
 async def test_failures_are_marked(spans, tmp_path, autojump_clock):

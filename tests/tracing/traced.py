@@ -1,5 +1,7 @@
 """Workflows whose steps make spans of their own."""
 
+from dataclasses import dataclass
+
 import trio
 from opentelemetry import trace
 
@@ -66,4 +68,24 @@ class Batch:
         await child.result()
 
 
-WORKFLOWS = [Batch, Order, Report, Stuck]
+@fa.actor
+@dataclass
+class Depot:
+    name: str
+
+    @fa.update
+    async def send(self) -> None:
+        await ship()
+
+    @fa.signal
+    async def hurry(self) -> None:
+        await ship()
+
+
+@fa.workflow
+class Delivery:
+    async def run(self) -> None:
+        await fa.get_actor(Depot, "north").update(Depot.send)
+
+
+WORKFLOWS = [Delivery, Depot, Batch, Order, Report, Stuck]

@@ -24,7 +24,7 @@ from flowactor.cluster.protocol.requests import (
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.errors import Forbidden, NotFound
-from flowactor.identity import SessionId
+from flowactor.identity import SessionId, actor_of
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import StartRun
@@ -78,10 +78,15 @@ class TypeRights:
 
     async def _about_a_run(self, request: Request, body: Any) -> Answer:
         found = await self._describe(request, body.workflow_id, body.run_id)
+        is_new = isinstance(found, Rejected) and found.code == NotFound.__name__
+        actor_type, key = actor_of(body.workflow_id)
         if start := getattr(body, "start", None):
             self._check(request, start.workflow_type)
-            if isinstance(found, Rejected) and found.code == NotFound.__name__:
+            if is_new:
                 return await self._serve(request)  # refused if another type takes the id first
+        elif is_new and key and not body.run_id:
+            self._check(request, actor_type)
+            return await self._serve(request)  # the first message creates a keyed actor
         if not isinstance(found, RunView):
             return found
         self._check(request, found.workflow_type)

@@ -16,6 +16,7 @@ from flowactor.identity import NodeId
 from flowactor.machine.events import Failure
 from flowactor.machine.notices import Notice, RunClosed
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.requests import StartRun
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.machine.traces import TRACES, TraceContext
 from flowactor.observability.spans import CANCELLED, Attributes, EndedSpan, SpanError, SpanPlan
@@ -69,7 +70,7 @@ class RunSpans:
         if not hasattr(operation, "trace"):
             return body
         context = TraceContext.parse(request.trace)
-        if context is None and self.is_on:
+        if context is None and isinstance(operation, StartRun) and self.is_on:
             context = TraceContext.root(f"{request.session}:{request.sequence}")
         trace = "" if context is None or self._group.machine.level < TRACES else str(context)
         return body if trace == operation.trace else evolve(operation, trace=trace)
@@ -93,7 +94,7 @@ class RunSpans:
             "flowactor.node": self._node,
         }
         key = f"{info.idempotency_key}:{info.attempt}"
-        plan = SpanPlan(f"step {call.name}", key, self._plan(run), attributes)
+        plan = SpanPlan(f"step {call.name}", key, self._parent_of_steps(run, key), attributes)
         if not call.in_process:
             around = partial(body_span, plan, info.stopped_at)
             return await executor.run(call, evolve(info, around=around), seconds, ended)
@@ -124,6 +125,14 @@ class RunSpans:
         if known is None or known.incarnation != self._incarnation:
             return False
         return run.owner == self._node if run.owner else self._group.is_leader
+
+    def _parent_of_steps(self, run: RunState, key: str) -> SpanPlan | TraceContext:
+        """A keyed actor never ends, so it has no span. Its steps are below the message's sender."""
+        actor = self._group.machine.actors.active.get(run.run_id)
+        if actor is None:
+            return self._plan(run)
+        trace = "" if actor.current is None else getattr(actor.current.event, "trace", "")
+        return TraceContext.parse(trace) or TraceContext.root(key)
 
     def _plan(self, run: RunState | RunSummary) -> SpanPlan:
         caller = TraceContext.parse(self._group.machine.trace_of(run.run_id))

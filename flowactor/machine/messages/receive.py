@@ -59,8 +59,8 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
             return _start(state, sender, send, message)
         case SendReply():
             return _reply(state, sender, send, message)
-        case SendSignal(name, arguments):
-            return SignalRun(send.target, send.run_id, name, arguments).apply(state)
+        case SendSignal(name, arguments, trace):
+            return SignalRun(send.target, send.run_id, name, arguments, trace=trace).apply(state)
         case SendUpdate():
             return _update(state, sender, send, message)
         case SendCancel(reason):
@@ -119,9 +119,9 @@ def _reply(state: MachineState, sender: Address, send: Send, reply: SendReply) -
 
 def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate) -> Reply:
     live, update_id = state.live, update.id or id_of_message(caller.run_id, caller.key)
-    reply = UpdateRun(send.target, send.run_id, update_id, update.name, update.arguments).apply(
-        state
-    )
+    reply = UpdateRun(
+        send.target, send.run_id, update_id, update.name, update.arguments, trace=update.trace
+    ).apply(state)
     run = live.find(send.target, send.run_id)
     if run is None or not isinstance(reply, Done):
         return reply

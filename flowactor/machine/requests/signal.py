@@ -29,6 +29,7 @@ class SignalRun:
     name: str
     arguments: bytes
     start: StartRun | None = since(UPDATES, default=None)  # noqa: RUF009  # a field
+    trace: str = since(4, default="")
 
     @property
     def level(self) -> int:
@@ -48,5 +49,5 @@ class SignalRun:
             )
         if run.refused_ends >= ENDS_REFUSED_MAX:
             return Ending(run.run_id)
-        state.live.enqueue(run, SignalReceived(self.name, self.arguments))
+        state.live.enqueue(run, SignalReceived(self.name, self.arguments, self.trace))
         return Done()

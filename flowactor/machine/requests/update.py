@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from flowactor.codec.records import record
+from flowactor.codec.records import record, since
 from flowactor.limits import INBOX_ITEMS_MAX, UPDATES_PENDING_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import Failure, UpdateReceived
@@ -39,6 +39,7 @@ class UpdateRun:
     arguments: bytes
     start: StartRun | None = None
     refusal: Failure | None = None
+    trace: str = since(4, default="")
 
     def apply(self, state: MachineState) -> Reply:
         """Add the update to the run's inbox, unless its id is known."""
@@ -60,7 +61,7 @@ class UpdateRun:
             )
         live.updates.accept(run.run_id, self.id, PendingUpdate(self.name, live.clock_ns))
         if self.refusal is None:
-            live.enqueue(run, UpdateReceived(self.id, self.name, self.arguments))
+            live.enqueue(run, UpdateReceived(self.id, self.name, self.arguments, self.trace))
         else:
             live.updates.answer(run, AnswerUpdate(self.id, failure=self.refusal, refused=True))
         return Done()
