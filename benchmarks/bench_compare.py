@@ -35,7 +35,7 @@ import flowactor as fa
 
 ROOT = Path(__file__).parents[1]
 STEPS = 5
-ROUND_SECONDS = 1.0
+ROUND_SECONDS = 0.5
 QUIET_SECONDS = 5.0
 APART = "--apart"
 
@@ -89,7 +89,7 @@ def counts(cluster: Cluster) -> Figures:
         return sum((Counter(member.ask(order="count")) for member in cluster), Counter())
 
     leader, before = leader_of(cluster), so_far()
-    runs = len(drive(cluster, leader, STEPS, 32, 2 * ROUND_SECONDS)["latencies"])
+    runs = len(drive(cluster, leader, STEPS, 32, 4 * ROUND_SECONDS)["latencies"])
     return {f"per run, all 3 nodes: {key}": n / runs for key, n in (so_far() - before).items()}
 
 
@@ -124,7 +124,7 @@ PARTS: dict[str, tuple[int, Callable[[Any], Figures]]] = {
     "simulator": (0, simulator),
 }
 """What can be measured, in this order, with the size of its cluster."""
-ONE_ROUND = ("idle", "counts")
+ROUNDS_MAX = {"idle": 1, "counts": 1, "simulator": 3}
 
 
 def alternate(measure: Callable[[Any], Figures], pair: list[Any], rounds: int) -> Iterator[Line]:
@@ -160,15 +160,15 @@ def compare(before: Path, chosen: argparse.Namespace) -> Iterator[Line]:
                 start = partial(members, __file__, size, [APART] * chosen.apart)
                 pairs[size] = [stack.enter_context(start(code)) for code in pairs[0]]
                 for cluster in pairs[size]:
-                    drive(cluster, leader_of(cluster), STEPS, 8, ROUND_SECONDS / 2)
-            yield from alternate(measure, pairs[size], 1 if name in ONE_ROUND else chosen.rounds)
+                    drive(cluster, leader_of(cluster), STEPS, 8, ROUND_SECONDS)
+            yield from alternate(measure, pairs[size], min(chosen.rounds, ROUNDS_MAX.get(name, chosen.rounds)))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commit", help="what the working tree is compared with")
     parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument(APART, action="store_true", help="nodes as under `flowactor node`")
     parser.add_argument("--json", action="store_true", help="one JSON object instead of a table")
     chosen = parser.parse_args()

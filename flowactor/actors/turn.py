@@ -30,9 +30,13 @@ class _Turn(threading.local):
 
     def then(self, work: Callable[[], None]) -> None:
         """Call ``work`` after the outermost block, once for all requests until then. It must not
-        raise. If it finds the turn ended, it should leave anything lengthy to a task.
+        raise. If it finds the turn ended, it should leave anything lengthy to a task. Outside of a
+        turn it is called at once.
         """
-        self._due[work] = None
+        if self.depth:
+            self._due[work] = None
+        else:
+            work()
 
     def __enter__(self) -> None:
         self.depth += 1

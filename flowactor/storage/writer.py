@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from attrs import define, frozen
 
@@ -20,6 +20,18 @@ __all__ = ["LogStatistics", "LogWriter"]
 
 _Done = Callable[[], None]
 _Loaded = tuple[int, tuple[Entry, ...]]
+
+
+class Turn(AbstractContextManager[None], Protocol):
+    """A stretch of work of the event loop; see ``actors.turn``."""
+
+    def then(self, work: Callable[[], None]) -> None:
+        """Call ``work`` at its end."""
+
+
+class _NoTurn(nullcontext[None]):
+    def then(self, work: Callable[[], None]) -> None:
+        work()
 
 
 @frozen
@@ -76,7 +88,8 @@ class LogWriter:
         on_failure: called on the event loop with the error: once when the log fails permanently
             (``StoragePoisoned``, ``StorageCorrupt``), and each time that the disk becomes full
             (``StorageFull``). The original error is the ``__cause__``.
-        turn: entered around the acknowledgements of each transaction.
+        turn: entered around the acknowledgements of each transaction. Writes begin at its end, so
+            messages leave before the sync, and the groups of a turn share it.
 
     Attributes:
         durations: of the transactions, in seconds.
@@ -88,9 +101,9 @@ class LogWriter:
         worker: Worker,
         clock: Clock,
         on_failure: Callable[[StorageError], None],
-        turn: AbstractContextManager[None] | None = None,
+        turn: Turn | None = None,
     ) -> None:
-        self._turn: Final = turn or nullcontext()
+        self._turn: Final = turn or _NoTurn()
         self._store: Final = store
         self._worker: Final = worker
         self._clock: Final = clock
@@ -117,7 +130,7 @@ class LogWriter:
         self._refuse_if_failed()
         self._unacknowledged += 1
         self._waiting.append((group, write, done))
-        self.retry()
+        self._turn.then(self.retry)
 
     def retry(self) -> None:
         """Try again to write the waiting writes. That is needed only after ``StorageFull``."""
