@@ -8,6 +8,8 @@ composition root passes these objects in. ``system.py`` in each layer implements
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Protocol, TypeVar
 
+from flowactor.facts import fact
+
 __all__ = [
     "Clock",
     "Connection",
@@ -195,7 +197,7 @@ class Table:
     tallies: tuple[tuple[str, ...], ...] = ()
 
 
-@attrs.frozen
+@fact
 class RowWrite:
     """One changed row of replicated state. ``values`` replaces the value columns; ``None`` deletes
     the row.

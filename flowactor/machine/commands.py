@@ -7,6 +7,7 @@ for diagnostics and never compared: moving a line is not a determinism violation
 from attrs import field, frozen
 
 from flowactor.codec.records import record
+from flowactor.facts import fact
 from flowactor.identity import StepKey, TimerKey
 from flowactor.machine.events import Failure, RunEvent
 from flowactor.machine.message_kinds import Message, Wanted
@@ -48,7 +49,7 @@ class RetryRule:
 
 
 @record(21)
-@frozen
+@fact
 class ScheduleStep:
     """Run the body of a step.
 
@@ -152,7 +153,7 @@ class MarkPatch:
 
 
 @record(26)
-@frozen
+@fact
 class CompleteRun:
     result: bytes
     site: str = field(default="", eq=False)

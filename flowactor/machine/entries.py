@@ -8,11 +8,10 @@ most once, identified by session and sequence.
 from collections.abc import Sequence
 from typing import Final
 
-from attrs import frozen
-
 from flowactor.codec import records
 from flowactor.codec.records import record
 from flowactor.errors import MalformedDataError
+from flowactor.facts import fact
 from flowactor.identity import SessionId
 from flowactor.limits import SCHEMA_VERSION
 from flowactor.machine.level import RaiseLevel
@@ -41,7 +40,7 @@ __all__ = [
 
 
 @record(50)
-@frozen
+@fact
 class ClientOperation:
     """A client's request. The client has received the replies of all sequences below
     ``acknowledged``.
@@ -69,7 +68,7 @@ OtherOperation = (
 Operation = Advance | OtherOperation
 
 
-@frozen
+@fact
 class Batch:
     """A decoded log entry. ``stamp_ns`` is the leader's wall clock when it created the batch.
 

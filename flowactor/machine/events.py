@@ -3,6 +3,7 @@
 from attrs import frozen
 
 from flowactor.codec.records import record, since
+from flowactor.facts import fact
 from flowactor.identity import RunId, StepKey, TimerKey
 from flowactor.machine.failures import Failure, Frame
 from flowactor.machine.replies import Done, Rejected, RunStatus
@@ -29,7 +30,7 @@ __all__ = [
 
 
 @record(10)
-@frozen
+@fact
 class RunStarted:
     """The first event of every run. ``arguments`` is the payload of the argument tuple.
 
@@ -42,7 +43,7 @@ class RunStarted:
 
 
 @record(11)
-@frozen
+@fact
 class StepCompleted:
     """A step or ``compute`` returned. ``result`` is the payload of its value."""
 

@@ -11,6 +11,7 @@ from attrs import frozen
 
 from flowactor.codec import records
 from flowactor.codec.records import record
+from flowactor.facts import fact
 from flowactor.identity import NodeId, StepKey
 from flowactor.machine.events import Failure, RunEvent
 from flowactor.machine.operations import Advance
@@ -34,7 +35,7 @@ __all__ = [
 
 
 @record(70)
-@frozen
+@fact
 class Opened:
     """The first row of every history. ``deadline_ns`` 0 means no time-out."""
 
@@ -47,7 +48,7 @@ class Opened:
 
 
 @record(71)
-@frozen
+@fact
 class Arrived:
     """``event`` was added to the inbox as item ``number``."""
 
@@ -97,7 +98,7 @@ class Resumed:
 
 
 @record(78)
-@frozen
+@fact
 class Closed:
     """The last row of a closed run. ``unread`` names the signals that its code never received,
     because the run was ended from outside.

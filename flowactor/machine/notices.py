@@ -7,6 +7,7 @@ state.
 
 from attrs import frozen
 
+from flowactor.facts import fact
 from flowactor.identity import NodeId, RunId, SessionId, Slot, StepKey
 from flowactor.machine.commands import Send
 from flowactor.machine.events import RunEvent
@@ -39,14 +40,14 @@ __all__ = [
 ]
 
 
-@frozen
+@fact
 class RunOpened:
     """A run was opened. ``RunStarted`` is the first item of its inbox."""
 
     run_id: RunId
 
 
-@frozen
+@fact
 class Advanced:
     """``advance`` is committed, and the run is at ``position``. ``events`` are the events it
     consumed, in order. Its ``now_ns`` never lies before an earlier one of the run.
@@ -58,7 +59,7 @@ class Advanced:
     events: tuple[RunEvent, ...]
 
 
-@frozen
+@fact
 class InboxGrew:
     """The run's inbox has at least one new item."""
 
@@ -97,7 +98,7 @@ class RunResumed:
     run_id: RunId
 
 
-@frozen
+@fact
 class RunClosed:
     run_id: RunId
     status: RunStatus
@@ -172,7 +173,7 @@ class MessageHandled:
     answer: Done | Rejected
 
 
-@frozen
+@fact
 class VariableChanged:
     """A stand-alone variable has a new version; 0 means that it was deleted."""
 
@@ -222,7 +223,7 @@ Notice = (
 )
 
 
-@frozen
+@fact
 class Applied:
     """The outcome of one log entry. ``replies`` are (session, sequence, reply) in log order.
     Sequence 0 is the opening of a session, or an operation that carries messages.

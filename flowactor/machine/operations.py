@@ -7,6 +7,7 @@ leader's term) and is refused if that is stale when it is applied.
 from attrs import frozen
 
 from flowactor.codec.records import record, since
+from flowactor.facts import fact
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
 from flowactor.machine.commands import Command
 from flowactor.machine.events import Failure, StepCompleted
@@ -43,7 +44,7 @@ class OpenSession:
 
 
 @record(51)
-@frozen
+@fact
 class InboxRef:
     """Consumes the inbox item with this number. The history already contains the item."""
 
@@ -54,7 +55,7 @@ Consumed = InboxRef | StepCompleted
 
 
 @record(52)
-@frozen
+@fact
 class Advance:
     """One activation of a run, proposed by its owner (``design.md``, D7).
 

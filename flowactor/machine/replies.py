@@ -5,6 +5,7 @@ import enum
 from attrs import frozen
 
 from flowactor.codec.records import record, since
+from flowactor.facts import fact
 from flowactor.identity import GroupId, RunId
 from flowactor.machine.failures import Failure
 
@@ -47,7 +48,7 @@ class Started:
 
 
 @record(62)
-@frozen
+@fact
 class Written:
     """The new version of the variable; the first one is 1."""
 

@@ -8,6 +8,7 @@ import enum
 
 from attrs import Factory, define, field, frozen
 
+from flowactor.facts import fact
 from flowactor.identity import NodeId, RunId, Slot, StepKey, TimerKey, slot_of
 from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.events import Failure, RunEvent
@@ -135,7 +136,7 @@ class RunState:
         )
 
 
-@frozen
+@fact
 class RunSummary:
     """The status of an open or closed run. ``result`` is set if it completed, ``failure`` if it
     failed. ``reason`` explains why it is parked, cancelled, terminated or timed out.

@@ -4,6 +4,7 @@ import enum
 
 from attrs import Factory, define, frozen
 
+from flowactor.facts import fact
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Configuration, Snapshot
 from flowactor.raft.messages import Entry, HardState, Message
@@ -28,7 +29,7 @@ class RefusalReason(enum.Enum):
     NO_VOTER = "the target is not another voter"
 
 
-@frozen
+@fact
 class LogWrite:
     """One atomic write, to be made durable in this order: replace the whole log and the old state
     by ``snapshot`` and the state staged with it, if there is one; truncate the log from
@@ -84,7 +85,7 @@ class Effects:
     status_changed: bool = False
 
 
-@frozen
+@fact
 class PeerStatus:
     """A leader's view of one peer.
 
@@ -104,7 +105,7 @@ class PeerStatus:
     heard: bool = True
 
 
-@frozen
+@fact
 class Status:
     """The state of a core.
 

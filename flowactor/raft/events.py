@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from flowactor.facts import fact
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Configuration, Snapshot
 from flowactor.raft.messages import Entry, Message
@@ -27,7 +28,7 @@ class Tick:
     """One tick of time has passed."""
 
 
-@frozen
+@fact
 class Receive:
     """A message arrived from a peer."""
 
@@ -35,7 +36,7 @@ class Receive:
     message: Message
 
 
-@frozen
+@fact
 class Propose:
     """Append these payloads, one entry each, if this node leads.
 
@@ -53,7 +54,7 @@ class ReadIndex:
     token: int
 
 
-@frozen
+@fact
 class WritePersisted:
     """The write with this number, and all earlier ones, are durable."""
 
@@ -72,7 +73,7 @@ class EntriesLoaded:
     entries: tuple[Entry, ...]
 
 
-@frozen
+@fact
 class ShareCommit:
     """Send the commit index to these followers now: clients are waiting there."""
 

@@ -5,6 +5,7 @@ import enum
 from attrs import frozen
 
 from flowactor.codec.records import record
+from flowactor.facts import fact
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Snapshot
 
@@ -33,7 +34,7 @@ class EntryKind(enum.IntEnum):
 
 
 @record(100)
-@frozen
+@fact
 class Entry:
     """One log entry. ``data`` is opaque to this package."""
 
@@ -43,7 +44,7 @@ class Entry:
     data: bytes
 
 
-@frozen
+@fact
 class HardState:
     """Must be durable before any message that depends on it is sent.
 
@@ -81,7 +82,7 @@ class VoteReply:
 
 
 @record(103)
-@frozen
+@fact
 class Append:
     """AppendEntries (paper, figure 2). Without entries it is a heartbeat.
 
@@ -100,7 +101,7 @@ class Append:
 
 
 @record(104)
-@frozen
+@fact
 class AppendReply:
     """``index``: on success, the last matching index that is durable. On refusal, a hint where to
     try next, with its term in ``hint_term``. ``quiet``: the sender is quiet from now on.

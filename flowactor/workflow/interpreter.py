@@ -9,10 +9,11 @@ from collections.abc import Generator, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, assert_never
 
-from attrs import define, evolve, frozen
+from attrs import define, evolve
 
 from flowactor.codec import payloads
 from flowactor.errors import InvalidInput, NotFound, QueryFailed
+from flowactor.facts import fact
 from flowactor.identity import StepKey, describe_key
 from flowactor.machine.commands import (
     AnswerUpdate,
@@ -59,7 +60,7 @@ from flowactor.workflow.steps import AwaitedStep, StepCall
 __all__ = ["Activation", "ActiveRun", "Interpreter"]
 
 
-@frozen
+@fact
 class Activation:
     """The commands that the code issued in one activation.
 

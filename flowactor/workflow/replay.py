@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from attrs import frozen
 
 from flowactor.errors import DeterminismViolation, MalformedDataError
+from flowactor.facts import fact
 from flowactor.machine.commands import Command
 from flowactor.machine.events import RunEvent, RunStarted
 from flowactor.machine.history import Arrived, HistoryRecord
@@ -18,7 +19,7 @@ from flowactor.workflow.scheduler import RunInfo
 __all__ = ["Activated", "Divergence", "activations", "find_divergence", "replay"]
 
 
-@frozen
+@fact
 class Activated:
     """A committed activation: its timestamp, the events delivered to the code and the commands
     issued. For ``last_turn`` and ``loop_turns`` see ``Interpreter.activate``.

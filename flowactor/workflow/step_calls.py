@@ -10,6 +10,7 @@ from attrs import field, frozen
 
 from flowactor.codec import payloads
 from flowactor.errors import ConfigurationError, InvalidInput, WorkflowMisuse
+from flowactor.facts import fact
 from flowactor.identity import RunId, StepKey, describe_key
 from flowactor.machine.events import Failure, Frame
 from flowactor.workflow.context import ACTIVE
@@ -31,7 +32,7 @@ LoopKind = Literal["trio", "asyncio"]
 """The library that an async function is written for."""
 
 
-@frozen
+@fact
 class StepCall:
     """A step that the owner can execute.
 

@@ -6,6 +6,7 @@ from attrs import Factory, define, frozen
 
 from flowactor.actors import Promise
 from flowactor.cluster.protocol.peer_messages import GroupMessage
+from flowactor.facts import fact
 from flowactor.identity import NodeId
 from flowactor.limits import BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX
 from flowactor.raft import RaftEvent
@@ -23,7 +24,7 @@ __all__ = [
 ]
 
 
-@frozen
+@fact
 class FromPeer:
     sender: NodeId
     envelope: GroupMessage
@@ -34,7 +35,7 @@ class Barrier:
     promise: Promise[None]
 
 
-@frozen
+@fact
 class Completion:
     """An event for the core: a finished disk operation or an internal request."""
 

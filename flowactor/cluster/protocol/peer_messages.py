@@ -6,6 +6,7 @@ from attrs import frozen
 
 from flowactor.cluster.protocol.requests import Request, Response
 from flowactor.codec.records import record, since
+from flowactor.facts import fact
 from flowactor.identity import GroupId, NodeId
 from flowactor.raft import Snapshot
 from flowactor.raft import messages as raft
@@ -35,7 +36,7 @@ MARKS_LEVEL: Final = 2
 
 
 @record(310)
-@frozen
+@fact
 class RaftMessage:
     """A Raft message of one group."""
 
@@ -44,7 +45,7 @@ class RaftMessage:
 
 
 @record(311)
-@frozen
+@fact
 class Forward:
     """Encoded operations for the group's leader to propose.
 

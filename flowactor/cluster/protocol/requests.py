@@ -23,6 +23,7 @@ from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns,
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
 from flowactor.codec.records import record, since
+from flowactor.facts import fact
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.machine.events import Failure
 from flowactor.machine.messages.operations import Deliver, Delivered
@@ -128,7 +129,7 @@ class QueryJson:
 
 
 @record(204)
-@frozen
+@fact
 class GetResult:
     """Answered with ``Ended`` once the run is closed. After ``wait_ms`` the answer is an ``Ended``
     with an open status.
@@ -345,7 +346,7 @@ assert not _unguarded, f"{_unguarded} must state the role that may send them: ne
 
 
 @record(220)
-@frozen
+@fact
 class Request:
     """A request of a client.
 

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final, assert_never
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 from flowactor.actors import Mailbox, MailboxClosed
 from flowactor.cluster.group.actor import ExecutionGroup
@@ -37,6 +37,7 @@ from flowactor.cluster.user_code import (
 )
 from flowactor.codec.records import encode
 from flowactor.errors import Overloaded, Unavailable
+from flowactor.facts import fact
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, describe_key
 from flowactor.limits import (
     CODE_TRIES_MAX,
@@ -60,7 +61,7 @@ from flowactor.workflow import CallUserCode, StepCall, WorkflowDefinition, outco
 __all__ = ["QueryRequest", "Recheck", "RunActor", "RunActorMessage"]
 
 
-@frozen
+@fact
 class Recheck:
     """The run has changed, or proposals may be lost: those made at least ``lost_after_seconds`` ago
     are repeated.

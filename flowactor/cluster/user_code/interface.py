@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol, TypeVar, TypeVarTuple
 from attrs import Factory, frozen
 
 from flowactor.errors import FlowactorError
+from flowactor.facts import fact
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.actor_rows import StatePage
 from flowactor.machine.events import RunEvent
@@ -72,7 +73,7 @@ class Replay:
     state: StatePage = Factory(StatePage)
 
 
-@frozen
+@fact
 class Follow:
     """Follow one committed activation. Answered like ``Replay``, but only if there is news."""
 
@@ -87,7 +88,7 @@ class FindSteps:
     steps: tuple[StepKey, ...]
 
 
-@frozen
+@fact
 class Activate:
     """Run the code with new events, for the first time. Answered by ``Activated`` or ``Paused``.
 
@@ -148,7 +149,7 @@ class StepsFound:
     continues: bool
 
 
-@frozen
+@fact
 class Activated:
     """The outcome of an activation.
 
@@ -206,7 +207,7 @@ OnAnswer = Callable[[Ticket, Answer], None]
 # -- the port --------------------------------------------------------------------------------------
 
 
-@frozen
+@fact
 class CodeSource:
     """What the workflow side needs to interpret a run. ``call`` calls the code, and
     ``read_state`` reads the rows of a keyed actor.

@@ -2,10 +2,9 @@
 
 from hashlib import blake2b
 
-from attrs import frozen
-
 from flowactor.codec.payload_forms import first_form
 from flowactor.codec.records import record, since
+from flowactor.facts import fact
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.machine.events import RunStarted
 from flowactor.machine.keyed_actors import NOT_STARTED
@@ -22,7 +21,7 @@ __all__ = ["StartRun"]
 
 
 @record(41)
-@frozen
+@fact
 class StartRun:
     """Start a run.
 

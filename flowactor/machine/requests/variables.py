@@ -3,6 +3,7 @@
 from attrs import frozen
 
 from flowactor.codec.records import record
+from flowactor.facts import fact
 from flowactor.machine.replies import Done, Rejected, Reply, Written
 from flowactor.machine.requests.state import MachineState
 from flowactor.security import Role
@@ -13,7 +14,7 @@ _NAMELESS = Rejected("InvalidInput", "a variable needs a name")
 
 
 @record(46)
-@frozen
+@fact
 class WriteVariable:
     """Set a variable; ``value`` None deletes it."""
 
