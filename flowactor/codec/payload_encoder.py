@@ -170,7 +170,7 @@ def _encode_any(value: Any) -> Any:
         return value
     if kind is list:
         return [_encode_any(item) for item in value]
-    if isinstance(value, dict) and not is_fielded(kind):
+    if kind is dict or (isinstance(value, dict) and not is_fielded(kind)):
         plain = {freeze(_encode_any(key)): _encode_any(item) for key, item in value.items()}
         return _with_class(value, dict, plain)
     if isinstance(value, enum.Enum):
@@ -227,6 +227,9 @@ def _with_class(value: Any, declared: type | None, first: Any, **rest: Any) -> A
     ``declared``, the order of a dict, and attributes.
     """
     kind = type(value)
+    if kind is dict and declared is dict:
+        order = in_order(first)
+        return annotated("dict", first, {"order": order}) if order else first
     if isinstance(value, dict):
         if order := in_order(first):
             rest["order"] = order
@@ -323,6 +326,7 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
     lazy: Any = {name: override(unstruct_hook=_lazily(inner)) for name, inner in texts.items()}
     write = make_dict_unstructure_fn(hint, converter, **lazy)
     layout = layout_of(cls)
+    has_content = issubclass(cls, _CONTENT)
     is_strict = not any(field.allows_none for field in layout.fields)
     fields: dict[str, Encode] = {}
 
@@ -332,7 +336,7 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
             if is_fielded(kind) and isinstance(value, cls):
                 return _of_subclass(kind, cls, to_wire(kind)(value))
             raise unstorable(value) or expected(type_name(cls), value)
-        if isinstance(value, _CONTENT) and value:
+        if has_content and value:
             raise TypeMismatch(
                 f"{type_name(cls)} has fields and extends a builtin type: use one or the other",
                 unencodable=True,

@@ -6,7 +6,8 @@ its first form: ``27([type name, first form, rest])``. Without annotations both 
 bytes. So the first form of any payload is found without knowing its types.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 from typing import Any, Final, TypeVar
 
 import attrs
@@ -131,6 +132,8 @@ def in_first_form(value: T) -> T:
 
 def freeze(plain: Any) -> Any:
     """The same wire form in hashable types, for use as a key."""
+    if type(plain) is str:
+        return plain
     if isinstance(plain, list | tuple):
         return tuple(map(freeze, plain))
     if isinstance(plain, dict):
@@ -150,13 +153,27 @@ def in_order(plain: dict[Any, Any]) -> list[int] | None:
     """The place of each key in the canonical order, or None if the keys are in that order."""
     if len(plain) < 2:
         return None
-    keys = list(plain)
-    only_texts = all(type(key) is str for key in keys)
-    ordered = sorted(keys, key=_text_order if only_texts else _key_order)
+    keys = tuple(plain)
+    if set(map(type, keys)) != {str}:
+        places = _places(keys, _key_order)
+    elif sum(map(len, keys)) <= _RECURRING_LETTERS_MAX:
+        places = _recurring_places(keys, _text_order)
+    else:
+        places = _places(keys, _text_order)
+    return list(places) or None
+
+
+def _places(keys: tuple[Any, ...], order: Callable[[Any], Any]) -> tuple[int, ...]:
+    ordered = tuple(sorted(keys, key=order))
     if keys == ordered:
-        return None
+        return ()
     places = {key: place for place, key in enumerate(ordered)}
-    return [places[key] for key in keys]
+    return tuple(map(places.__getitem__, keys))
+
+
+_RECURRING_LETTERS_MAX: Final = 256
+_recurring_places: Final = lru_cache(512)(_places)
+"""Small dicts are mostly used as objects, with the same keys each time."""
 
 
 def reordered(plain: Mapping[Any, Any], places: Sequence[int]) -> dict[Any, Any]:

@@ -174,7 +174,7 @@ def bare(hint: Any) -> Any:
     """The hint without ``Annotated``, ``NewType``, ``Final`` and names of types; for a TypeVar, its
     bound.
     """
-    if type(hint) is type:
+    if type(hint) is type or hint is Any:
         return hint  # by far the most
     while True:
         if isinstance(hint, typing.NewType):
@@ -192,7 +192,7 @@ def bare(hint: Any) -> Any:
 
 
 def origin_of(hint: Any) -> Any:
-    return typing.get_origin(hint) or hint
+    return hint if type(hint) is type else typing.get_origin(hint) or hint
 
 
 def is_any(hint: Any) -> bool:

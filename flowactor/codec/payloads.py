@@ -47,6 +47,7 @@ T = TypeVar("T")
 LEFT_OUT: Final = object()
 """An argument that was left out, although a later one is given."""
 _DEFAULT: Final = "default"
+_OPENS_NOTHING: Final = bytes([*range(0x80), *range(0xE0, 0x100)])
 _FLAT: Final = frozenset({str, int, bool, bytes, type(None)})
 
 
@@ -245,7 +246,7 @@ def _write(plain: Any, where: str, level: int = LEVEL) -> bytes:
         raise InvalidInput(
             f"{where}: {len(data)} bytes are more than the {PAYLOAD_BYTES_MAX} allowed"
         )
-    if len(data) > DEPTH_MAX and type(plain) not in _FLAT:  # each level takes a byte
+    if len(data) > DEPTH_MAX and type(plain) not in _FLAT and _may_be_too_deep(data):
         try:
             load_one(data, depth_max=DEPTH_MAX)
         except Exception:  # noqa: BLE001  # cbor2 raises errors of several types
@@ -253,6 +254,11 @@ def _write(plain: Any, where: str, level: int = LEVEL) -> bytes:
                 f"{where}: it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
             ) from None
     return data
+
+
+def _may_be_too_deep(data: bytes) -> bool:
+    """Each level begins with the first byte of an array, a map or a tag."""
+    return len(data.translate(None, _OPENS_NOTHING)) >= DEPTH_MAX
 
 
 def _path_to_text(plain: Any) -> str | None:
