@@ -161,7 +161,9 @@ def compare(before: Path, chosen: argparse.Namespace) -> Iterator[Line]:
                 pairs[size] = [stack.enter_context(start(code)) for code in pairs[0]]
                 for cluster in pairs[size]:
                     drive(cluster, leader_of(cluster), STEPS, 8, ROUND_SECONDS)
-            yield from alternate(measure, pairs[size], min(chosen.rounds, ROUNDS_MAX.get(name, chosen.rounds)))
+            yield from alternate(
+                measure, pairs[size], min(chosen.rounds, ROUNDS_MAX.get(name, chosen.rounds))
+            )
 
 
 def main() -> None:

@@ -1,37 +1,67 @@
 """Read-only views of workflow objects, for queries."""
 
 import copy
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
-from typing import Any
+from typing import Any, Final
 
 from flowactor.errors import ReadOnlyViolation
 
 __all__ = ["fields_of", "read_only_view"]
 
+_ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
+_COPIES: Final[dict[int, "_Copies"]] = {}
+"""By the id of a view, for as long as it exists. The view itself has only the user's attributes."""
+
 
 @contextmanager
 def read_only_view(instance: Any, caller: str) -> Iterator[Any]:
-    """A read-only view of the workflow object. Attributes are copies, and setting one raises an
-    error. Changes made in place are detected afterwards. The run never sees any of them.
+    """A read-only view of the workflow object. An attribute is copied when it is first read, and
+    setting one raises an error. Changes made in place are detected afterwards. The run never sees
+    any of them.
 
     Raises:
         ReadOnlyViolation: on leaving the block, if an attribute was changed in place.
     """
-    fields = fields_of(instance)
-    memo: dict[int, Any] = {}
     view: Any = object.__new__(_view_class(instance.__class__, _kind_of(caller)))
-    comparable: list[tuple[str, Any]] = []
-    for name, value in fields.items():
-        copied = _copied(value, memo)
-        object.__setattr__(view, name, copied)
-        if copied is not value and _equal(copied, value):
-            comparable.append((name, copied))
-    yield view
-    for name, copied in comparable:
-        if not _equal(copied, fields[name]):
-            raise ReadOnlyViolation(f"{caller} changed {name!r}; {_kind_of(caller)} may only look")
+    copies = _COPIES[id(view)] = _Copies(instance)
+    weakref.finalize(view, _COPIES.pop, id(view))
+    try:
+        yield view
+        for name, copied, value in copies.comparable:
+            if not _equal(copied, value):
+                raise ReadOnlyViolation(
+                    f"{caller} changed {name!r}; {_kind_of(caller)} may only look"
+                )
+    finally:
+        copies.forget()
+
+
+class _Copies:
+    """Gives one view its attributes."""
+
+    def __init__(self, instance: Any) -> None:
+        self._unread: Final = fields_of(instance)
+        self._memo: Final[dict[int, Any]] = {}
+        self.comparable: Final[list[tuple[str, Any, Any]]] = []
+
+    def provide(self, view: Any, name: str) -> None:
+        if name in self._unread:
+            value = self._unread.pop(name)
+            copied = _copied(value, self._memo)
+            object.__setattr__(view, name, copied)
+            if copied is not value and _equal(copied, value):
+                self.comparable.append((name, copied, value))
+        elif name in {"__dict__", "__getstate__", "__reduce_ex__"}:
+            for each in list(self._unread):
+                self.provide(view, each)
+
+    def forget(self) -> None:
+        """Drop the copies: one that refers to the view would keep it for ever."""
+        self._memo.clear()
+        self.comparable.clear()
 
 
 def _kind_of(caller: str) -> str:
@@ -50,10 +80,18 @@ def fields_of(instance: Any) -> dict[str, Any]:
 
 
 def _copied(value: Any, memo: dict[int, Any]) -> Any:
+    if _is_flat(value):
+        return memo.setdefault(id(value), value.copy())
     try:
         return copy.deepcopy(value, memo)
     except Exception:  # noqa: BLE001  # scopes, nurseries and the like cannot be copied and are shared
         return value
+
+
+def _is_flat(value: Any) -> bool:
+    if type(value) is dict:
+        return _ATOMS.issuperset(map(type, value)) and _ATOMS.issuperset(map(type, value.values()))
+    return type(value) is list and _ATOMS.issuperset(map(type, value))
 
 
 def _equal(left: Any, right: Any) -> bool:
@@ -68,5 +106,11 @@ def _view_class(cls: type, kind: str) -> type:
     def refuse(_self: Any, name: str, _value: Any = None) -> None:
         raise ReadOnlyViolation(f"{kind} set {name!r}; it may only look")
 
-    namespace: dict[str, Callable[..., None]] = {"__setattr__": refuse, "__delattr__": refuse}
+    def read(view: Any, name: str) -> Any:
+        if copies := _COPIES.get(id(view)):
+            copies.provide(view, name)
+        return inherited(view, name)
+
+    inherited: Callable[..., Any] = cls.__getattribute__
+    namespace = {"__setattr__": refuse, "__delattr__": refuse, "__getattribute__": read}
     return type(cls.__name__, (cls,), namespace)

@@ -10,7 +10,7 @@ import contextvars
 import enum
 import random
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, Final
 
 from attrs import frozen
@@ -149,7 +149,7 @@ class Scheduler:
         self.forgotten = ForgottenAwaits()
         self._read_only = ""
         self._command_bytes = 0
-        self._ready: deque[Task | _ConditionWait] = deque()
+        self._ready: deque[Task | Iterator[_ConditionWait]] = deque()
         self._tasks: dict[Task, None] = {}
         self._timers: dict[TimerKey, Callable[[], None]] = {}
         self._conditions: dict[_ConditionWait, None] = {}
@@ -191,12 +191,17 @@ class Scheduler:
         has_run = True  # a task, since the conditions were queued
         while True:
             while self._ready:
-                ready = self._ready.popleft()
-                if isinstance(ready, _ConditionWait) and not self._is_true(ready):
+                first = self._ready[0]
+                ready = first if isinstance(first, Task) else self._next_true(first)
+                if ready is None:
+                    self._ready.popleft()
                     continue
                 if self.full:
-                    self._ready.appendleft(ready)
+                    if not isinstance(ready, Task):  # it is evaluated again
+                        self._ready.appendleft(iter((ready,)))
                     return Rest.FULL
+                if ready is first:
+                    self._ready.popleft()
                 task = ready if isinstance(ready, Task) else self._end_wait(ready)
                 if self._turns >= self._pause_at:
                     self._ready.appendleft(task)
@@ -209,7 +214,7 @@ class Scheduler:
                     return Rest.IDLE
             elif has_run and self._conditions:
                 has_run = False
-                self._ready.extend(self._conditions)
+                self._ready.append(iter(list(self._conditions)))
             else:
                 return Rest.IDLE
 
@@ -448,23 +453,28 @@ class Scheduler:
         """Evaluate all conditions, in the order of their waits, before any of their tasks resumes.
         Only for runs that started below level ``CONDITIONS_ONE_BY_ONE``.
         """
-        for wait in list(self._conditions):
-            if self._is_true(wait):
-                self._ready.append(self._end_wait(wait))
+        waits = iter(list(self._conditions))
+        while (wait := self._next_true(waits)) is not None:
+            self._ready.append(self._end_wait(wait))
         return bool(self._ready)
 
-    def _is_true(self, wait: "_ConditionWait") -> bool:
-        """Evaluate a condition. False if the wait was cancelled. If the predicate raises, its task
-        must resume, and gets the error.
+    def _next_true(self, waits: "Iterator[_ConditionWait]") -> "_ConditionWait | None":
+        """Evaluate conditions until one is true. If a predicate raises, its task must resume, and
+        gets the error. Each event asks all conditions, so the loop does nothing else.
         """
-        if wait not in self._conditions:
-            return False
-        wait.task.error = None
+        before, self._read_only = self._read_only, "a condition"
         try:
-            return bool(self.read_only("a condition", wait.predicate))
-        except Exception as raised:  # noqa: BLE001  # raised in the waiting task
-            wait.task.error = raised
-            return True
+            for wait in waits:
+                try:
+                    if not wait.predicate():
+                        continue
+                    wait.task.error = None
+                except Exception as raised:  # noqa: BLE001  # raised in the waiting task
+                    wait.task.error = raised
+                return wait
+        finally:
+            self._read_only = before
+        return None
 
     def _end_wait(self, wait: "_ConditionWait") -> Task:
         del self._conditions[wait]
@@ -535,4 +545,5 @@ class _ConditionWait(Wait):
 
     def abort(self) -> bool:
         del self._scheduler._conditions[self]  # noqa: SLF001  # one module, one owner
+        self.predicate = lambda: False  # it may be queued for evaluation
         return True

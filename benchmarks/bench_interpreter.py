@@ -1,0 +1,78 @@
+"""What large runs cost their interpreter: many waiting conditions, and queries of a large state.
+
+python benchmarks/bench_interpreter.py [--quick] [--json]
+"""
+
+import time
+from collections.abc import Callable
+
+from common import Row, options, report, row
+
+import flowactor as fa
+from flowactor.codec.payloads import encode_arguments
+from flowactor.identity import RunId
+from flowactor.limits import LEVEL
+from flowactor.machine.events import RunStarted, SignalReceived
+from flowactor.workflow import Interpreter, RunInfo
+
+ITEMS = 100_000
+
+
+@fa.workflow
+class Crowd:
+    def __init__(self) -> None:
+        self.called: set[int] = set()
+        self.items = list(range(ITEMS))
+        self.stage = "waiting"
+
+    async def run(self, waiters: int) -> None:
+        async with fa.open_nursery() as nursery:
+            for number in range(waiters):
+                nursery.start_soon(fa.wait_condition, lambda number=number: number in self.called)
+
+    @fa.signal
+    def call(self, number: int) -> None:
+        self.called.add(number)
+
+    @fa.query
+    def small(self) -> str:
+        return self.stage
+
+    @fa.query
+    def large(self) -> int:
+        return len(self.items)
+
+
+def arguments(*numbers: int) -> bytes:
+    return encode_arguments(numbers, {"number": int}, "arguments")
+
+
+def measure(name: str, load: int, times: int, operation: Callable[[int], object]) -> Row:
+    seconds = []
+    for number in range(times):
+        begun = time.process_time()
+        operation(number)
+        seconds.append(time.process_time() - begun)
+    return row(name, load, seconds, sum(seconds), sum(seconds))
+
+
+def main() -> None:
+    chosen = options(__doc__ or "")
+    waiters = 1000 if chosen.quick else 3000
+    run = Interpreter(fa.App([Crowd]).find("Crowd", 1), RunInfo("crowd", RunId("1"), "Crowd", 1, 0))
+    run.activate(0, [RunStarted(arguments(waiters), LEVEL)])
+
+    def signal(number: int) -> None:
+        run.activate(0, [SignalReceived("call", arguments(number))])
+
+    rows = [
+        measure("query beside a long list", ITEMS, 10, lambda _: run.query("small", arguments())),
+        measure("query of a long list", ITEMS, 10, lambda _: run.query("large", arguments())),
+        measure("signal that ends one wait", waiters, waiters, signal),
+    ]
+    assert run.closed
+    report("bench_interpreter", "size", rows, chosen)
+
+
+if __name__ == "__main__":
+    main()
