@@ -39,6 +39,7 @@
     |   |-- StepFailed             the step raised a type that this process does not know
     |   `-- StepTimedOut           ``kind`` names the timeout that expired
     |-- NonRetryableError          for users to raise or subclass in a step: no more attempts
+    |-- PromiseRejected            a person rejected a promise by command or in the dashboard
     |-- TooSlowError               a block of workflow code exceeded its ``fail_after``
     |-- EndlessLoop                workflow code looped without waiting, so its run was ended
     |-- FlowStalled                no edge of a flow takes a value
@@ -69,6 +70,7 @@ __all__ = [
     "NonRetryableError",
     "NotFound",
     "Overloaded",
+    "PromiseRejected",
     "QueryFailed",
     "ReadOnlyViolation",
     "Refused",
@@ -294,7 +296,7 @@ class StepTimedOut(StepError):
     """A step exceeded a timeout.
 
     Attributes:
-        kind: ``"start_to_close"`` or ``"schedule_to_close"``.
+        kind: ``"start_to_close"``, ``"schedule_to_close"`` or ``"heartbeat"``.
     """
 
     def __init__(self, message: str, kind: str = "start_to_close") -> None:
@@ -306,6 +308,10 @@ class NonRetryableError(FlowactorError):
     """For users: a step that raises this, or a subclass, fails at once, whatever its retry
     policy.
     """
+
+
+class PromiseRejected(FlowactorError):
+    """A promise was rejected on the command line or in the dashboard. The message is the reason."""
 
 
 class TooSlowError(FlowactorError):

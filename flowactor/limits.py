@@ -306,6 +306,13 @@ SESSION_REPLIES_MAX: Final = 4096
 """Concurrent requests of one session whose replies are kept for retries."""
 INBOX_ITEMS_MAX: Final = 10_000
 """Unread signals of one run."""
+STREAM_VALUES_MAX: Final = 100_000
+STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
+"""What one stream of a run keeps. Beyond either, its oldest values are dropped."""
+STREAM_BUFFER_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Values that one attempt of a step has sent, and that wait for the log."""
+HEARTBEAT_BYTES_MAX: Final = 64 * 1024
+"""The details of a heartbeat. They are in the memory of every replica."""
 UPDATES_PENDING_MAX: Final = 10_000
 """Updates of one run that have no answer yet. Each may be a task of its code."""
 MESSAGES_UNANSWERED_MAX: Final = 1000

@@ -1,5 +1,5 @@
-"""Workloads with updates and promises. The checkers I60 and I61 watch them; the workflows check the
-rest themselves, and fail if something is wrong.
+"""Workloads with updates, promises, streams and heartbeats. The checkers I60 and I61 watch them.
+The workflows check themselves, too, and fail if something is wrong.
 """
 
 from collections.abc import Iterator
@@ -16,6 +16,9 @@ from flowactor.simulation.world import World
 __all__ = ["WORKFLOWS", "check_calls", "draw_calls"]
 
 PREFIX: Final = "calls/"
+LINES: Final = 20
+
+lines: Final = fa.Stream("lines", int | str)
 
 
 @fa.step
@@ -77,18 +80,43 @@ class Auction:
             for _ in range(lots):
                 bid = fa.promise(int)
                 await count_coins(1)
-                bids.append(await bid.wait())
+                bids.append(await bid)
         assert len(set(bids)) == len(bids), "one answer has settled two promises"
 
 
-WORKFLOWS: Final = (Auction, Till)
+@fa.step(heartbeat=0.5, retry=fa.RetryPolicy(initial_interval=0.1, maximum_interval=0.5))
+async def recite(pause: float) -> int:
+    """Its first attempt falls silent, and its second one fails."""
+    for line in range(fa.last_heartbeat(int) or 0, LINES):
+        await trio.sleep(pause)
+        lines.send(line)
+        fa.heartbeat(line + 1)
+        if (fa.step_info().attempt, line) == (1, 6):
+            await trio.sleep_forever()
+        if (fa.step_info().attempt, line) == (2, 12):
+            raise ConnectionError("a cough")
+    return LINES
+
+
+@fa.workflow
+class Recital:
+    async def run(self, pause: float) -> int:
+        lines.send("title")
+        count = await recite(pause)
+        lines.send("end")
+        return count
+
+
+WORKFLOWS: Final = (Auction, Recital, Till)
 
 
 def draw_calls(chance: Random, seconds: float) -> Iterator[Act]:
     """The requests of a few runs, all within ``seconds``."""
     for number in range(chance.choice((1, 2, 4))):
         moments = sorted(round(chance.uniform(0, seconds), 3) for _ in range(6))
-        yield from chance.choice((_till, _till, _auction))(chance, f"{PREFIX}{number}", moments)
+        yield from chance.choice((_till, _till, _auction, _recital))(
+            chance, f"{PREFIX}{number}", moments
+        )
 
 
 def _till(chance: Random, till: str, moments: list[float]) -> Iterator[Act]:
@@ -111,9 +139,18 @@ def _auction(chance: Random, auction: str, moments: list[float]) -> Iterator[Act
         yield Resolve(chance.choice(moments[:3]), auction, bid, bid % 4 + 1)
 
 
+def _recital(chance: Random, recital: str, moments: list[float]) -> Iterator[Act]:
+    yield Start(moments[0], "Recital", recital, (chance.choice((0.001, 0.1)),))
+
+
 def check_calls(world: World) -> None:
-    """None of these runs fails, unless it started before the upgrade that it needs."""
+    """None of these runs fails. Each recital has every line once and in order, between a title and
+    an end: its step sends a line and its heartbeat together, so not even a new attempt repeats one.
+    """
     for workflow_id, outcome in world.results.items():
-        is_early = isinstance(outcome, fa.WorkflowMisuse) and "upgraded" in str(outcome)
-        if workflow_id.startswith(PREFIX) and isinstance(outcome, Exception) and not is_early:
+        if workflow_id.startswith(PREFIX) and isinstance(outcome, Exception):
             raise CheckFailed("results", f"{workflow_id} failed: {outcome!r}")
+        if workflow_id.startswith(PREFIX) and outcome == LINES:
+            sent = world.streams.get((workflow_id, lines.name))
+            if sent != ["title", *range(LINES), "end"]:
+                raise CheckFailed("streams", f"{workflow_id} has sent {sent}")

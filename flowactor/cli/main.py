@@ -26,7 +26,9 @@ PLACES: Final = {
     "members": "members_commands:members",
     "node": "node_command:node",
     "query": "run_commands:query",
+    "reject": "call_commands:reject",
     "replay": "replay_command:replay",
+    "resolve": "call_commands:resolve",
     "restore": "restore_command:restore",
     "result": "run_commands:result",
     "show": "run_commands:show",
@@ -34,6 +36,8 @@ PLACES: Final = {
     "simulate": "simulate_command:simulate",
     "start": "run_commands:start",
     "status": "cluster_commands:status",
+    "stream": "call_commands:stream",
+    "update": "call_commands:update",
 }
 """The module of each command. Commands that control a run are derived from their requests
 instead.

@@ -18,6 +18,7 @@ from flowactor.views import runs as run_views
 from flowactor.views.json_shapes import payload
 
 __all__ = [
+    "arguments",
     "control_command",
     "list_runs",
     "query",
@@ -25,6 +26,8 @@ __all__ = [
     "show",
     "signal",
     "start",
+    "wait_seconds",
+    "workflow_id",
 ]
 
 arguments = click.argument("arguments_json", metavar="[JSON]", callback=check_json, default="[]")

@@ -6,6 +6,7 @@ from textwrap import indent
 from typing import Final
 
 from flowactor.cli.output import Output
+from flowactor.cluster.protocol.calls import CallsView
 from flowactor.cluster.protocol.requests import EventView, RunView, StepView
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import Failure
@@ -131,6 +132,25 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
     if view.timers:
         rows = [(name, day_and_time(due_ns)) for name, due_ns in view.timers]
         output.table("timers", ("timer", "due"), rows)
+    print_calls(output, view.calls)
+
+
+def print_calls(output: Output, calls: CallsView) -> None:
+    if calls.heartbeats:
+        beats = [
+            (b.step, shortened(b.details), day_and_time(b.reported_ns)) for b in calls.heartbeats
+        ]
+        output.table("heartbeats", ("step", "details", "reported"), beats)
+    if calls.updates:
+        updates = [(each.name, each.id, day_and_time(each.accepted_ns)) for each in calls.updates]
+        output.table("pending updates", ("update", "id", "accepted"), updates)
+    for each in calls.promises:  # a table would break the token into lines
+        output.text(
+            f"promise   {each.token}  of {each.expects}, since {day_and_time(each.created_ns)}"
+        )
+    if calls.streams:
+        streams = [(each.name, each.last, each.dropped) for each in calls.streams]
+        output.table("streams", ("stream", "values", "dropped"), streams)
 
 
 def step_row(view: StepView) -> Sequence[object]:

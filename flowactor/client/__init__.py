@@ -16,6 +16,7 @@ from flowactor.client.connect import connect
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.selection import Selection
+from flowactor.client.streams import StreamReader
 from flowactor.client.typed_calls import Call, call
 from flowactor.client.versions import Versioned
 
@@ -28,6 +29,7 @@ __all__ = [
     "ClusterVariable",
     "ExportedHistory",
     "Selection",
+    "StreamReader",
     "Versioned",
     "WorkflowHandle",
     "call",

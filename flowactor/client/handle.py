@@ -8,7 +8,7 @@ from flowactor.client.exports import ExportedHistory
 from flowactor.client.request_sender import RequestSender, expect
 from flowactor.client.request_spans import request_span
 from flowactor.client.results import outcome, wait_for_end
-from flowactor.client.streams import RunEventStream
+from flowactor.client.streams import RunEventStream, StreamReader
 from flowactor.client.typed_calls import Call
 from flowactor.cluster.protocol.calls import GetUpdate, UpdateRunJson
 from flowactor.cluster.protocol.inspection import ReadLogs, RunLogs
@@ -43,7 +43,7 @@ from flowactor.machine.requests import (
     TerminateRun,
     UpdateRun,
 )
-from flowactor.workflow import HandlerKind, Span, span_seconds
+from flowactor.workflow import HandlerKind, Span, Stream, span_seconds
 
 __all__ = ["WorkflowHandle", "outcome"]
 
@@ -314,6 +314,20 @@ class WorkflowHandle(Generic[R]):
             after, offset = part.next_after, part.next_offset
         facts = tuple(map(records.decode, rows[:total]))  # the last part may end within a row
         return ExportedHistory(RunId(run_id), started_ns, facts)
+
+    def stream(self, stream: Stream[T], *, after: int = 0, follow: bool = True) -> StreamReader[T]:
+        """The values that the run has sent after the offset ``after``. With ``follow``, then the
+        new ones until it has ended in any way; ``result`` tells how.
+
+        The reader raises ``NotFound`` if there is no such run, or its next value was dropped.
+        """
+        run, decode = (self.id, self.run_id), typed_calls.decoder_of(stream)
+        return StreamReader(self._sender, run, stream.name, decode, after, follow=follow)
+
+    def stream_json(self, name: str, *, after: int = 0, follow: bool = True) -> StreamReader[Any]:
+        """Like ``stream``, with JSON values."""
+        run, decode = (self.id, self.run_id), payloads.payload_to_json
+        return StreamReader(self._sender, run, name, decode, after, follow=follow)
 
     def events(self, *, follow: bool = True) -> RunEventStream:
         """The events of the run from its start, then new ones as they happen, until it has ended.

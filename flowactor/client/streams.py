@@ -6,12 +6,13 @@ keeps its own position, and the cluster keeps the events.
 """
 
 from collections import deque
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any, Final, TypeVar
 
 from flowactor.bridge import checkpoint
 from flowactor.client.request_sender import RequestSender, expect
 from flowactor.client.versions import Versioned, versioned
+from flowactor.cluster.protocol.calls import ReadStream, StreamPage
 from flowactor.cluster.protocol.requests import (
     EventPage,
     EventPlace,
@@ -22,6 +23,7 @@ from flowactor.cluster.protocol.requests import (
     VariableView,
     WatchVariable,
 )
+from flowactor.errors import InvalidInput
 from flowactor.machine.replies import RunStatus
 
 __all__ = [
@@ -29,6 +31,7 @@ __all__ = [
     "TERMINAL_KINDS",
     "EventStream",
     "RunEventStream",
+    "StreamReader",
     "VariableWatch",
 ]
 
@@ -130,6 +133,49 @@ class RunEventStream(AsyncIterator[EventView]):
         page = expect(answer, EventPage)
         self._page.extend(page.events)
         self._place = (page.next_after, page.next_offset)
+
+
+class StreamReader(AsyncIterator[T]):
+    """The values of a run's stream. It can go on after an error of the network.
+
+    Attributes:
+        offset: that of the last value read. Pass it as ``after`` to continue from there.
+    """
+
+    def __init__(
+        self,
+        sender: RequestSender,
+        run: tuple[str, str],
+        name: str,
+        decode: Callable[[bytes], T],
+        after: int,
+        *,
+        follow: bool,
+    ) -> None:
+        if type(after) is not int or after < 0:
+            raise InvalidInput(f"after is {after!r:.80}, it must be a whole number from 0 up")
+        self.offset = after
+        self._sender = sender
+        self._workflow_id, self._run_id = run
+        self._name = name
+        self._decode = decode
+        self._wait_seconds = POLL_SECONDS if follow else 0.0
+        self._page: deque[bytes] = deque()
+        self._is_last = False
+
+    async def __anext__(self) -> T:
+        await checkpoint()
+        while not self._page:
+            if self._is_last:
+                raise StopAsyncIteration
+            wait_ms = int(self._wait_seconds * 1000)
+            body = ReadStream(self._workflow_id, self._run_id, self._name, self.offset, wait_ms)
+            answer = await self._sender.read(body, wait_seconds=self._wait_seconds)
+            page = expect(answer, StreamPage)
+            self._run_id, self._is_last = page.run_id, page.is_last or not (page.values or wait_ms)
+            self._page.extend(page.values)
+        self.offset += 1
+        return self._decode(self._page.popleft())
 
 
 class VariableWatch(AsyncIterator[Versioned[T]]):

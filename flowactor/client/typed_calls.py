@@ -17,11 +17,12 @@ from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import StartRun
 from flowactor.ports import Entropy
-from flowactor.workflow import HandlerKind, definition_of, encode_failure, handler_of
+from flowactor.workflow import HandlerKind, Stream, definition_of, encode_failure, handler_of
 
 __all__ = [
     "Call",
     "call",
+    "decoder_of",
     "handler_call",
     "rejection",
     "start_of",
@@ -108,6 +109,18 @@ def rejection(error: object) -> Failure:
             f"reject takes an exception, such as ValueError('no'), not {error!r:.80}"
         )
     return encode_failure(error, level=UPDATES)
+
+
+def decoder_of(stream: object) -> Callable[[bytes], Any]:
+    """The function that reads the values of a stream.
+
+    Raises:
+        InvalidInput: it is not a stream.
+    """
+    if not isinstance(stream, Stream):
+        raise InvalidInput(f"{stream!r:.80} is not a stream: pass fa.Stream(name, type)")
+    hint, where = stream.type, f"value of stream {stream.name}"
+    return lambda data: payloads.decode_payload(data, hint, where)
 
 
 def status_name(status: object) -> str:

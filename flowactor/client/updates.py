@@ -62,7 +62,8 @@ async def send_update(
             with _may_have_effect(body.id):
                 answer = await sender.send_change(refusal, trace)
         except WorldError as error:
-            error.add_note(_advice(body.id))
+            if error.outcome_unknown:
+                error.args = (f"{error}; {_advice(body.id)}",)
             raise
         state = expect(answer, UpdateState)
         get = GetUpdate(body.workflow_id, state.run_id, body.id, 0)
@@ -97,7 +98,7 @@ def _may_have_effect(update: str) -> Iterator[None]:
         yield
     except WorldError as error:
         error.outcome_unknown = True
-        error.add_note(_advice(update))
+        error.args = (f"{error}; {_advice(update)}",)
         raise
 
 

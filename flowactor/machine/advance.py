@@ -30,6 +30,7 @@ from flowactor.machine.commands import (
     RunEndedCancelled,
     ScheduleStep,
     Send,
+    SendValue,
     SetVariable,
 )
 from flowactor.machine.events import RunEvent, StepCompleted
@@ -185,6 +186,8 @@ def _perform(live: LiveState, run: RunState, command: Command) -> None:
             live.drop_step(run, key)
         case AnswerUpdate():
             live.updates.answer(run, command)
+        case SendValue(stream, value):
+            live.streams.append(run.run_id, stream, (value,))
         case CreatePromise():
             live.promises.create(run.run_id, command, live.clock_ns)
         case MarkPatch():

@@ -28,6 +28,7 @@ __all__ = [
     "RunEndedCancelled",
     "ScheduleStep",
     "Send",
+    "SendValue",
     "SetVariable",
 ]
 
@@ -121,6 +122,8 @@ class AnswerUpdate:
 class CreatePromise:
     """``key`` is the secret part of the promise's token. ``expects`` names the type, for people."""
 
+    level = 4
+
     key: str
     expects: str = field(default="", eq=False)
     site: str = field(default="", eq=False)
@@ -149,6 +152,18 @@ class MarkPatch:
     level = 4
 
     name: str
+    site: str = field(default="", eq=False)
+
+
+@record(570)
+@frozen
+class SendValue:
+    """Append the payload ``value`` to a stream of the run."""
+
+    level = 4
+
+    stream: str
+    value: bytes
     site: str = field(default="", eq=False)
 
 
@@ -219,6 +234,7 @@ Command = (
     | SetVariable
     | AnswerUpdate
     | CreatePromise
+    | SendValue
     | CompleteRun
     | FailRun
     | RunEndedCancelled

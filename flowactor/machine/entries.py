@@ -27,6 +27,7 @@ from flowactor.machine.operations import (
     ReassignRuns,
 )
 from flowactor.machine.requests import ClientRequest
+from flowactor.machine.step_progress import ReportProgress
 
 __all__ = [
     "Batch",
@@ -56,6 +57,7 @@ OtherOperation = (
     OpenSession
     | ClientOperation
     | FailAttempt
+    | ReportProgress
     | ParkRun
     | AnnounceNode
     | ReassignRuns

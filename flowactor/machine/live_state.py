@@ -33,6 +33,8 @@ from flowactor.machine.row_overlay import RowOverlay
 from flowactor.machine.run_records import RunRecords
 from flowactor.machine.slots import Slots, SlotState
 from flowactor.machine.state import PendingStep, RegisteredNode, RunState, RunSummary, StepState
+from flowactor.machine.step_progress import StepProgress
+from flowactor.machine.streams import Streams
 from flowactor.machine.timers import DueKind, DueQueue
 from flowactor.machine.updates import Updates
 from flowactor.ports import RowWrite
@@ -68,6 +70,8 @@ class LiveState:
         self.records = RunRecords(rows, journal)
         self.updates = Updates(self.records)
         self.promises = Promises(self.records)
+        self.streams = Streams(self.records)
+        self.progress = StepProgress(self.records, self.streams)
         self.notices: list[Notice] = []
         self._grew: dict[RunId, None] = {}
         self._steps_due: dict[RunId, list[StepKey]] = {}
@@ -411,6 +415,7 @@ class LiveState:
     def drop_step(self, run: RunState, key: StepKey) -> None:
         """Remove a step, if it exists."""
         if step := run.steps.pop(key, None):
+            self.progress.drop(run.run_id, key)
             self._changed_steps.setdefault((run.run_id, key), True)
             if step.due_ns:
                 self.due.discard((step.due_ns, run.run_id, DueKind.RETRY, key))

@@ -52,7 +52,8 @@ from flowactor.machine.sessions import Sessions, SessionState
 from flowactor.machine.slot_migration import MigrationPhase, SlotMigration, SlotMigrations
 from flowactor.machine.slots import ALL_SLOTS, NOBODY, SlotPlacement, Slots
 from flowactor.machine.state import RegisteredNode, RunState, RunSummary, VariableState
-from flowactor.machine.steps import fail_attempt, retry
+from flowactor.machine.step_progress import ReportProgress
+from flowactor.machine.steps import fail_attempt, report_progress, retry
 from flowactor.machine.tables import META_KEY
 from flowactor.machine.timers import DueItem, DueKind, earliest
 from flowactor.ports import RowReader, RowWrite
@@ -114,10 +115,12 @@ class Machine:
         self._changed = False
         self.runs: Mapping[RunId, RunState] = MappingProxyType(self._live.open)
         """Open runs, read-only."""
+        self.records = self._live.records
         self.updates = self._live.updates
-        """The updates of runs, read-only."""
         self.promises = self._live.promises
-        """The promises of runs, read-only."""
+        self.streams = self._live.streams
+        self.progress = self._live.progress
+        """What runs and their steps exchange with the outside world, read-only."""
         self.nodes: Mapping[NodeId, RegisteredNode] = MappingProxyType(self._live.nodes)
         """The announcement of each node, read-only."""
         self.outbox = self._live.outbox
@@ -193,6 +196,8 @@ class Machine:
                 self._replies.append((session, 0, self._exchange.deliver(operation)))
             case Settle(session):
                 self._replies.append((session, 0, self._exchange.settle(operation)))
+            case ReportProgress():
+                report_progress(self._live, operation)
             case ParkRun():
                 self._ownership.park(operation)
             case AnnounceNode():

@@ -28,6 +28,7 @@ __all__ = [
     "Notice",
     "OperationRefused",
     "OwnerChanged",
+    "ProgressRecorded",
     "RunArrived",
     "RunClosed",
     "RunLeft",
@@ -72,6 +73,14 @@ class StepsDue:
 
     run_id: RunId
     steps: tuple[StepKey, ...]
+
+
+@frozen
+class ProgressRecorded:
+    """A step has added so many values to streams, or has new details of a heartbeat."""
+
+    run_id: RunId
+    values: int
 
 
 @frozen
@@ -205,6 +214,7 @@ Notice = (
     | Advanced
     | InboxGrew
     | StepsDue
+    | ProgressRecorded
     | OwnerChanged
     | RunParked
     | RunResumed

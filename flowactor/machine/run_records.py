@@ -4,6 +4,7 @@ A *resident* table is in memory, and has records of open runs only. A *stored* t
 needed, and its records stay as long as the rows of their run. Both move with the run's slot.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import Any, Final
@@ -96,9 +97,14 @@ class ResidentTable:
 
 
 class RunRecords:
-    """All of these tables of a group, by name."""
+    """All of these tables of a group, by name.
+
+    Attributes:
+        tally: how often things have happened in this process, for metrics. It is not state.
+    """
 
     def __init__(self, rows: RowReader, journal: Journal) -> None:
+        self.tally: Final[defaultdict[tuple[str, ...], int]] = defaultdict(int)
         self.resident: Final = {name: ResidentTable(name) for name in RESIDENT_RECORDS}
         self.stored: Final = {name: StoredTable(name, rows, journal) for name in STORED_RECORDS}
 

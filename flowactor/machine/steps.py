@@ -19,14 +19,17 @@ from flowactor.machine.commands import RetryRule
 from flowactor.machine.events import Failure, StepEnded
 from flowactor.machine.history import AttemptFailed, AttemptStarted
 from flowactor.machine.live_state import LiveState
+from flowactor.machine.notices import ProgressRecorded
 from flowactor.machine.operations import FailAttempt
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep, RunState, StepState
+from flowactor.machine.step_progress import ReportProgress
 from flowactor.machine.timers import DueKind
 
 __all__ = [
     "backoff_ns",
     "fail_attempt",
+    "report_progress",
     "restart_steps",
     "retry",
     "retry_at_once",
@@ -86,6 +89,16 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
         live.put_step(run, step)
         live.due.add((due_ns, run.run_id, DueKind.RETRY, key))
         live.record(run, AttemptFailed(key, step.attempt, failure, due_ns))
+
+
+def report_progress(live: LiveState, report: ReportProgress) -> None:
+    """Record what a running attempt has reported, once."""
+    run = live.open.get(report.run_id)
+    if run is None or not live.progress.is_next(run, report):
+        live.refuse(report.run_id, "ReportProgress", "it is repeated, or its attempt is over")
+        return
+    live.progress.apply(report, live.clock_ns)
+    live.notices.append(ProgressRecorded(run.run_id, len(report.values)))
 
 
 def retry(live: LiveState, run: RunState, key: StepKey) -> None:

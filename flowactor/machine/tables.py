@@ -77,8 +77,15 @@ RUN_COLUMNS: Final = (
     ("slot", "INTEGER"),
 )
 
-RESIDENT_RECORDS: Final = ("updates", "promises")
-STORED_RECORDS: Final = ("actors", "actor_answers", "update_answers", "settled_promises")
+RESIDENT_RECORDS: Final = ("updates", "promises", "step_progress")
+STORED_RECORDS: Final = (
+    "actors",
+    "actor_answers",
+    "update_answers",
+    "settled_promises",
+    "streams",
+    "stream_values",
+)
 """The tables of ``run_records``."""
 
 REMINDERS: Final = Table(

@@ -33,6 +33,7 @@ class Updates:
     """
 
     def __init__(self, records: RunRecords) -> None:
+        self._tally: Final = records.tally
         self._pending: Final = records.resident["updates"]
         self._answers: Final = records.stored["update_answers"]
         self.on_answer: Callable[[RunState, bytes, AnswerUpdate], None] = lambda *_: None
@@ -67,6 +68,8 @@ class Updates:
         self._pending.delete(run.run_id, answer.id)
         kept = AnswerUpdate(answer.id, answer.result, answer.failure, answer.refused, update.name)
         self._answers.put(run.run_id, answer.id, kept)
+        outcome = "refused" if kept.refused else "failed" if kept.failure else "completed"
+        self._tally["updates", run.workflow_type, outcome] += 1
         for caller in update.callers:
             self.on_answer(run, caller, kept)
 

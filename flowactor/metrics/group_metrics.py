@@ -2,7 +2,7 @@
 
 from collections import Counter as Multiset
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from attrs import define, field
@@ -22,6 +22,7 @@ from flowactor.raft import Effects, Entry, Raft, RaftEvent, Restored, Role, Snap
 
 __all__ = ["GroupMetrics", "GroupTotals"]
 
+_TALLIES: Final = ("updates", "promises", "stream_values", "step_heartbeats")
 _OF_RUNS: Final = frozenset(
     {
         notices.RunOpened,
@@ -41,6 +42,7 @@ class GroupTotals:
     started: Counter = field(factory=Counter)
     closed: Counter = field(factory=Counter)
     messages: Counter = field(factory=Counter)
+    tallies: dict[str, Counter] = field(factory=lambda: {name: Counter() for name in _TALLIES})
     proposals: Counter = field(factory=Counter)
     applied: Counter = field(factory=Counter)
     elections: Counter = field(factory=Counter)
@@ -66,6 +68,8 @@ class GroupMetrics:
         self._types: dict[RunId, str] = {}
         self._machine: AnyMachine | None = None
         self._last_replayed = 0
+        self._tally: Mapping[tuple[str, ...], int] = {}
+        self._counted: Mapping[tuple[str, ...], int] = {}
         self._term = 0
         self._leader = NodeId(0)
         self._leads = False
@@ -126,6 +130,8 @@ class GroupMetrics:
         is_new = entry.index > self._last_replayed
         if is_new:
             self._totals.applied.add(self._name)
+        if self._tally != self._counted:
+            self._count_tally(counts=is_new and self._leads)
         for notice in outcome.notices:
             if type(notice) in _OF_RUNS:
                 self._run_changed(notice, is_new=is_new)
@@ -133,12 +139,20 @@ class GroupMetrics:
                 how = notice.answer.code if isinstance(notice.answer, Rejected) else "accepted"
                 self._totals.messages.add(describe_message(notice.send.message).split()[0], how)
 
+    def _count_tally(self, *, counts: bool) -> None:
+        before, self._counted = self._counted, dict(self._tally)
+        for key, total in self._counted.items() if counts else ():
+            if total != before.get(key, 0):
+                self._totals.tallies[key[0]].add(*key[1:], amount=total - before.get(key, 0))
+
     def closed(self) -> None:
         """See ``Probe``."""
 
     def _adopt(self, machine: AnyMachine) -> None:
         """Count the runs of a machine from scratch."""
         self._machine = machine
+        self._tally = machine.records.tally if isinstance(machine, Machine) else {}
+        self._counted = dict(self._tally)
         runs = machine.runs if isinstance(machine, Machine) else {}
         self._types = {run_id: run.workflow_type for run_id, run in runs.items()}
         self.open = Multiset(self._types.values())

@@ -181,6 +181,7 @@ class NodeMetrics:
             "flowactor_runs_started_total": groups.started.values,
             "flowactor_runs_closed_total": groups.closed.values,
             "flowactor_messages_total": groups.messages.values,
+            **{f"flowactor_{name}_total": each.values for name, each in groups.tallies.items()},
             "flowactor_step_attempts_total": steps.attempts(),
             "flowactor_step_retries_total": steps.retries.values,
             "flowactor_proposals_total": groups.proposals.values,
@@ -236,6 +237,7 @@ def _run_readings(
     """The runs of all groups together."""
     types: Multiset[str] = Multiset()
     parked = owned = undelivered = waited_ns = delay_ns = 0
+    waiting = {"updates": 0, "promises": 0}
     for replica in replicas:
         machine, probe = replica.group.machine, replica.probe
         if not isinstance(machine, Machine) or not isinstance(probe, GroupMetrics):
@@ -247,12 +249,16 @@ def _run_readings(
             parked += len(probe.parked)
             undelivered += machine.outbox.unanswered
             waited_ns = max(waited_ns, machine.outbox.waited_ns(replica.group.clock.now_ns()))
+            for table in waiting:
+                waiting[table] += sum(map(len, machine.records.resident[table].by_run.values()))
             if machine.next_due_ns is not None:
                 delay_ns = max(delay_ns, replica.group.clock.now_ns() - machine.next_due_ns)
     yield "flowactor_runs_owned", (), owned
     yield "flowactor_runs_parked", (), parked
     yield "flowactor_messages_undelivered", (), undelivered
     yield "flowactor_message_delay_seconds", (), waited_ns / NANOSECONDS
+    yield "flowactor_updates_pending", (), waiting["updates"]
+    yield "flowactor_promises_open", (), waiting["promises"]
     yield "flowactor_timer_delay_seconds", (), delay_ns / NANOSECONDS
     for workflow_type, count in types.items():
         yield "flowactor_runs_open", (workflow_type,), count

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 import trio
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.codec.payloads import decode_payload
+from flowactor.codec.payloads import decode_payload, payload_to_json
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.level import level_awaited
@@ -363,6 +363,8 @@ class Recovery:
             for node in [node for node in replicas if node in sound][:1]:
                 for run_id in self._checkers.runs.runs:
                     run = replicas[node].machine.find("", run_id)
+                    if run is not None:
+                        _tell_streams(world, replicas[node], run)
                     if run is not None and not run.status.is_open:
                         world.ended(run.workflow_id, _outcome(run, app))
         if self.is_promised:
@@ -424,6 +426,13 @@ async def wait_until_idle(
             return healing
     healing.check()
     return healing
+
+
+def _tell_streams(world: World, group: ExecutionGroup, run: RunSummary) -> None:
+    streams = group.machine.streams
+    for name in streams.names(run.run_id):
+        values = streams.read(run.run_id, name, 0)
+        world.streams[run.workflow_id, name] = [payload_to_json(value) for value in values]
 
 
 def _terms(checkers: Checkers) -> Mapping[GroupId, int]:

@@ -225,6 +225,8 @@ class World:
         self._results: Final[dict[str, Any]] = {}
         self.results: Final[Mapping[str, Any]] = MappingProxyType(self._results)
         """Workflow id -> return value or error, for every run that ended."""
+        self.streams: Final[dict[tuple[str, str], list[Any]]] = {}
+        """(workflow id, name) -> what the stream has at the end, as JSON values."""
         self._unfinished: Final[dict[str, Unfinished]] = {}
         self.unfinished: Final[Mapping[str, Unfinished]] = MappingProxyType(self._unfinished)
         """Workflow id -> what its run waits for, for every run that stayed open. Empty if a group

@@ -13,11 +13,13 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
+from attrs import evolve
 
 from flowactor.errors import Unavailable
 from flowactor.limits import STEP_GRACE_SECONDS
 from flowactor.machine.events import Failure
 from flowactor.steps.outcomes import Outcome, failure_of
+from flowactor.steps.process_reports import ReportLine, with_reports
 from flowactor.workflow import Signature, Step, StepCall, StepInfo, encode_failure, step_context
 
 if TYPE_CHECKING:
@@ -63,12 +65,14 @@ class WorkerProcesses:
     ) -> Outcome | None:
         name = call.function.__module__, call.function.__qualname__
         run = partial(workers.run_sync, kill_on_cancel=True, limiter=nullcontext())
+        reporter, info = info.reporter, evolve(info, reporter=None)
+        perform = partial(run, _perform, *name, call.arguments, info)
         # What this returns comes from a process that the next call gets, without a checkpoint in
         # between.
         outcome: Outcome | None = await run(_prepare, *name, info)
         if outcome is None:
             with trio.CancelScope() if seconds is None else trio.move_on_after(seconds):
-                outcome = await run(_perform, *name, call.arguments, info)
+                outcome = await (with_reports(reporter, perform) if reporter else perform(None))
         return outcome
 
     async def _workers(self) -> "WorkerContext":
@@ -128,7 +132,14 @@ def _prepare(module: str, name: str, info: StepInfo) -> Failure | None:
     return None
 
 
-def _perform(module: str, name: str, arguments: bytes, info: StepInfo) -> Outcome:
+def _perform(
+    module: str, name: str, arguments: bytes, info: StepInfo, line: ReportLine | None
+) -> Outcome:
+    with nullcontext() if line is None else line.opened() as reporter:
+        return _call(module, name, arguments, evolve(info, reporter=reporter))
+
+
+def _call(module: str, name: str, arguments: bytes, info: StepInfo) -> Outcome:
     step_name = info.step[1]
     where = f"step {step_name}"
     try:

@@ -12,6 +12,7 @@ from flowactor.sync.connecting import Connection, connect
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.node import Node
 from flowactor.sync.selection import Selection
+from flowactor.sync.streams import StreamReader
 
 __all__ = [
     "ActorHandle",
@@ -21,6 +22,7 @@ __all__ = [
     "Connection",
     "Node",
     "Selection",
+    "StreamReader",
     "WorkflowHandle",
     "connect",
 ]

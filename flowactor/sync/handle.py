@@ -46,8 +46,8 @@ from flowactor.machine.requests import (
     UpdateRun,
 )
 from flowactor.sync.request_sender import BlockingSender
-from flowactor.sync.streams import RunEventStream
-from flowactor.workflow import HandlerKind, Span, span_seconds
+from flowactor.sync.streams import RunEventStream, StreamReader
+from flowactor.workflow import HandlerKind, Span, Stream, span_seconds
 
 __all__ = ["WorkflowHandle", "outcome"]
 
@@ -318,6 +318,20 @@ class WorkflowHandle(Generic[R]):
             after, offset = part.next_after, part.next_offset
         facts = tuple(map(records.decode, rows[:total]))  # the last part may end within a row
         return ExportedHistory(RunId(run_id), started_ns, facts)
+
+    def stream(self, stream: Stream[T], *, after: int = 0, follow: bool = True) -> StreamReader[T]:
+        """The values that the run has sent after the offset ``after``. With ``follow``, then the
+        new ones until it has ended in any way; ``result`` tells how.
+
+        The reader raises ``NotFound`` if there is no such run, or its next value was dropped.
+        """
+        run, decode = (self.id, self.run_id), typed_calls.decoder_of(stream)
+        return StreamReader(self._sender, run, stream.name, decode, after, follow=follow)
+
+    def stream_json(self, name: str, *, after: int = 0, follow: bool = True) -> StreamReader[Any]:
+        """Like ``stream``, with JSON values."""
+        run, decode = (self.id, self.run_id), payloads.payload_to_json
+        return StreamReader(self._sender, run, name, decode, after, follow=follow)
 
     def events(self, *, follow: bool = True) -> RunEventStream:
         """The events of the run from its start, then new ones as they happen, until it has ended.

@@ -92,6 +92,7 @@ def run_in_full(
         "steps": [step(pending) for pending in view.steps],
         "timers": [{"timer": name, "due": time(due_ns)} for name, due_ns in view.timers],
         **family(view, tree),
+        **shape(view.calls),
         "inbox": view.inbox,
         "diverged": view.diverged,
         "failure": failure(ended_with),

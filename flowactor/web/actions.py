@@ -11,7 +11,7 @@ from attrs import frozen
 
 from flowactor.client import WorkflowHandle
 from flowactor.cluster.protocol.requests import RunView
-from flowactor.errors import InvalidInput
+from flowactor.errors import DeadlineExceeded, InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.keyed_actors import IDLE
 from flowactor.machine.replies import RunStatus
@@ -93,6 +93,31 @@ SIGNAL: Final = Action(
     ),
 )
 
+_UPDATE_SECONDS: Final = 5.0
+"""How long a page waits for the answer of an update."""
+
+
+async def _update(handle: WorkflowHandle[Any], form: Form) -> bool:
+    name, arguments = form.get("update", "").strip(), form.get("arguments", "").strip()
+    if not name:
+        raise InvalidInput("name the update")
+    try:
+        await handle.update_json(name, arguments or "[]", timeout=_UPDATE_SECONDS)
+    except DeadlineExceeded:
+        return False
+    return True
+
+
+UPDATE: Final = Action(
+    "update",
+    "Update",
+    "Call an update of the run.",
+    _update,
+    "update completed; its result is in the history",
+    "the update has no answer yet",
+    fields=(Field("update", "Name", is_required=True), SIGNAL.fields[1]),
+)
+
 _TITLES: Final[Mapping[type, str]] = {RetryRun: "Retry now", SkipMessage: "Skip message"}
 _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
     CancelRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
@@ -133,7 +158,11 @@ def _of_control(control: type[RunControl]) -> Action:
     )
 
 
-ACTIONS: Final = (SIGNAL, *sorted(map(_of_control, CONTROLS), key=lambda each: each.is_harsh))
+ACTIONS: Final = (
+    SIGNAL,
+    UPDATE,
+    *sorted(map(_of_control, CONTROLS), key=lambda each: each.is_harsh),
+)
 
 
 def action_named(name: str) -> Action:

@@ -2,7 +2,9 @@
 template to ``templates/panels``.
 """
 
+import json
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from attrs import field, frozen
@@ -10,6 +12,8 @@ from attrs import field, frozen
 from flowactor.client import WorkflowHandle
 from flowactor.client.family import read_tree
 from flowactor.cluster.protocol.requests import Ended, EventView, RunView
+from flowactor.errors import NotFound
+from flowactor.security import Role
 from flowactor.views.family import tree_rows
 from flowactor.web.graph import graph_of
 from flowactor.web.timeline import build_timeline
@@ -36,6 +40,9 @@ class RunPage:
     hidden: bool = False
 
 
+_STREAMS_SHOWN: Final = 5
+_VALUES_SHOWN: Final = 20
+"""The page has so many of the newest values of the first streams."""
 _FIRST_EVENTS: Final = 5
 """The input of a run is among them."""
 
@@ -68,6 +75,26 @@ async def _family(page: RunPage) -> Values | None:
 
 async def _messages(page: RunPage) -> Values | None:
     return {"messages": page.run.family.messages} if page.run.family.messages else None
+
+
+async def _promises(page: RunPage) -> Values | None:
+    may_answer = page.visit.user.may(Role.OPERATOR, page.run.workflow_type)
+    return {"may_answer": may_answer} if page.run.calls.promises else None
+
+
+async def _updates(page: RunPage) -> Values | None:
+    return {} if page.run.calls.updates else None
+
+
+async def _streams(page: RunPage) -> Values | None:
+    newest: dict[str, str] = {}
+    for stream in page.run.calls.streams[:_STREAMS_SHOWN]:
+        after = max(stream.dropped, stream.last - _VALUES_SHOWN)
+        reader = page.handle.stream_json(stream.name, after=after, follow=False)
+        with suppress(NotFound):  # they were dropped just now
+            values = [await anext(reader, None) for _ in range(stream.last - after)]
+            newest[stream.name] = " ".join(json.dumps(each, ensure_ascii=False) for each in values)
+    return {"newest": newest} if page.run.calls.streams else None
 
 
 async def _failure(page: RunPage) -> Values | None:
@@ -116,12 +143,15 @@ async def _history(page: RunPage) -> Values | None:
 
 PANELS: Final = (
     Panel("waits", "Waits for", _waits),
+    Panel("promises", "Open promises", _promises),
+    Panel("updates", "Pending updates", _updates),
     Panel("failure", "Failure", _failure),
     Panel("messages", "Undelivered messages", _messages),
     Panel("family", "Parent and children", _family),
     Panel("timeline", "Timeline", _timeline),
     Panel("graph", "Graph", _graph),
     Panel("data", "Input and result", _data),
+    Panel("streams", "Streams", _streams),
     Panel("variables", "Variables", _variables),
     Panel("logs", "Log", _logs),
     Panel("history", "History", _history),

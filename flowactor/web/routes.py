@@ -36,6 +36,7 @@ PAGES: Final = (
     Page("/", run_list.show, title="Runs"),
     Page("/run", run.show),
     Page("/run", run.act, "POST"),
+    Page("/promise", run.answer_promise, "POST"),
     Page("/history", run.history),
     Page("/apply", apply.confirm),
     Page("/apply", apply.act, "POST"),

@@ -56,6 +56,7 @@ from flowactor.workflow.failures import (
     without_traceback,
 )
 from flowactor.workflow.handles import RunHandle, get_handle
+from flowactor.workflow.heartbeats import heartbeat, last_heartbeat
 from flowactor.workflow.interpreter import Activation, Interpreter
 from flowactor.workflow.keyed.collections import Log, Map
 from flowactor.workflow.keyed.definition import actor, actor_id
@@ -81,6 +82,7 @@ from flowactor.workflow.scopes import (
 from flowactor.workflow.signatures import Signature
 from flowactor.workflow.step_calls import (
     LoopKind,
+    Reporter,
     StepCall,
     StepInfo,
     outcome_at_level,
@@ -89,6 +91,7 @@ from flowactor.workflow.step_calls import (
     step_info_of,
 )
 from flowactor.workflow.steps import PlainStep, RetryPolicy, Step, compute, step
+from flowactor.workflow.streams import Stream
 from flowactor.workflow.updates import Update, result_of, update
 from flowactor.workflow.variables import Variable, variable
 
@@ -113,6 +116,7 @@ __all__ = [
     "Nursery",
     "PlainStep",
     "Promise",
+    "Reporter",
     "Resources",
     "RetryPolicy",
     "RunHandle",
@@ -123,6 +127,7 @@ __all__ = [
     "Step",
     "StepCall",
     "StepInfo",
+    "Stream",
     "Update",
     "Variable",
     "WorkflowDefinition",
@@ -146,7 +151,9 @@ __all__ = [
     "get_actor",
     "get_handle",
     "handler_of",
+    "heartbeat",
     "is_repeated",
+    "last_heartbeat",
     "logger",
     "members_of",
     "message_of",

@@ -27,6 +27,7 @@ from flowactor.machine.commands import (
     RunEndedCancelled,
     ScheduleStep,
     Send,
+    SendValue,
     SetVariable,
 )
 from flowactor.machine.events import Failure
@@ -137,6 +138,8 @@ def _compared_fields(command: Command) -> tuple[Any, ...]:
             return (SetVariable, command.name, command.value)
         case CompleteRun():
             return (CompleteRun, command.result)
+        case SendValue():
+            return (SendValue, command.stream)  # the value cannot change the course of the run
         case AnswerUpdate(failure=failure):
             error = "" if failure is None else failure.error_type
             return (AnswerUpdate, command.id, command.result, error, command.refused)
@@ -180,6 +183,8 @@ def _text(command: Command) -> str:
         case AnswerUpdate(failure=failure):
             outcome = _shown(command.result) if failure is None else f"{summary(failure):.200}"
             return f"answer update {command.name} ({command.id}) with {outcome}"
+        case SendValue():
+            return f"send {_shown(command.value)} to stream {command.stream!r}"
         case CreatePromise():
             return f"create promise {command.key:.8} of {command.expects}"
         case BeginMessage():

@@ -1,5 +1,6 @@
 """Promises: values that the outside world gives to a run."""
 
+from collections.abc import Generator
 from hashlib import blake2b
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
@@ -7,14 +8,13 @@ from flowactor.codec import payloads
 from flowactor.errors import WorkflowMisuse
 from flowactor.machine.commands import CreatePromise
 from flowactor.machine.events import PromiseSettled
-from flowactor.machine.level import UPDATES
 from flowactor.machine.promises import token_of
 from flowactor.workflow import call_sites
 from flowactor.workflow.context import current
 from flowactor.workflow.failures import decode_failure
 from flowactor.workflow.scheduler import Scheduler, Task, Wait, suspend
 
-__all__ = ["Promise", "check_type", "promise", "settle_promise", "writable_run"]
+__all__ = ["Promise", "check_type", "promise", "settle_promise"]
 
 T = TypeVar("T")
 
@@ -55,6 +55,9 @@ class Promise(Generic[T]):
         value: T = payloads.decode_payload(self._answer.value, self.type, "value of the promise")
         return value
 
+    def __await__(self) -> Generator[Any, None, T]:
+        return self.wait().__await__()
+
     def _settle(self, scheduler: Scheduler, answer: PromiseSettled) -> None:
         self._answer = answer
         for task in self._waiting:
@@ -87,7 +90,8 @@ def promise(type: Any) -> Promise[Any]:  # noqa: A002 - the name in the public A
     Raises:
         WorkflowMisuse: the caller is not workflow code, or ``type`` is not a type.
     """
-    scheduler = writable_run("fa.promise")
+    scheduler = current("fa.promise")
+    scheduler.check_writable("fa.promise")
     scheduler.check_no_actor("fa.promise", "let a child wait for it, with on_end=")
     expects = check_type("fa.promise", type)
     task, info = scheduler.task, scheduler.info
@@ -109,19 +113,6 @@ def check_type(what: str, hint: object) -> str:
     if isinstance(hint, str | bytes | int | float | list | dict | tuple):
         raise WorkflowMisuse(f"{what} takes the type of its values, such as str, not {hint!r:.80}")
     return hint.__name__ if isinstance(hint, type) else f"{hint!r:.200}"
-
-
-def writable_run(what: str) -> Scheduler:
-    """The scheduler of the calling code, for a command that all nodes must know.
-
-    Raises:
-        WorkflowMisuse: the caller may not change the run, or the run is too old.
-    """
-    scheduler = current(what)
-    scheduler.check_writable(what)
-    if scheduler.level < UPDATES:
-        raise WorkflowMisuse(f"{what} needs a run that started after all nodes were upgraded")
-    return scheduler
 
 
 def settle_promise(scheduler: Scheduler, answer: PromiseSettled) -> None:

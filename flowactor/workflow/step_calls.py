@@ -4,7 +4,7 @@ import contextlib
 import contextvars
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, Protocol
 
 from attrs import field, frozen
 
@@ -19,6 +19,7 @@ from flowactor.workflow.signatures import Signature
 
 __all__ = [
     "LoopKind",
+    "Reporter",
     "StepCall",
     "StepInfo",
     "current_step",
@@ -41,6 +42,7 @@ class StepCall:
         in_process: it must run in a process of its own.
         loop: the kind of event loop that it needs; None is that of the App.
         slots: how many of the node's slots it takes.
+        heartbeat: after so many seconds without a heartbeat an attempt is lost; 0 means never.
     """
 
     name: str
@@ -52,6 +54,7 @@ class StepCall:
     in_process: bool = False
     loop: LoopKind | None = None
     slots: int = 1
+    heartbeat: float = 0.0
 
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
@@ -65,6 +68,7 @@ class StepCall:
             self.in_process,
             self.loop,
             self.slots,
+            self.heartbeat,
         )
 
     async def invoke(self) -> bytes:
@@ -114,6 +118,25 @@ async def _awaited(result: Awaitable[Any]) -> Any:
     return await result
 
 
+class Reporter(Protocol):
+    """Takes what a step body reports, in any thread.
+
+    Attributes:
+        last_details: the payload of the last heartbeat of earlier attempts, or no bytes.
+    """
+
+    last_details: bytes
+
+    def begin(self) -> None:
+        """The body begins now."""
+
+    def heartbeat(self, details: bytes) -> None:
+        """The body is alive. Without ``details`` the earlier ones stay."""
+
+    def send(self, stream: str, value: bytes) -> None:
+        """Append a payload to a stream of the run."""
+
+
 @frozen
 class StepInfo:
     """Describes the running step to its body. ``attempt`` counts from 1. ``idempotency_key`` is the
@@ -132,6 +155,7 @@ class StepInfo:
     non_retryable: tuple[str, ...] = field(default=(), repr=False, eq=False)
     level: int = field(default=1, repr=False, eq=False)
     stopped_at: list[Frame] = field(factory=list, repr=False, eq=False)
+    reporter: Reporter | None = field(default=None, repr=False, eq=False, kw_only=True)
     around: Callable[[], contextlib.AbstractContextManager[object]] | None = field(
         default=None, repr=False, eq=False
     )
@@ -171,6 +195,8 @@ def step_info_of(context: contextvars.Context) -> StepInfo | None:
 def step_context(info: StepInfo) -> Iterator[None]:
     """Make ``step_info()`` return ``info`` inside the block. For the code that executes steps."""
     token = _STEP_INFO.set(info)
+    if info.reporter is not None:
+        info.reporter.begin()
     try:
         if info.around is None:
             yield

@@ -26,7 +26,7 @@ from attrs import define, field, frozen
 from flowactor.codec import payloads
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import StepKey
-from flowactor.limits import ENDLESS_NS
+from flowactor.limits import ENDLESS_NS, NANOSECONDS
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.events import Failure
 from flowactor.machine.level import MISUSE_IS_EXPLAINED
@@ -138,6 +138,7 @@ class _Plan:
     in_process: bool = False
     loop: LoopKind | None = None
     slots: int = 1
+    heartbeat: float = 0.0
     where: str = field(init=False)
 
     @where.default
@@ -250,6 +251,7 @@ class Step(Generic[P, R]):
         retry: RetryPolicy | None,
         start_to_close: Span | None,
         schedule_to_close: Span | None,
+        heartbeat: Span | None = None,
         slots: int = 1,
         process: bool = False,
         loop: LoopKind | None = None,
@@ -281,6 +283,7 @@ class Step(Generic[P, R]):
             is_plain=not looks_async(function),
             in_process=process,
             loop=loop,
+            heartbeat=_limit_ns(f"step {self.name}", "heartbeat", heartbeat) / NANOSECONDS,
             slots=_slots(f"step {self.name}", slots),
         )
         functools.update_wrapper(self, function)
@@ -371,6 +374,7 @@ def step(
     retry: RetryPolicy | None = None,
     start_to_close: Span | None = None,
     schedule_to_close: Span | None = None,
+    heartbeat: Span | None = None,
     slots: int = 1,
 ) -> _Decorator: ...
 @overload
@@ -381,6 +385,7 @@ def step(
     retry: RetryPolicy | None = None,
     start_to_close: Span | None = None,
     schedule_to_close: Span | None = None,
+    heartbeat: Span | None = None,
     slots: int = 1,
 ) -> _AsyncDecorator: ...
 @overload
@@ -391,6 +396,7 @@ def step(
     retry: RetryPolicy | None = None,
     start_to_close: Span | None = None,
     schedule_to_close: Span | None = None,
+    heartbeat: Span | None = None,
     slots: int = 1,
 ) -> _PlainDecorator: ...
 def step(
@@ -401,6 +407,7 @@ def step(
     retry: RetryPolicy | None = None,
     start_to_close: Span | None = None,
     schedule_to_close: Span | None = None,
+    heartbeat: Span | None = None,
     slots: int = 1,
     process: bool = False,
     loop: LoopKind | None = None,
@@ -416,6 +423,7 @@ def step(
         retry: when failed attempts are repeated; by default without limit.
         start_to_close: time limit of one attempt, in seconds.
         schedule_to_close: time limit of all attempts and the waits between them, in seconds.
+        heartbeat: an attempt fails if it does not call ``fa.heartbeat`` for so many seconds.
         slots: how many of a node's slots (``NodeConfig.slots``) the step takes while it runs. If
             the node has fewer, the step takes all of them.
         process: run the function in a worker process, which is killed when the step is cancelled.
@@ -435,6 +443,7 @@ def step(
             retry=retry,
             start_to_close=start_to_close,
             schedule_to_close=schedule_to_close,
+            heartbeat=heartbeat,
             slots=slots,
             process=process,
             loop=loop,
@@ -512,6 +521,7 @@ class AwaitedStep(Wait):
             in_process=self.plan.in_process,
             loop=self.plan.loop,
             slots=self.plan.slots,
+            heartbeat=self.plan.heartbeat,
         )
 
 

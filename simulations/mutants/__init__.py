@@ -127,6 +127,8 @@ RULES: Final = (
     "first_answer_counts",
     "message_once_and_in_order",
     "children_end_by_policy",
+    "report_recorded_once",
+    "heartbeat_resumes",
     "slot_hand_off",
     "two_joiners",
     "voter_is_its_disk",

@@ -1,4 +1,4 @@
-"""Mutants of updates and promises."""
+"""Mutants of updates, promises, streams and heartbeats."""
 
 from collections.abc import Iterator
 from random import Random
@@ -10,8 +10,11 @@ from flowactor.identity import RunId
 from flowactor.machine import slot_rows
 from flowactor.machine.promises import Promises
 from flowactor.machine.run_records import ResidentTable
+from flowactor.machine.state import RunState
+from flowactor.machine.step_progress import ReportProgress, StepProgress
 from flowactor.machine.updates import Updates
 from flowactor.simulation.scenario import Depth, Scenario
+from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import run_updates
 from simulations import swarm
 from simulations.calls import check_calls, draw_calls
@@ -70,3 +73,21 @@ def replay_handles_refused_updates(original: Original, commands: Any) -> dict[st
 @mutant(Promises.settle, rule="first_answer_counts", workload=CALLS)
 def promise_stays_open(original: Original, promises: Promises, run_id: RunId, key: str) -> None:
     """Every answer to a promise counts as the first."""
+
+
+@mutant(StepProgress.is_next, rule="report_recorded_once", workload=CALLS, seeds=200)
+def late_report_counts(original: Original, _: Any, run: RunState, report: ReportProgress) -> bool:
+    """A report that is repeated, or comes from a lost attempt, adds its values again."""
+    return report.step in run.steps
+
+
+@mutant(AttemptReports.has_news, rule="report_recorded_once", workload=CALLS)
+def result_overtakes_values(original: Original, reports: AttemptReports) -> bool:
+    """A step ends before its last values are recorded."""
+    return False
+
+
+@mutant(StepProgress.apply, rule="heartbeat_resumes", workload=CALLS)
+def details_are_lost(original: Original, progress: Any, report: ReportProgress, now: int) -> None:
+    """Each attempt begins from the start."""
+    original(progress, evolve(report, details=b""), now)

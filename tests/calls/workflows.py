@@ -124,5 +124,60 @@ class Purchase:
         return self.approval.token
 
 
-WORKFLOWS = [Account, Purchase]
+words = fa.Stream("words", str)
+SOON = fa.RetryPolicy(initial_interval=0.01)
+
+
+@fa.step(heartbeat=3, retry=SOON)
+async def count_to_ten() -> int:
+    """Its first attempt hangs after 6. Returns where the last one began."""
+    first = fa.last_heartbeat(int) or 0
+    for number in range(first + 1, 11):
+        await trio.sleep(0.01)
+        words.send(str(number))
+        fa.heartbeat(number)
+        if (number, fa.step_info().attempt) == (6, 1):
+            await trio.sleep_forever()
+    return first
+
+
+@fa.workflow
+class Count:
+    async def run(self) -> int:
+        words.send("begin")
+        first = await count_to_ten()
+        words.send("end")
+        return first
+
+
+@fa.step(heartbeat=1)
+async def beat(times: int, rest: float) -> int:
+    for number in range(1, times + 1):
+        await trio.sleep(0.01)
+        fa.heartbeat(number)
+    for _ in range(int(rest * 2)):
+        await trio.sleep(0.5)
+        fa.heartbeat()
+    return fa.step_info().attempt
+
+
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+def flood(count: int, size: int) -> None:
+    for number in range(count):
+        words.send(str(number).ljust(size))
+
+
+@fa.workflow
+class Misuse:
+    async def run(self, how: str) -> None:
+        match how:
+            case "heartbeat":
+                fa.heartbeat()
+            case "value":
+                words.send(5)  # type: ignore[arg-type]
+            case "promise":
+                fa.promise("approval")
+
+
+WORKFLOWS = [Account, Purchase, Count, Misuse, beat, flood]
 app = fa.App(WORKFLOWS)

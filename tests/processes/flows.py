@@ -7,6 +7,7 @@ import trio
 from attrs import frozen
 
 import flowactor as fa
+from tests.calls.workflows import Account, Count, Purchase
 from tests.processes.outside import Outside
 from tests.workflow.flows import Fibonacci, PingPong
 
@@ -173,6 +174,7 @@ class ShippingTwo:
 
 
 WORKFLOWS = [Journey, Gated, Pause, Polls, Fibonacci, Counting, Concat, PingPong, Pay, ShippingOne]
+WORKFLOWS += [Account, Count, Purchase]
 app = fa.App(WORKFLOWS)
 upgraded = fa.App([*WORKFLOWS, ShippingTwo])
 without_shipping = fa.App([Pay])

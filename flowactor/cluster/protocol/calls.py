@@ -1,4 +1,4 @@
-"""Requests and answers about updates and promises that are not operations of the log."""
+"""Requests and answers about updates, promises and streams that do not enter the log."""
 
 from attrs import frozen
 
@@ -13,8 +13,12 @@ __all__ = [
     "CallRead",
     "CallsView",
     "GetUpdate",
+    "HeartbeatView",
     "PromiseView",
+    "ReadStream",
     "SettlePromiseJson",
+    "StreamPage",
+    "StreamView",
     "UpdateRunJson",
     "UpdateState",
     "UpdateView",
@@ -97,6 +101,53 @@ class PromiseView:
     site: str
 
 
+@record(574)
+@frozen
+class ReadStream:
+    """The values after offset ``after``. If there are none yet and the run is open, the answer
+    waits up to ``wait_ms``.
+    """
+
+    needs = Role.READER
+    level = UPDATES
+
+    workflow_id: str
+    run_id: str
+    name: str
+    after: int
+    wait_ms: int
+
+
+@record(575)
+@frozen
+class StreamPage:
+    """Payloads in their order. ``is_last``: the run has ended, and no more follow."""
+
+    run_id: RunId
+    values: tuple[bytes, ...]
+    is_last: bool
+
+
+@record(576)
+@frozen
+class StreamView:
+    """A stream has the values after offset ``dropped``, up to ``last``."""
+
+    name: str
+    dropped: int
+    last: int
+
+
+@record(582)
+@frozen
+class HeartbeatView:
+    """The last recorded details of a pending step, and the time of its last report."""
+
+    step: str
+    details: bytes
+    reported_ns: int
+
+
 @record(559)
 @frozen
 class CallsView:
@@ -104,7 +155,9 @@ class CallsView:
 
     updates: tuple[UpdateView, ...] = ()
     promises: tuple[PromiseView, ...] = ()
+    streams: tuple[StreamView, ...] = ()
+    heartbeats: tuple[HeartbeatView, ...] = ()
 
 
-CallRead = GetUpdate
-CallAnswer = UpdateState
+CallRead = GetUpdate | ReadStream
+CallAnswer = UpdateState | StreamPage

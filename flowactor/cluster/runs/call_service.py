@@ -1,4 +1,4 @@
-"""Answers requests about the updates and promises of one group's runs.
+"""Answers requests about the updates, promises and streams of one group's runs.
 
 A request that the run's code must check first goes to the owner. An answer is replicated state, so
 any node with a replica can wait for it.
@@ -6,6 +6,7 @@ any node with a replica can wait for it.
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 
 import trio
@@ -16,11 +17,14 @@ from flowactor.cluster.protocol import validation
 from flowactor.cluster.protocol.calls import (
     CallRead,
     GetUpdate,
+    ReadStream,
     SettlePromiseJson,
+    StreamPage,
     UpdateRunJson,
     UpdateState,
 )
 from flowactor.cluster.protocol.requests import Answer, Request
+from flowactor.cluster.runs.call_waiters import STREAMS
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.codec import records
 from flowactor.errors import (
@@ -34,6 +38,7 @@ from flowactor.errors import (
     UpdateFailed,
 )
 from flowactor.identity import NodeId
+from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import Failure
 from flowactor.machine.level import UPDATES
@@ -93,6 +98,8 @@ class CallService:
                 f" level {self._group.machine.level}: upgrade all nodes of the cluster first"
             )
         match body:
+            case ReadStream():
+                return await self._read(request, body)
             case GetUpdate():
                 return await self._state(request, body, body.wait_ms / 1000)
             case SettlePromise() | SettlePromiseJson():
@@ -250,3 +257,38 @@ class CallService:
 
     def _is_open(self, run: RunSummary, key: str) -> bool:
         return key in self._group.machine.promises.open(run.run_id)
+
+    # -- streams ----------------------------------------------------------------------------------
+
+    async def _read(self, request: Request, body: ReadStream) -> StreamPage:
+        """Wait for values. They need no barrier, as an offset never gets another value."""
+        deadline, is_current = trio.current_time() + body.wait_ms / 1000, False
+        while True:
+            page = self._page(
+                await self._parts.locate(body.workflow_id, body.run_id, request), body
+            )
+            if page.values or page.is_last or is_current:
+                return page
+            if trio.current_time() < deadline:
+                await self._run_actors.waiters.wait(page.run_id, STREAMS, deadline)
+            else:
+                await self._parts.barrier(request)  # a node that is cut off sends its client on
+                is_current = True
+
+    def _page(self, run: RunSummary, body: ReadStream) -> StreamPage:
+        streams = self._group.machine.streams
+        head = streams.head(run.run_id, body.name)
+        if body.after < head.dropped:
+            raise NotFound(
+                f"stream {body.name} of {run.workflow_id} has dropped its values up to offset"
+                f" {head.dropped}: read after that offset"
+            )
+        values: list[bytes] = []
+        room = PAGE_BYTES_MAX
+        for value in islice(streams.read(run.run_id, body.name, body.after), PAGE_ITEMS_MAX):
+            room -= len(value)
+            if values and room < 0:
+                break
+            values.append(value)
+        is_last = not run.status.is_open and body.after + len(values) >= head.last
+        return StreamPage(run.run_id, tuple(values), is_last)

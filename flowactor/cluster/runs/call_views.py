@@ -1,9 +1,18 @@
 """The view of what a run exchanges with the outside world."""
 
+from collections.abc import Iterator
 from heapq import nsmallest
+from itertools import islice
 from typing import Final
 
-from flowactor.cluster.protocol.calls import CallsView, PromiseView, UpdateView
+from flowactor.cluster.protocol.calls import (
+    CallsView,
+    HeartbeatView,
+    PromiseView,
+    StreamView,
+    UpdateView,
+)
+from flowactor.identity import RunId, describe_key
 from flowactor.machine import Machine
 from flowactor.machine.promises import token_of
 from flowactor.machine.state import RunSummary
@@ -12,6 +21,8 @@ __all__ = ["calls_view"]
 
 _ITEMS_MAX: Final = 100
 """Of each kind."""
+_HEARTBEATS_MAX: Final = 20
+"""Their details may be large."""
 
 
 def calls_view(machine: Machine, run: RunSummary) -> CallsView:
@@ -27,4 +38,20 @@ def calls_view(machine: Machine, run: RunSummary) -> CallsView:
     return CallsView(
         tuple(nsmallest(_ITEMS_MAX, updates, key=lambda each: (each.accepted_ns, each.id))),
         tuple(nsmallest(_ITEMS_MAX, promises, key=lambda each: (each.created_ns, each.token))),
+        tuple(_streams(machine, run.run_id)),
+        tuple(islice(_heartbeats(machine, run.run_id), _HEARTBEATS_MAX)),
     )
+
+
+def _streams(machine: Machine, run_id: RunId) -> Iterator[StreamView]:
+    for name in machine.streams.names(run_id):
+        head = machine.streams.head(run_id, name)
+        yield StreamView(name, head.dropped, head.last)
+
+
+def _heartbeats(machine: Machine, run_id: RunId) -> Iterator[HeartbeatView]:
+    run = machine.runs.get(run_id)
+    for step in () if run is None else sorted(run.steps):
+        progress = machine.progress.of(run_id, step)
+        if progress.details:
+            yield HeartbeatView(describe_key(step), progress.details, progress.reported_ns)

@@ -7,13 +7,15 @@ import trio
 
 from flowactor.actors import Promise
 from flowactor.identity import RunId
-from flowactor.machine.commands import AnswerUpdate
-from flowactor.machine.notices import Advanced, Notice, RunClosed, RunLeft
+from flowactor.machine.commands import AnswerUpdate, SendValue
+from flowactor.machine.notices import Advanced, Notice, ProgressRecorded, RunClosed, RunLeft
 
-__all__ = ["ADVANCED", "CallWaiters"]
+__all__ = ["ADVANCED", "STREAMS", "CallWaiters"]
 
 ADVANCED: Final = "\0advanced"
 """The subject of those who wait for any activation."""
+STREAMS: Final = ""
+"""The subject for all streams of a run. Other subjects are the ids of updates."""
 
 
 class CallWaiters:
@@ -49,6 +51,10 @@ class CallWaiters:
                 for command in notice.advance.commands:
                     if isinstance(command, AnswerUpdate):
                         self._wake(notice.run_id, command.id)
+                    elif isinstance(command, SendValue):
+                        self._wake(notice.run_id, STREAMS)
+            elif isinstance(notice, ProgressRecorded) and notice.values:
+                self._wake(notice.run_id, STREAMS)
 
     def wake_all(self) -> None:
         """A snapshot has replaced the state."""

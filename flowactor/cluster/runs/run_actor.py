@@ -26,6 +26,7 @@ from flowactor.cluster.runs.code_session import CodeSession, QueryRequest
 from flowactor.cluster.runs.next_activation import next_activation
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.replay_history import replay_of, source_of, with_state
+from flowactor.cluster.runs.step_reports import StepReports
 from flowactor.cluster.runs.steps import DueAttempt, StepRunner
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import (
@@ -124,7 +125,6 @@ class RunActor:
         self._incarnation: Final = incarnation
         self._group: Final = group
         self._definition: Final = definition
-        self._steps: Final = steps
         self._clock: Final = clock
         self._observer: Final = observer
         run = group.machine.runs[run_id]
@@ -146,6 +146,7 @@ class RunActor:
         self._results: Final[dict[StepKey, StepCompleted]] = {}
         # Keys: _ADVANCE, _PARK, and (step, attempt) for failed attempts.
         self._proposals: Final = PendingProposals(group.propose, clock)
+        self._steps: Final = StepReports(steps, self._proposals)
         self._queries: Final[list[QueryRequest]] = []
         self._has_left = False
 
@@ -171,7 +172,7 @@ class RunActor:
     @property
     def awaits_commit(self) -> bool:
         """True if a proposal of this actor has no outcome yet."""
-        return bool(self._proposals)
+        return bool(self._proposals) or self._steps.has_news
 
     @property
     def has_outcomes(self) -> bool:
@@ -180,7 +181,8 @@ class RunActor:
         if run is None:
             return False
         failed = (key for key in self._proposals.pending() if isinstance(key, tuple))
-        return any(step in run.steps for step in self._results) or any(failed)
+        completed = (step in run.steps for step in self._results)
+        return any(completed) or any(failed) or self._steps.has_outcomes
 
     @property
     def is_owner(self) -> bool:
@@ -349,6 +351,7 @@ class RunActor:
         self._answer_queries(run)
         if not owning:
             return
+        self._steps.propose(run, self._group.machine.progress)
         if not self._code.is_open:
             self._give_up(run)
             return
@@ -492,7 +495,8 @@ class RunActor:
     ) -> None:
         attempt, scope = begun
         with scope:
-            outcome = await self._steps.execute(call, partial(self._due, step, begun))
+            due = partial(self._due, step, begun)
+            outcome = await self._steps.execute(call, (step, attempt), due, self.wake)
             if outcome is None or self._bodies.get(step) != begun:
                 return
             outcome = outcome_at_level(outcome, self._group.machine.level)

@@ -157,7 +157,7 @@ class RunActors:
                     self._variables.changed(notice.name)
                 case notices.SlotsLeft():
                     self._variables.slots_left(frozenset(notice.slots))
-                case notices.InboxGrew() | notices.RunResumed():
+                case notices.InboxGrew() | notices.RunResumed() | notices.ProgressRecorded():
                     self._tell(notice.run_id, Recheck())
                 case notices.RunOpened():
                     self._opened(notice.run_id)

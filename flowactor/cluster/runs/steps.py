@@ -8,6 +8,9 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
+import trio
+
+from flowactor.actors import single_error
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.noted_calls import NotedCalls
 from flowactor.cluster.runs.run_spans import RunSpans
@@ -16,7 +19,7 @@ from flowactor.errors import StepTimedOut
 from flowactor.identity import GroupId, StepKey, describe_key
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import Failure
-from flowactor.machine.level import TRACEBACKS
+from flowactor.machine.level import TRACEBACKS, UPDATES
 from flowactor.machine.state import PendingStep, RunState
 from flowactor.machine.steps import wait_after_ns
 from flowactor.observability.events import (
@@ -27,6 +30,7 @@ from flowactor.observability.events import (
     StepStarted,
 )
 from flowactor.steps import InlineSteps, StepExecutor, TakenSlots
+from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure, error_texts
 from flowactor.workflow.tracebacks import attach
 
@@ -63,7 +67,7 @@ class StepRunner:
         self._calls: Final = calls or NotedCalls(GroupId(0))
 
     async def execute(
-        self, call: StepCall, due: Callable[[], DueAttempt | None]
+        self, call: StepCall, due: Callable[[], DueAttempt | None], reports: AttemptReports
     ) -> bytes | Failure | None:
         """Run one attempt. Return the encoded result of the body or its encoded failure, or None if
         the attempt is no longer due when there are free slots.
@@ -73,11 +77,11 @@ class StepRunner:
             return None
         run, _, taken = begun
         if not self._calls.trials.concerns(run):
-            return await self._execute(call, *begun, None)
+            return await self._execute(call, *begun, None, reports)
         taken.release()  # others may have them until it is this run's turn
         async with self._calls.trials.of(run.run_id) as trial:
             begun = await self._take_slots(call, due)
-            return None if begun is None else await self._execute(call, *begun, trial)
+            return None if begun is None else await self._execute(call, *begun, trial, reports)
 
     async def _take_slots(
         self, call: StepCall, due: Callable[[], DueAttempt | None]
@@ -96,6 +100,7 @@ class StepRunner:
         pending: PendingStep,
         taken: TakenSlots,
         trial: Trial | None,
+        reports: AttemptReports,
     ) -> bytes | Failure:
         key, attempt, level = pending.command.step, pending.attempt, self._group.machine.level
         name = describe_key(key)
@@ -107,7 +112,10 @@ class StepRunner:
             idempotency_key=idempotency_key(run, key),
             non_retryable=pending.rule.non_retryable if level >= TRACEBACKS else (),
             level=level,
+            reporter=reports,
         )
+        reports.is_recorded = level >= UPDATES
+        reports.last_details = self._group.machine.progress.of(run.run_id, key).details
         outcome: bytes | Failure | None = None
         kind, seconds = self._limit(pending)
         self._observer(StepStarted(run.run_id, name, attempt))
@@ -118,7 +126,13 @@ class StepRunner:
             taken.release()
 
         try:
-            outcome = await self._runner(run)(call, info, seconds, ended)
+            body = self._runner(run)(call, info, seconds, ended)
+            if not call.heartbeat:
+                outcome = await body
+            else:
+                outcome, was_silent = await _until_silent(body, reports, call.heartbeat)
+                if was_silent:
+                    kind, seconds = "heartbeat", call.heartbeat
             if outcome is None:
                 text = (
                     f"step {pending.command.name} exceeded {kind} of {seconds:g} s"
@@ -171,6 +185,25 @@ class StepRunner:
             return "", None
         limit_ns, kind = min(limits)
         return kind, limit_ns / NANOSECONDS
+
+
+async def _until_silent(
+    body: Awaitable[bytes | Failure | None], reports: AttemptReports, seconds: float
+) -> tuple[bytes | Failure | None, bool]:
+    """Return the outcome of a body, and whether it was cancelled for lack of heartbeats."""
+    outcome, scope = None, trio.CancelScope()
+
+    async def watch() -> None:
+        await reports.wait_for_silence(seconds)
+        scope.cancel()
+
+    with single_error():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch)
+            with scope:
+                outcome = await body
+            nursery.cancel_scope.cancel()
+    return outcome, scope.cancelled_caught
 
 
 def idempotency_key(run: RunState, step: StepKey) -> str:

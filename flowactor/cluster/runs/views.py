@@ -252,6 +252,8 @@ def _command(command: commands.Command) -> _Fact:
             return "variable_set", command.name, command.value
         case commands.AnswerUpdate():
             return _answer(command)
+        case commands.SendValue():
+            return "value_sent", command.stream, command.value
         case commands.CreatePromise():
             return "promise_created", f"{command.key:.8} of {command.expects}", b""
         case commands.BeginMessage() | commands.EndMessage():

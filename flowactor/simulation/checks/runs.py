@@ -263,6 +263,7 @@ class RunsChecker:
             case (
                 notices.InboxGrew()
                 | notices.VariableChanged()
+                | notices.ProgressRecorded()
                 | notices.SlotsLeft()
                 | notices.MoveWentOn()
                 | notices.MessageSent()

@@ -52,6 +52,7 @@ from flowactor.simulation.runtime import NodeClock, stream
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.steps import InlineSteps
 from flowactor.storage import LogSize
+from flowactor.workflow.step_calls import current_step
 
 __all__ = ["GROUP", "CoreHost", "NodeProcess"]
 
@@ -315,6 +316,10 @@ class NodeProcess:
 
     # -- queries and promises ---------------------------------------------------------------------
 
+    def _on_mail(self) -> None:
+        if current_step() is not None:  # a body reports while it runs
+            self.poke()
+
     def poke(self) -> None:
         """Schedule a turn for the run actors."""
         self.look_at_runs = self.touched = True
@@ -423,6 +428,7 @@ class NodeProcess:
         """See ``Turns``. A crash of the actor fails the simulation."""
         actor.tell(Recheck())
         self._actors.append(actor)
+        actor.on_mail = self._on_mail
         self.look_at_runs = True
 
     # -- log and state of the group ---------------------------------------------------------------

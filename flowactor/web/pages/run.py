@@ -6,11 +6,13 @@ from starlette.responses import Response
 
 from flowactor.client import WorkflowHandle
 from flowactor.cluster.protocol.requests import EventView, RunView
+from flowactor.errors import PromiseRejected
+from flowactor.security import Role
 from flowactor.web.actions import ACTIONS, action_named
 from flowactor.web.panels import PANELS, RunPage
 from flowactor.web.visit import Visit
 
-__all__ = ["act", "history", "show"]
+__all__ = ["act", "answer_promise", "history", "show"]
 
 _EVENTS_MAX: Final = 400
 """Events in one page."""
@@ -66,6 +68,8 @@ def _said(visit: Visit, run: RunView) -> str:
     name, _, changed = visit.asked("did").partition(":")
     if not name:
         return ""
+    if name == "promise":
+        return f"{run.workflow_id}: promise {'answered' if changed else 'was answered before'}"
     action = action_named(name)
     return f"{run.workflow_id}: {action.done if changed else action.otherwise}"
 
@@ -78,3 +82,14 @@ async def act(visit: Visit) -> Response:
     changed = await action.do(handle, visit.form)
     did = f"{action.name}:{'1' if changed else ''}"
     return visit.redirect("/run", id=handle.id, run=handle.run_id, did=did)
+
+
+async def answer_promise(visit: Visit) -> Response:
+    """Resolve or reject a promise, and go back to the page of its run."""
+    await visit.require(Role.OPERATOR, "resolve")
+    token, text = visit.form.get("promise", ""), visit.form.get("value", "").strip()
+    if visit.form.get("answer") == "reject":
+        changed = await visit.client.reject(token, PromiseRejected(text or "rejected"))
+    else:
+        changed = await visit.client.resolve_json(token, text or "null")
+    return visit.redirect("/run", id=visit.asked("id"), did=f"promise:{'1' if changed else ''}")

@@ -1,0 +1,141 @@
+"""Collects what one attempt of a step reports, until the node's event loop takes it."""
+
+import math
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from flowactor.errors import Overloaded, Refused
+from flowactor.limits import STREAM_BUFFER_BYTES_MAX
+from flowactor.workflow import Cancelled
+
+__all__ = ["AttemptReports"]
+
+_VALUE_BYTES: Final = 128
+"""What a value counts beside its payload."""
+_REPORT_BYTES: Final = 256 * 1024
+"""About 2,000 small values, which every node applies in some milliseconds."""
+_DETAILS_SECONDS: Final = 0.5
+_DETAILS_BURST: Final = 20
+"""After so many details in a row, they are recorded once in ``_DETAILS_SECONDS``."""
+
+
+class AttemptReports:
+    """A ``Reporter``. Created in the node's event loop; the body calls it from any thread.
+
+    Args:
+        on_news: called in the node's event loop when there is something to take.
+        is_plain: nothing but an error from here can stop the body.
+
+    Attributes:
+        is_recorded: False if the group's level is too low for reports.
+        is_over: the attempt has ended, so further reports do not count.
+        alive_at: when the body began or sent its last heartbeat; infinite until it begins.
+    """
+
+    def __init__(self, on_news: Callable[["AttemptReports"], None], *, is_plain: bool) -> None:
+        self.last_details = b""
+        self.is_recorded = True
+        self.is_over = False
+        self.alive_at = math.inf
+        self._on_news: Final = on_news
+        self._is_plain: Final = is_plain
+        self._now: Final = trio.lowlevel.current_clock().current_time
+        self._token: Final = trio.lowlevel.current_trio_token()
+        self._thread: Final = threading.get_ident()
+        self._lock: Final = threading.Lock()
+        self._values: Final[deque[tuple[str, bytes]]] = deque()
+        self._size = 0
+        self._details = b""
+        self._details_at = -math.inf  # when details alone are worth a report again
+        self._is_signalled = False
+
+    def begin(self) -> None:
+        """See ``Reporter``."""
+        self.alive_at = self._now()
+
+    def heartbeat(self, details: bytes) -> None:
+        """See ``Reporter``."""
+        self.alive_at = self._now()
+        if self._counts() and details and self.is_recorded:
+            with self._lock:
+                before, self._details = self._details, details
+            if not before or self.alive_at >= self._details_at:
+                self._signal()
+
+    def send(self, stream: str, value: bytes) -> None:
+        """See ``Reporter``."""
+        if not self.is_recorded:
+            raise Refused("streams need level 4: upgrade all nodes of the cluster first")
+        if not self._counts():
+            return
+        if self.is_full:
+            raise Overloaded(f"stream {stream}: this step sends faster than the cluster records")
+        with self._lock:
+            self._values.append((stream, value))
+            self._size += _size_of(stream, value)
+        self._signal()
+
+    def _counts(self) -> bool:
+        if self.is_over and self._is_plain:
+            raise Cancelled("the attempt was cancelled, or has timed out")
+        return not self.is_over
+
+    def _signal(self) -> None:
+        if self._is_signalled:
+            return
+        self._is_signalled = True
+        if threading.get_ident() == self._thread:
+            self._on_news(self)
+            return
+        with suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(self._on_news, self)
+
+    # -- in the node's event loop -----------------------------------------------------------------
+
+    @property
+    def is_full(self) -> bool:
+        """True if no more values fit."""
+        return self._size > STREAM_BUFFER_BYTES_MAX
+
+    @property
+    def has_news(self) -> bool:
+        """True if something was not taken yet."""
+        return bool(self._values or self._details)
+
+    def drop_details(self) -> None:
+        """No further attempt will need them."""
+        self._details = b""
+
+    def take(self) -> tuple[bytes, tuple[tuple[str, bytes], ...]]:
+        """The details and the values of the next report; both empty if none is due. Details never
+        overtake values, so an attempt that continues from them leaves no gap in a stream.
+        """
+        values: list[tuple[str, bytes]] = []
+        details, now, self._is_signalled = b"", self._now(), False
+        with self._lock:
+            rest = self._size - _REPORT_BYTES
+            while self._values and self._size > rest:
+                values.append(self._values.popleft())
+                self._size -= _size_of(*values[-1])
+            if not self._values and (values or self.is_over or now >= self._details_at):
+                details, self._details = self._details, b""
+        if details and not values:
+            earliest = now - _DETAILS_BURST * _DETAILS_SECONDS
+            self._details_at = max(self._details_at, earliest) + _DETAILS_SECONDS
+        return details, tuple(values)
+
+    async def wait_for_silence(self, seconds: float) -> None:
+        """Return when the body has sent no heartbeat for so long."""
+        due = self._now() + seconds
+        while due > self._now():
+            await trio.sleep_until(due)
+            due = min(self.alive_at, self._now()) + seconds
+
+
+def _size_of(stream: str, value: bytes) -> int:
+    return len(stream) + len(value) + _VALUE_BYTES

@@ -1,0 +1,50 @@
+"""Heartbeats: a long step says that it is alive, and how far it is."""
+
+from typing import TypeVar
+
+from flowactor.codec import payloads
+from flowactor.errors import InvalidInput, WorkflowMisuse
+from flowactor.limits import HEARTBEAT_BYTES_MAX
+from flowactor.workflow.context import inside
+from flowactor.workflow.step_calls import Reporter, current_step
+
+__all__ = ["heartbeat", "last_heartbeat", "reporter_for"]
+
+T = TypeVar("T")
+_WHERE = "details of the heartbeat"
+
+
+def heartbeat(details: object = None) -> None:
+    """Say that this attempt of a step is alive. The next attempt can read ``details``; None keeps
+    the earlier ones. It does not wait, and may be called as often as you like.
+
+    Raises:
+        Cancelled: in a plain step, if the attempt was cancelled or has timed out.
+        InvalidInput: the details cannot be stored.
+        WorkflowMisuse: the caller is not the body of a step.
+    """
+    reporter = reporter_for("fa.heartbeat works only")
+    data = b"" if details is None else payloads.encode_payload(details, None, _WHERE)
+    if len(data) > HEARTBEAT_BYTES_MAX:
+        raise InvalidInput(f"{_WHERE}: {len(data)} bytes, {HEARTBEAT_BYTES_MAX} are allowed")
+    reporter.heartbeat(data)
+
+
+def last_heartbeat(type: type[T]) -> T | None:  # noqa: A002 - the name in the public API
+    """The last recorded details of this step's earlier attempts; None if there are none.
+
+    Raises:
+        InvalidInput: they have another type.
+        WorkflowMisuse: the caller is not the body of a step.
+    """
+    data = reporter_for("fa.last_heartbeat works only").last_details
+    details: T | None = payloads.decode_payload(data, type, _WHERE) if data else None
+    return details
+
+
+def reporter_for(rule: str) -> Reporter:
+    """The reporter of the calling step body. ``rule`` begins the error for other callers."""
+    info = current_step()
+    if info is None or info.reporter is None or inside():
+        raise WorkflowMisuse(f"{rule} in the body of a step that a workflow started")
+    return info.reporter

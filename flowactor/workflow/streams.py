@@ -1,0 +1,57 @@
+"""Streams: values from a run to any number of readers."""
+
+from typing import Any, Final, Generic, TypeVar, overload
+
+from flowactor.codec import payloads
+from flowactor.errors import ConfigurationError
+from flowactor.machine.commands import SendValue
+from flowactor.machine.level import UPDATES
+from flowactor.workflow import call_sites
+from flowactor.workflow.context import current, inside
+from flowactor.workflow.heartbeats import reporter_for
+from flowactor.workflow.names import checked_name
+from flowactor.workflow.promises import check_type
+
+__all__ = ["Stream"]
+
+T = TypeVar("T")
+
+
+class Stream(Generic[T]):
+    """The name and the type of a stream. Define it at the top of a module, for senders and readers.
+    Each run has its own values.
+
+    Raises:
+        ConfigurationError, WorkflowMisuse: the name or the type is invalid.
+    """
+
+    @overload
+    def __init__(self, name: str, type: type[T]) -> None: ...
+    @overload
+    def __init__(self: "Stream[Any]", name: str, type: object) -> None: ...
+    def __init__(self, name: str, type: Any) -> None:  # noqa: A002 - the name in the public API
+        self.name: Final = checked_name(name, "stream", ConfigurationError)
+        self.type: Final = type
+        self._shown: Final = check_type("fa.Stream", type)
+
+    def __repr__(self) -> str:
+        return f"<Stream {self.name!r} of {self._shown}>"
+
+    def send(self, value: T) -> None:
+        """Append a value, without waiting. Workflow code sends it once. A step sends it at least
+        once: what a lost attempt has sent stays.
+
+        Raises:
+            InvalidInput: the value does not have the stream's type.
+            Overloaded: the step sends faster than the cluster can record.
+            WorkflowMisuse: the caller is neither workflow code nor the body of a step.
+        """
+        where = f"value of stream {self.name}"
+        data = payloads.encode_payload(value, self.type, where, level=UPDATES)
+        if not inside():
+            reporter_for("Stream.send works only in a workflow, or").send(self.name, data)
+            return
+        scheduler = current("Stream.send")
+        scheduler.check_writable("Stream.send")
+        site = call_sites.here(scheduler.task.site if scheduler.task else "")
+        scheduler.emit(SendValue(self.name, data, site), len(data))
