@@ -84,7 +84,6 @@ async def test_nothing_new_enters_the_log_of_old_nodes(tmp_path, autojump_clock)
         await c.start(1)
         assert await c.client(1).get_handle("a").update(Account.deposit) == 1
         purchase = c.client(1).get_handle("p")
-        await purchase.resume()
         await c.client(1).resolve(await purchase.query(Purchase.token), Decision(True, "Ada"))
         assert await purchase.result() == "approved by Ada"
 
