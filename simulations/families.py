@@ -10,11 +10,12 @@ from attrs import evolve
 import flowactor as fa
 from flowactor.simulation.changes import Change
 from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.faults import DiskSlow
 from flowactor.simulation.orders import Abort, Drain, Shift, Split
 from flowactor.simulation.scenario import Act, Cancel, Depth, Scenario, Start
 from flowactor.simulation.world import World
 
-__all__ = ["FAMILIES", "check_families", "with_families"]
+__all__ = ["FAMILIES", "check_families", "each_family", "with_families"]
 
 NOTES: Final = 12
 WRITERS: Final = 3
@@ -158,6 +159,13 @@ def check_families(world: World) -> None:
                 raise CheckFailed("results", f"{name} ended with {outcome!r}")
 
 
+def each_family(at: float) -> tuple[Act, ...]:
+    """Start each workload once."""
+    return tuple(
+        Start(at, kind, f"family:{kind}:0", args) for kind, (args, _) in _WORKLOADS.items()
+    )
+
+
 def with_families(scenario: Scenario, depth: Depth) -> Scenario:
     """Add some of these workloads. Mostly their messages need a courier: at node depth because
     groups split and slots move meanwhile.
@@ -175,6 +183,9 @@ def with_families(scenario: Scenario, depth: Depth) -> Scenario:
         acts=tuple(sorted((*scenario.acts, *acts), key=lambda act: act.at)),
         invariants=(*scenario.invariants, check_families),
     )
+    if chance.random() < 0.5:  # a fault seldom hits a delivery that takes a millisecond
+        slow = (DiskSlow(node + 1, 0.04, 0.0, scenario.seconds) for node in range(scenario.nodes))
+        scenario = evolve(scenario, faults=(*slow, *scenario.faults))
     if chance.random() < 0.2:
         return scenario
     if depth is Depth.CORE:

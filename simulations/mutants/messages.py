@@ -17,17 +17,17 @@ from flowactor.simulation.scenario import Depth
 from simulations import swarm
 from simulations.families import with_families
 from simulations.mutants.mutant import Original, mutant
-from simulations.mutants.workload import Workload
+from simulations.mutants.workload import Workload, scripted
+from simulations.scenarios import messages_on_the_move, messages_through_power_cuts
 
 ONE_GROUP: Final = Workload(lambda seed: with_families(swarm.draw(seed), Depth.CORE))
-SEVERAL_GROUPS: Final = Workload(
-    lambda seed: with_families(swarm.draw(seed), Depth.NODE), Depth.NODE
-)
+POWER_CUTS: Final = scripted(messages_through_power_cuts.STORY)
+MOVES: Final = scripted(messages_on_the_move.STORY)
 PROTOCOL: Final = "tests/messages/test_protocol.py"
 WALK: Final = f"{PROTOCOL}::test_any_schedule_handles_each_message_once_and_in_order"
 
 
-@mutant(Lanes.get, rule="message_once_and_in_order", workload=ONE_GROUP)
+@mutant(Lanes.get, rule="message_once_and_in_order", workload=POWER_CUTS)
 def target_forgets_its_lanes(original: Original, lanes: Lanes, lane: Any) -> None:
     """A delivery that is repeated is handled again."""
 
@@ -43,7 +43,7 @@ def courier_never_tries_again(original: Original, courier: Courier) -> None:
     """What a lost leader did not deliver stays in the outbox."""
 
 
-@mutant(Outbox.serve, rule="message_once_and_in_order", workload=SEVERAL_GROUPS)
+@mutant(Outbox.serve, rule="message_once_and_in_order", workload=MOVES)
 def moved_outbox_is_not_read(original: Original, outbox: Outbox, slots: Any, clock_ns: int) -> None:
     """Messages that have moved with the slot of their sender are never delivered."""
 

@@ -11,6 +11,10 @@ pytestmark = [pytest.mark.processes, pytest.mark.long]
 APP = "tests.messages.family:APP"
 
 
+async def is_split(client):
+    return [each.slots for each in (await client.status()).placements] == [512, 512]
+
+
 async def test_nothing_is_lost_or_doubled_by_kill_9(new_cluster):
     """Each node is killed once, while 500 children, notes and the other scenarios are under way."""
     cluster = new_cluster
@@ -18,11 +22,7 @@ async def test_nothing_is_lost_or_doubled_by_kill_9(new_cluster):
     await cluster.settle()
     async with cluster.client() as client:
         await client.manage(CreateGroup((1, 2, 3)))
-        await cluster.until_seen(
-            "two groups",
-            client.status,
-            lambda view: [each.slots for each in view.placements] == [512, 512],
-        )
+        await scenarios.eventually(lambda: is_split(client))
         fan = await client.start(family.FansOut.run, 500, True, 2, id="fan")
         owner = (await fan.describe()).owner
         with cluster.awaiting("all scenarios", 100):
