@@ -437,7 +437,7 @@ class Node:
             incarnation=self._world.entropy.token_hex(8),
             peers=self._links,
             others=RoutedGroups(
-                replica, lambda: self.steward.topology, lambda: self._router.request
+                replica, lambda: self.steward.topology, lambda: self._router.request, self._links
             ),
             lease_seconds=self.config.owner_lease_seconds,
             level=lambda: common_level(self.steward.topology, self._world.level),

@@ -49,4 +49,4 @@ async def _describe(client: Client, branch: Branch) -> None:
         ).describe()
         branch.status = branch.run.status.value
     except FlowactorError as error:
-        branch.status = "not_started" if isinstance(error, NotFound) else "unknown"
+        branch.status = "not_found" if isinstance(error, NotFound) else "unknown"

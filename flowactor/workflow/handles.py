@@ -1,7 +1,7 @@
 """``RunHandle``: another run, as workflow code sees it."""
 
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, Generic, TypeVar, TypeVarTuple, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, TypeVarTuple, overload
 
 from flowactor.codec import payloads
 from flowactor.codec.truncation import shortened
@@ -112,6 +112,14 @@ class RunHandle(Generic[R]):
                 before the handler.
         """
         return await call_handler(self._to, HandlerKind.UPDATE, update, args, id)
+
+    if not TYPE_CHECKING:  # a type checker refuses the call
+
+        def query(self, *_: object) -> None:
+            """Only clients can."""
+            raise WorkflowMisuse(
+                "a workflow cannot query a run, as the answer would not be recorded: use an update"
+            )
 
     @must_await
     async def cancel(self, reason: str = "") -> bool:

@@ -1,10 +1,12 @@
-"""Runs send messages between two groups while their slots move back and forth. A disk fills up, and
-a node crashes.
+"""Runs send messages between two groups while their slots move, a sixth at a time.
+
+The moves overlap and all disks are slow, so senders move while their targets are frozen. Then a
+disk fills up, and a node crashes.
 
 Protects: outboxes, lanes and the tables of children move with their slots.
 """
 
-from flowactor.simulation.faults import Crash, DiskFull
+from flowactor.simulation.faults import Crash, DiskFull, DiskSlow
 from flowactor.simulation.orders import Found, Shift, Tune
 from flowactor.simulation.scenario import Scenario
 from simulations.families import check_families, each_family
@@ -18,10 +20,14 @@ STORY = ScenarioTest(
         changes=(
             Tune((("automatic", 0), ("balanced", 0)), 0.5),
             Found((1, 2, 3), 1.5),
-            *(Shift(1 - turn // 2 % 2, 3.25 + turn / 4, 2, turn % 2) for turn in range(7)),
+            *(Shift(1, 3.6 + turn / 8, 6, turn) for turn in range(5)),
         ),
-        faults=(DiskFull(2, 4.6, 5.0), Crash(1, 5.5, 6.0)),
-        seconds=7.0,
+        faults=(
+            *(DiskSlow(node, 0.04, 3.5, 8.0) for node in (1, 2, 3)),
+            DiskFull(2, 6.6, 7.0),
+            Crash(1, 7.5, 8.0),
+        ),
+        seconds=8.0,
         invariants=(check_families,),
         sockets=False,
     ),

@@ -1,6 +1,7 @@
 """Workflows with children and messages. Node processes import this module too."""
 
 import flowactor as fa
+from simulations.families import Board, Regret
 
 POLICIES = ("terminate", "abandon", "cancel")
 
@@ -203,4 +204,4 @@ WORKFLOWS = [
     Tells,
     Watches,
 ]
-APP = fa.App(WORKFLOWS)
+APP = fa.App([*WORKFLOWS, Board, Regret])

@@ -132,4 +132,19 @@ async def updates(client):
         assert told[5:] == ["False AlreadyClosed", "True", "AlreadyClosed"]
 
 
-ALL = (updates, outcomes, policies, cancelled_wait, conflicts, fan_out, race, signals, watching)
+async def saga(client):
+    assert await client.execute("Regret", id="regret") == [[0, 1, 2], [2, 1, 0], []]
+
+
+ALL = (
+    saga,
+    updates,
+    outcomes,
+    policies,
+    cancelled_wait,
+    conflicts,
+    fan_out,
+    race,
+    signals,
+    watching,
+)

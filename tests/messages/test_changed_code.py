@@ -1,5 +1,7 @@
 """Code changes while runs are open: patches, and the calls of children."""
 
+from dataclasses import make_dataclass
+
 import pytest
 import trio
 
@@ -117,3 +119,21 @@ async def test_the_options_of_a_child_may_change_but_not_its_arguments(nodes, au
         await deploy(c, calling(2))
         with pytest.raises(fa.DeadlineExceeded, match=r"recorded: start Nothing .* \[1\]"):
             await finish(c, "b")
+
+
+async def test_the_argument_of_a_child_may_gain_a_field(nodes, autojump_clock):
+    """The recorded value is compared as the class of today writes it."""
+
+    def calling(**fields):
+        item = make_dataclass("Item", [(name, int, value) for name, value in fields.items()])
+
+        @fa.workflow
+        class Child:
+            async def run(self, value: item) -> None: ...
+
+        return lambda: ending(fa.execute_child(Child.run, item()))
+
+    async with nodes(app=app_with(calling(a=1))) as c:
+        await begin(c, "a")
+        await deploy(c, calling(a=1, b=2))
+        assert await finish(c, "a") == ["UnknownWorkflowType"] * 2

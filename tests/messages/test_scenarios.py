@@ -56,6 +56,7 @@ async def test_500_children_survive_the_owner_of_their_parent(nodes, autojump_cl
         await drained(c)
 
 
+@pytest.mark.long
 async def test_signals_keep_their_order_while_slots_move(nodes, autojump_clock):
     """Senders and target may end up on different nodes."""
     async with nodes(3) as c:
@@ -92,6 +93,18 @@ async def test_messages_for_a_lost_group_wait_and_are_shown(nodes, autojump_cloc
         await sender.result()
         await target.signal(family.Listens.stop)
         assert await target.result() == [f"{here}-{n}" for n in range(1100)]
+
+
+async def test_messages_pass_a_member_that_is_cut_off_from_its_group(nodes, autojump_clock):
+    """Node 3 is the first that the senders ask."""
+    async with nodes(3) as c:
+        await add_group(c, apart=True)
+        target = await c.client(4).start(family.Listens.run, id=name_in(c, 2))
+        c.silence([3], [4, 5])
+        c.silence([4, 5], [3])
+        sender = await c.client(1).start(family.Tells.run, target.id, 3, 1, id=name_in(c, 1))
+        await sender.result(20)
+        c.heal()
 
 
 async def test_a_stamp_is_used_only_after_a_read_barrier(nodes, autojump_clock, monkeypatch):
