@@ -159,10 +159,10 @@ def check_families(world: World) -> None:
                 raise CheckFailed("results", f"{name} ended with {outcome!r}")
 
 
-def each_family(at: float) -> tuple[Act, ...]:
+def each_family(at: float, number: int = 0) -> tuple[Act, ...]:
     """Start each workload once."""
     return tuple(
-        Start(at, kind, f"family:{kind}:0", args) for kind, (args, _) in _WORKLOADS.items()
+        Start(at, kind, f"family:{kind}:{number}", args) for kind, (args, _) in _WORKLOADS.items()
     )
 
 

@@ -16,7 +16,7 @@ from simulations.workflows import app
 STORY = ScenarioTest(
     scenario=Scenario(
         app=app,
-        acts=each_family(3.5),
+        acts=(*each_family(3.5), *each_family(3.8, 1)),
         changes=(
             Tune((("automatic", 0), ("balanced", 0)), 0.5),
             Found((1, 2, 3), 1.5),
