@@ -19,6 +19,7 @@ from flowactor.client import (
     call,
     connect,
 )
+from flowactor.client.version_uses import VersionUse
 from flowactor.errors import (
     AlreadyClosed,
     AlreadyExists,
@@ -74,6 +75,7 @@ from flowactor.workflow import (
     Nursery,
     PlainStep,
     Promise,
+    Retention,
     RetryPolicy,
     RunHandle,
     Semaphore,
@@ -105,6 +107,7 @@ from flowactor.workflow import (
     random,
     remind,
     resources,
+    set_attributes,
     signal,
     sleep,
     sleep_forever,
@@ -161,6 +164,7 @@ __all__ = [
     "QueryFailed",
     "ReadOnlyViolation",
     "Refused",
+    "Retention",
     "RetryPolicy",
     "RunError",
     "RunHandle",
@@ -184,6 +188,7 @@ __all__ = [
     "UpdateFailed",
     "Variable",
     "VersionMismatch",
+    "VersionUse",
     "WorkflowCancelled",
     "WorkflowFailed",
     "WorkflowHandle",
@@ -221,6 +226,7 @@ __all__ = [
     "remind",
     "resources",
     "saga",
+    "set_attributes",
     "signal",
     "sleep",
     "sleep_forever",

@@ -456,3 +456,18 @@ assert 2 * LOG_TRAILING_ENTRIES <= LOG_ENTRIES_MAX
 assert TEXT_BYTES_MAX * 2 <= FAILURE_BYTES_MAX <= PAYLOAD_BYTES_MAX
 assert MOVE_PAGE_BYTES_MAX <= BATCH_BYTES_MAX
 assert PAGE_BYTES_MAX + 2 * PAYLOAD_BYTES_MAX <= OPERATION_BYTES_MAX
+
+# -- attributes and retention ---------------------------------------------------------------------
+
+ATTRIBUTES_MAX: Final = 32
+"""Attributes of a start, and those that a run sets itself. Each is a row and an index entry."""
+ATTRIBUTE_BYTES_MAX: Final = 256
+"""The value of an attribute. Lists carry them all."""
+RETENTION_SECONDS_MIN: Final = 1
+"""Clients that wait for a result must be able to read it."""
+SWEEP_NS: Final = 20_000_000
+SWEEP_RUNS: Final = 8
+SWEEP_ROWS: Final = 256
+"""In each such period a group deletes so many expired runs, or about so many rows of them. That
+takes a few milliseconds, which other requests must wait. They are rules of level 4.
+"""

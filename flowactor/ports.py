@@ -187,7 +187,8 @@ class Table:
 
     ``key`` and ``columns`` map column names to SQLite types (``INTEGER``, ``TEXT``, ``BLOB``).
     ``indexes`` lists the column tuples to index. For each tuple in ``tallies`` the store keeps the
-    number of rows with equal values in these columns (``storage.table_sql``).
+    number of rows with equal values in these columns (``storage.table_sql``). For each column in
+    ``rare`` it indexes the keys of the rows in which that is not null.
     """
 
     name: str
@@ -195,6 +196,7 @@ class Table:
     columns: tuple[tuple[str, str], ...]
     indexes: tuple[tuple[str, ...], ...] = ()
     tallies: tuple[tuple[str, ...], ...] = ()
+    rare: tuple[str, ...] = ()
 
 
 @fact

@@ -17,12 +17,13 @@ __all__ = ["main"]
 
 PLACES: Final = {
     "cert": "cert_command:cert",
+    "check": "check_command:check",
     "demo": "demo:demo",
     "events": "cluster_commands:events",
     "export": "export_command:export",
     "groups": "groups_commands:groups",
     "health": "health_command:health",
-    "list": "run_commands:list_runs",
+    "list": "search_commands:list_runs",
     "members": "members_commands:members",
     "node": "node_command:node",
     "query": "run_commands:query",
@@ -38,6 +39,7 @@ PLACES: Final = {
     "status": "cluster_commands:status",
     "stream": "call_commands:stream",
     "update": "call_commands:update",
+    "versions": "search_commands:versions",
 }
 """The module of each command. Commands that control a run are derived from their requests
 instead.

@@ -1,4 +1,4 @@
-"""Commands about runs: start, result, list, show, signal, query, and those that control a run."""
+"""Commands about runs: start, result, show, signal, query, and those that control a run."""
 
 import attrs
 import click
@@ -11,16 +11,18 @@ from flowactor.cli.options import Seconds, check_json, client_command, run_optio
 from flowactor.cli.output import Output, to_json
 from flowactor.client import Client, WorkflowHandle
 from flowactor.client.family import read_tree
+from flowactor.client.search_terms import parse_span
 from flowactor.cluster.protocol.requests import Ended
+from flowactor.errors import InvalidInput
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import RunControl
 from flowactor.views import runs as run_views
 from flowactor.views.json_shapes import payload
+from flowactor.workflow import Retention
 
 __all__ = [
     "arguments",
     "control_command",
-    "list_runs",
     "query",
     "result",
     "show",
@@ -59,6 +61,18 @@ wait_seconds = click.option(
     type=Seconds(positive=True),
     help="End the run as timed out after this many seconds.",
 )
+@click.option(
+    "--attribute",
+    "attributes",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="What a search finds the run by. May be repeated.",
+)
+@click.option(
+    "--retention",
+    metavar="AGE[,AGE]",
+    help="Delete the run so long after its end: 7d. With 7d,90d, the second is for bad ends.",
+)
 @click.option("--wait", is_flag=True, help="Wait for the result, like the command 'result'.")
 @wait_seconds
 @client_command
@@ -70,6 +84,8 @@ async def start(
     workflow_id: str | None,
     version: int,
     run_timeout: float | None,
+    attributes: tuple[str, ...],
+    retention: str | None,
     wait: bool,
     timeout: float | None,
 ) -> Exit | None:
@@ -79,7 +95,13 @@ async def start(
     file.
     """
     started = await client.start_json(
-        workflow_type, arguments_json, id=workflow_id, version=version, timeout=run_timeout
+        workflow_type,
+        arguments_json,
+        id=workflow_id,
+        version=version,
+        timeout=run_timeout,
+        attributes=_attributes(attributes),
+        retention=None if retention is None else _retention(retention),
     )
     if wait:
         handle = client.get_handle(started.workflow_id, started.run_id)
@@ -105,6 +127,19 @@ async def result(
     return show_end(output, handle, await handle.wait(timeout))
 
 
+def _attributes(given: tuple[str, ...]) -> dict[str, str]:
+    if wrong := [text for text in given if "=" not in text]:
+        raise InvalidInput(f"--attribute {wrong[0]:.80}: write NAME=VALUE")
+    return dict(text.split("=", 1) for text in given)
+
+
+def _retention(text: str) -> Retention:
+    words = text.split(",", 1)
+    if any(parse_span(word) is None and word != "forever" for word in words):
+        raise InvalidInput(f"--retention {text:.80}: write an age such as 15m or 7d, or forever")
+    return Retention(completed=parse_span(words[0]), failed=parse_span(words[-1]))
+
+
 def show_end(output: Output, handle: WorkflowHandle[object], ended: Ended) -> Exit:
     """Print how a run ended. Returns the exit code."""
     completed = ended.status is RunStatus.COMPLETED
@@ -115,39 +150,6 @@ def show_end(output: Output, handle: WorkflowHandle[object], ended: Ended) -> Ex
     else:
         output.complain(run_views.ended_text(handle.id, ended))
     return Exit.OK if completed else Exit.RUN_ENDED_BADLY
-
-
-@click.command(name="list")
-@click.option("--status", type=click.Choice([status.value for status in RunStatus]))
-@click.option("--type", "workflow_type", help="Only runs of this type.")
-@click.option("--failing", is_flag=True, help="Only open runs with a step that fails.")
-@click.option("--limit", type=click.IntRange(1, 1000), default=50, show_default=True)
-@click.option("--offset", type=click.IntRange(min=0), default=0, show_default=True)
-@client_command
-async def list_runs(
-    client: Client,
-    output: Output,
-    status: str | None,
-    workflow_type: str | None,
-    failing: bool,
-    limit: int,
-    offset: int,
-) -> None:
-    """List runs, newest first."""
-    wanted = None if status is None else RunStatus(status)
-    page = await client.list(
-        status=wanted, type=workflow_type, limit=limit, offset=offset, failing=failing
-    )
-    if output.as_json:
-        shape = run_views.failing_run if failing else run_views.run
-        output.document({"total": page.total, "runs": [shape(run) for run in page.runs]})
-        return
-    if failing:
-        rows = [row for run in page.runs for row in run_tables.failing_rows(run)]
-        output.table("", run_tables.FAILING_COLUMNS, rows)
-    else:
-        output.table("", run_tables.RUN_COLUMNS, map(run_tables.run_row, page.runs))
-    output.text(f"{len(page.runs)} of {page.total} runs")
 
 
 @click.command()

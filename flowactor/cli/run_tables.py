@@ -10,6 +10,7 @@ from flowactor.cluster.protocol.calls import CallsView
 from flowactor.cluster.protocol.requests import EventView, RunView, StepView
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import Failure
+from flowactor.machine.filing import describe_attributes
 from flowactor.machine.replies import RunStatus
 from flowactor.views.json_shapes import payload, time
 from flowactor.views.runs import failure_line
@@ -111,6 +112,10 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
     output.text(f"owner     {owner(view)}, epoch {view.epoch}, position {view.position}")
     closed = f", closed {time(view.closed_ns)}" if view.closed_ns else ""
     output.text(f"started   {time(view.started_ns)}{closed}")
+    if view.expires_ns:
+        output.text(f"expires   {time(view.expires_ns)}")
+    if view.filing and view.filing.attributes:
+        output.text(f"found by  {describe_attributes(view.filing.attributes)}")
     if view.family.parent:
         output.text(f"parent    {view.family.parent}")
     if view.inbox:

@@ -1,6 +1,6 @@
 """``Client``: starts workflows, finds runs, and follows events."""
 
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from datetime import datetime
 from typing import Any, TypeVar, TypeVarTuple, overload
 
@@ -13,22 +13,33 @@ from flowactor.client.cluster_variable import ClusterVariable
 from flowactor.client.criteria import Statuses, Types, moment_ns, status_names, type_names
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.request_sender import RequestSender, expect
+from flowactor.client.search_terms import parse_terms
 from flowactor.client.selection import Selection
 from flowactor.client.streams import EventStream
-from flowactor.client.system import SystemEntropy
+from flowactor.client.system import SystemEntropy, wall_time
+from flowactor.client.version_uses import VersionUse, version_uses
 from flowactor.cluster.protocol.calls import SettlePromiseJson
-from flowactor.cluster.protocol.requests import Answer, EventPlace, ListRuns, RunPage, StartJson
-from flowactor.cluster.protocol.selection import Criteria
+from flowactor.cluster.protocol.requests import (
+    Answer,
+    EventPlace,
+    ListRuns,
+    RunPage,
+    SelectedRuns,
+    StartJson,
+)
+from flowactor.cluster.protocol.selection import Criteria, SelectRuns
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.codec import payloads
 from flowactor.identity import NodeId, RunId
 from flowactor.limits import REQUEST_TIMEOUT_SECONDS
+from flowactor.machine.filing import Attribute, encode_attributes
 from flowactor.machine.promises import parse_token
 from flowactor.machine.replies import Done, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
 from flowactor.workflow import Span, actor_id
+from flowactor.workflow.filing import Retention, filing_of
 from flowactor.workflow.scopes import timeout_ns
 
 __all__ = ["Client"]
@@ -70,6 +81,8 @@ class Client:
         id: str | None = None,
         version: int = 0,
         timeout: Span | None = None,
+        attributes: Mapping[str, Attribute] | None = None,
+        retention: Retention | None = None,
     ) -> WorkflowHandle[R]: ...
     @overload
     async def start(
@@ -80,6 +93,8 @@ class Client:
         id: str | None = None,
         version: int = 0,
         timeout: Span | None = None,
+        attributes: Mapping[str, Attribute] | None = None,
+        retention: Retention | None = None,
     ) -> WorkflowHandle[Any]: ...
     async def start(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
         self,
@@ -89,13 +104,15 @@ class Client:
         id: str | None = None,  # noqa: A002 - the name in the public API
         version: int = 0,
         timeout: Span | None = None,
+        attributes: Mapping[str, Attribute] | None = None,
+        retention: Retention | None = None,
     ) -> WorkflowHandle[Any]:
         """Start a workflow, given as ``ProcessOrder.run``, as a class, or by the name of its type.
 
         A second start with the same ``id`` and arguments returns the same run. Without ``id`` a
         random one is used. ``version`` 0 means the version of the given class, or for a name the
         newest registered one. A run that has not ended after ``timeout`` seconds is ended as timed
-        out.
+        out. ``select`` finds it by its ``attributes``. ``retention`` replaces that of the app.
 
         Raises:
             InvalidInput: an argument has the wrong type; the message contains its path.
@@ -112,6 +129,7 @@ class Client:
             arguments=call.arguments,
             origin=NodeId(0),
             timeout_ns=timeout_ns(timeout),
+            filing=filing_of(attributes, retention),
         )
         started = expect(await self._sender.change(body), Started)
         return WorkflowHandle(self._sender, started.workflow_id, started.run_id, call.result_type)
@@ -124,6 +142,8 @@ class Client:
         id: str | None = None,  # noqa: A002 - the name in the public API
         version: int = 0,
         timeout: Span | None = None,
+        attributes: Mapping[str, Attribute] | None = None,
+        retention: Retention | None = None,
     ) -> Started:
         """Like ``start``, with the arguments as JSON: an array, or a single value for one argument.
         The node converts them to the workflow's types.
@@ -136,6 +156,7 @@ class Client:
             version=version,
             arguments=arguments_json,
             timeout_ns=timeout_ns(timeout),
+            filing=filing_of(attributes, retention),
         )
         return expect(await self._sender.change(body), Started)
 
@@ -148,6 +169,8 @@ class Client:
         id: str | None = None,
         version: int = 0,
         timeout: Span | None = None,
+        attributes: Mapping[str, Attribute] | None = None,
+        retention: Retention | None = None,
     ) -> R: ...
     @overload
     async def execute(
@@ -158,6 +181,8 @@ class Client:
         id: str | None = None,
         version: int = 0,
         timeout: Span | None = None,
+        attributes: Mapping[str, Attribute] | None = None,
+        retention: Retention | None = None,
     ) -> Any: ...
     async def execute(  # type: ignore[misc]  # as for start
         self,
@@ -167,11 +192,21 @@ class Client:
         id: str | None = None,  # noqa: A002 - the name in the public API
         version: int = 0,
         timeout: Span | None = None,
+        attributes: Mapping[str, Attribute] | None = None,
+        retention: Retention | None = None,
     ) -> Any:
         """Start a workflow and wait for its result. Raises the errors of ``start`` and
         ``result``.
         """
-        handle = await self.start(workflow, *args, id=id, version=version, timeout=timeout)
+        handle = await self.start(
+            workflow,
+            *args,
+            id=id,
+            version=version,
+            timeout=timeout,
+            attributes=attributes,
+            retention=retention,
+        )
         return await handle.result()
 
     @overload
@@ -202,11 +237,15 @@ class Client:
         id_prefix: str = "",
         started_since: datetime | None = None,
         started_before: datetime | None = None,
+        closed_since: datetime | None = None,
+        closed_before: datetime | None = None,
+        attributes: Mapping[str, Attribute] | None = None,
+        version: int = 0,
     ) -> Selection:
         """The runs that are all of this, to count them or to go through them. Sends no request.
 
         ``type`` and ``status`` are one or several. ``failing`` selects open runs with a step that
-        has failed and is tried again.
+        has failed and is tried again. Values of ``attributes`` are compared as texts: 3 equals "3".
         """
         criteria = Criteria(
             type_names(type),
@@ -215,8 +254,23 @@ class Client:
             id_prefix,
             moment_ns("started_since", started_since),
             moment_ns("started_before", started_before),
+            moment_ns("closed_since", closed_since),
+            moment_ns("closed_before", closed_before),
+            () if attributes is None else encode_attributes(attributes),
+            version,
         )
         return Selection(self._sender, criteria)
+
+    def search(self, terms: str, *, now: datetime | None = None) -> Selection:
+        """``select`` as on the command line: ``"status=failed tenant=acme since=2h"``. Ages count
+        back from ``now``, by default the time of this machine.
+        """
+        return self.select(**parse_terms(terms, now or wall_time()))
+
+    async def versions(self) -> tuple[VersionUse, ...]:
+        """Which versions have open runs, which nodes execute these, and which have the code."""
+        body = SelectRuns(Criteria(), 0, 0, versions=True)
+        return version_uses(expect(await self._sender.read(body), SelectedRuns).versions)
 
     @overload
     def get_actor(self, actor: type[T], key: str) -> ActorHandle[T]: ...

@@ -36,6 +36,7 @@ from flowactor.identity import RunId
 from flowactor.machine.replies import Done
 from flowactor.machine.requests import (
     CancelRun,
+    DeleteRun,
     ResumeRun,
     RetryRun,
     RunControl,
@@ -238,6 +239,15 @@ class WorkflowHandle(Generic[R]):
     async def terminate(self, reason: str = "") -> bool:
         """End the run immediately, without running any more of its code."""
         return await self.control(TerminateRun, reason=reason)
+
+    async def delete(self) -> None:
+        """Delete a closed run with its history and result. Its id can then be used again.
+
+        Raises:
+            Refused: the run is open.
+            NotFound: there is no such run, or no longer.
+        """
+        await self.control(DeleteRun)
 
     async def resume(self) -> bool:
         """Continue a parked run after the cause has been fixed. Returns False if there was nothing

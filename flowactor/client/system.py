@@ -1,10 +1,11 @@
-"""The operating system's randomness, the default of clients."""
+"""The operating system's randomness and time, the defaults of clients."""
 
 import secrets
+from datetime import UTC, datetime
 
 from flowactor.ports import Entropy
 
-__all__ = ["SystemEntropy"]
+__all__ = ["SystemEntropy", "wall_time"]
 
 
 class SystemEntropy(Entropy):
@@ -15,3 +16,8 @@ class SystemEntropy(Entropy):
 
     def seed(self) -> int:
         return secrets.randbits(64)
+
+
+def wall_time() -> datetime:
+    """The time of this machine."""
+    return datetime.now(UTC)

@@ -4,20 +4,22 @@ Arguments are encoded with the type hints of the function. A wrong argument is t
 before anything is sent, with the path of the field.
 """
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, TypeVarTuple, overload
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
 from flowactor.identity import NodeId, RunId
 from flowactor.machine.events import Failure
+from flowactor.machine.filing import Attribute, Filing
 from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import StartRun
 from flowactor.ports import Entropy
 from flowactor.workflow import HandlerKind, Stream, definition_of, encode_failure, handler_of
+from flowactor.workflow.filing import Retention, filing_of
 
 __all__ = [
     "Call",
@@ -42,19 +44,38 @@ class Call:
     arguments: bytes
     result_type: Any
     version: int = 0
+    filing: Filing | None = None
 
 
 @overload
-def call(workflow: Callable[[Any, *Ts], Coroutine[Any, Any, Any]], /, *args: *Ts) -> Call: ...
+def call(
+    workflow: Callable[[Any, *Ts], Coroutine[Any, Any, Any]],
+    /,
+    *args: *Ts,
+    attributes: Mapping[str, Attribute] | None = None,
+    retention: Retention | None = None,
+) -> Call: ...
 @overload
-def call(workflow: type[object] | str, /, *args: object) -> Call: ...
-def call(workflow: Any, /, *args: Any) -> Call:  # type: ignore[misc]  # mypy compares *Ts with *Any
+def call(
+    workflow: type[object] | str,
+    /,
+    *args: object,
+    attributes: Mapping[str, Attribute] | None = None,
+    retention: Retention | None = None,
+) -> Call: ...
+def call(  # type: ignore[misc]  # mypy compares *Ts with *Any
+    workflow: Any,
+    /,
+    *args: Any,
+    attributes: Mapping[str, Attribute] | None = None,
+    retention: Retention | None = None,
+) -> Call:
     """A workflow with its arguments, to be started later: ``fa.call(ProcessOrder.run, order)``.
 
     Raises:
         InvalidInput: it is not a workflow, or does not accept the arguments.
     """
-    return workflow_call(workflow, args)
+    return evolve(workflow_call(workflow, args), filing=filing_of(attributes, retention))
 
 
 def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | None:
@@ -68,7 +89,15 @@ def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | No
     if not isinstance(given, Call):
         raise InvalidInput(f"start is {given!r:.80}: write start=fa.call(Workflow.run, arguments)")
     run_id = RunId(entropy.token_hex(16))
-    return StartRun(workflow_id, run_id, given.name, given.version, given.arguments, NodeId(0))
+    return StartRun(
+        workflow_id,
+        run_id,
+        given.name,
+        given.version,
+        given.arguments,
+        NodeId(0),
+        filing=given.filing,
+    )
 
 
 def workflow_call(workflow: Callable[..., Any] | type | str, args: tuple[Any, ...]) -> Call:

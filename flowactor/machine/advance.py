@@ -31,6 +31,7 @@ from flowactor.machine.commands import (
     ScheduleStep,
     Send,
     SendValue,
+    SetAttributes,
     SetVariable,
 )
 from flowactor.machine.events import RunEvent, StepCompleted
@@ -176,6 +177,8 @@ def _perform(live: LiveState, run: RunState, command: Command) -> None:
             live.begin_attempt(run, PendingStep(command, 1, StepState.RUNNING, live.clock_ns))
         case Send():
             live.outbox.send(run, _with_trace(live, run, command))
+        case SetAttributes(changes):
+            live.archive.set_attributes(run, changes)
         case SetVariable(name, value):
             live.set_variable(run, name, value)
         case ArmTimer(key, due_ns):

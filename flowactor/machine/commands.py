@@ -10,6 +10,7 @@ from flowactor.codec.records import record
 from flowactor.facts import fact
 from flowactor.identity import StepKey, TimerKey
 from flowactor.machine.events import Failure, RunEvent
+from flowactor.machine.filing import Attributes
 from flowactor.machine.message_kinds import Message, Wanted
 
 __all__ = [
@@ -29,6 +30,7 @@ __all__ = [
     "ScheduleStep",
     "Send",
     "SendValue",
+    "SetAttributes",
     "SetVariable",
 ]
 
@@ -155,6 +157,17 @@ class MarkPatch:
     site: str = field(default="", eq=False)
 
 
+@record(703)
+@frozen
+class SetAttributes:
+    """Change the attributes by which the run is found."""
+
+    level = 4
+
+    changes: Attributes
+    site: str = field(default="", eq=False)
+
+
 @record(570)
 @frozen
 class SendValue:
@@ -232,6 +245,7 @@ Command = (
     | ArmTimer
     | CancelTimer
     | SetVariable
+    | SetAttributes
     | AnswerUpdate
     | CreatePromise
     | SendValue

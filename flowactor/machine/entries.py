@@ -14,6 +14,7 @@ from flowactor.errors import MalformedDataError
 from flowactor.facts import fact
 from flowactor.identity import SessionId
 from flowactor.limits import SCHEMA_VERSION
+from flowactor.machine.filing import DeclareRetention
 from flowactor.machine.level import RaiseLevel
 from flowactor.machine.messages.operations import Deliver, Settle
 from flowactor.machine.migration_operations import MoveOperation
@@ -66,6 +67,7 @@ OtherOperation = (
     | Deliver
     | Settle
     | RaiseLevel
+    | DeclareRetention
 )
 Operation = Advance | OtherOperation
 

@@ -25,6 +25,7 @@ __all__ = [
     "ENDLESS_LOOPS_FAIL",
     "EVENTS_REACH_BUSY_CODE",
     "EXACT_VALUES",
+    "FILINGS",
     "KEYED_ACTORS",
     "MESSAGES",
     "MISUSE_IS_EXPLAINED",
@@ -91,6 +92,8 @@ UPDATES: Final = 4
 MESSAGES: Final = 4
 """From this level on, runs can send messages to each other and start children."""
 
+FILINGS: Final = 4
+"""Runs have attributes and a retention, and closed ones can be deleted."""
 KEYED_ACTORS: Final = 4
 """From this level on, the first message to the id of a keyed actor creates it."""
 

@@ -11,6 +11,7 @@ from typing import Any
 from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, Slot, StepKey, TimerKey, slot_of
 from flowactor.machine import tables
+from flowactor.machine.archive import Archive
 from flowactor.machine.events import Failure, RunEvent, SignalReceived, TimerFired
 from flowactor.machine.history import Arrived, Closed, HistoryRecord, Journal, Opened
 from flowactor.machine.level import SIGNALS_BEFORE_THE_END, Level
@@ -72,6 +73,7 @@ class LiveState:
         self.promises = Promises(self.records)
         self.streams = Streams(self.records)
         self.progress = StepProgress(self.records, self.streams)
+        self.archive = Archive(rows, chained, self.records.stored["filings"], slots)
         self.notices: list[Notice] = []
         self._grew: dict[RunId, None] = {}
         self._steps_due: dict[RunId, list[StepKey]] = {}
@@ -259,6 +261,7 @@ class LiveState:
         self.drop_waits(run)
         self.updates.close(run)
         self.records.close(run.run_id)
+        self.archive.closed(run, self.clock_ns)
         self.unload_run(run)
         self.notices.append(RunClosed(run.run_id, status))
         self.outbox.closed(run)

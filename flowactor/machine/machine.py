@@ -12,7 +12,9 @@ from flowactor.identity import NodeId, RunId, SessionId, Slot
 from flowactor.limits import LEVEL, MESSAGES_AT_ONCE_MAX
 from flowactor.machine.advance import apply_advance
 from flowactor.machine.cluster_variables import Variables
+from flowactor.machine.deletion import Deletion
 from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
+from flowactor.machine.filing import DeclareRetention
 from flowactor.machine.history import Journal
 from flowactor.machine.keyed_actors import KeyedActors
 from flowactor.machine.level import Level, RaiseLevel
@@ -100,7 +102,12 @@ class Machine:
         self._variables = Variables(overlay)
         self.actors = KeyedActors(overlay, self._slots, self._live, self._ownership)
         """Keyed actors, read-only."""
-        self._state = MachineState(self._live, self._ownership, self._variables, self.actors)
+        self._deletion = Deletion(overlay, self._live, self._update_overlay)
+        self.archive = self._live.archive
+        """Attributes and retention of runs, read-only."""
+        self._state = MachineState(
+            self._live, self._ownership, self._variables, self.actors, self._deletion
+        )
         self._exchange = Exchange(self._state, self._slots, at_once)
         self._migrations = SlotMigrations(
             overlay,
@@ -135,7 +142,7 @@ class Machine:
         its timestamp fires, then its operations are applied in order, then everything that they
         made due fires.
         """
-        self._clock_ns = max(self._clock_ns, batch.stamp_ns)
+        before_ns, self._clock_ns = self._clock_ns, max(self._clock_ns, batch.stamp_ns)
         self._live.clock_ns = self._clock_ns
         self._journal.begin(index, self._clock_ns)
         self._changed = True
@@ -153,6 +160,7 @@ class Machine:
         # An activation that was recorded late may have set timers that are already due. The leader
         # relies on a batch to fire everything up to its timestamp.
         self._fire_due()
+        self._deletion.sweep(before_ns)
         self._journal.end()
         return Applied(tuple(self._take_replies()), tuple(self._take_notices()))
 
@@ -216,6 +224,8 @@ class Machine:
             ):
                 self._migrations.perform(operation)
                 self.actors.load()
+            case DeclareRetention():
+                self.archive.declare(operation)
             case RaiseLevel():
                 self._level.apply(operation)
                 self._ownership.level_raised()
@@ -278,7 +288,8 @@ class Machine:
         """When the next timer, retry or run time-out falls due. May be in the past until a batch is
         applied.
         """
-        return earliest(self._live.due.next_ns, self.actors.next_due_ns)
+        due_ns = earliest(self._live.due.next_ns, self.actors.next_due_ns)
+        return earliest(due_ns, self._deletion.next_due_ns)
 
     def find(self, workflow_id: str, run_id: str) -> RunSummary | None:
         """Find an open or closed run.

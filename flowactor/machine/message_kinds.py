@@ -12,6 +12,7 @@ from attrs import frozen
 from flowactor.codec.records import encode_plain, record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.events import Outcome
+from flowactor.machine.filing import Filing
 
 __all__ = [
     "Address",
@@ -72,6 +73,7 @@ class StartChild:
     on_parent_close: ParentClose = ParentClose.CANCEL
     on_end: str = ""
     trace: str = ""
+    filing: Filing | None = None
 
 
 @record(506)

@@ -31,6 +31,7 @@ __all__ = [
     "ProgressRecorded",
     "RunArrived",
     "RunClosed",
+    "RunDeleted",
     "RunLeft",
     "RunOpened",
     "RunParked",
@@ -209,6 +210,15 @@ class OperationRefused:
     stale: bool = True
 
 
+@frozen
+class RunDeleted:
+    """A closed run is gone: its retention has ``expired``, or somebody has asked for it."""
+
+    run_id: RunId
+    workflow_id: str
+    expired: bool
+
+
 Notice = (
     RunOpened
     | Advanced
@@ -219,6 +229,7 @@ Notice = (
     | RunParked
     | RunResumed
     | RunClosed
+    | RunDeleted
     | RunLeft
     | RunArrived
     | SlotsLeft

@@ -9,17 +9,17 @@ from flowactor.ports import RowWrite
 
 __all__ = ["Reminders"]
 
-_TABLE: Final = "reminders"
-
 
 class Reminders:
-    """An index of the reminders in the served slots, by slot and time.
+    """An index of the reminders in the served slots, by slot and time. Another ``table`` of the
+    same shape has the ends of retentions.
 
     Attributes:
         next_ns: when the next one falls due.
     """
 
-    def __init__(self, rows: RowOverlay, slots: Slots) -> None:
+    def __init__(self, rows: RowOverlay, slots: Slots, table: str = "reminders") -> None:
+        self._table: Final = table
         self.next_ns: int | None = None
         self._rows: Final = rows
         self._slots: Final = slots
@@ -29,22 +29,22 @@ class Reminders:
         """Read the earliest times: at first, and whenever other slots are served."""
         self._earliest.clear()
         slot = Slot(-1)
-        while rows := self._rows.page(_TABLE, (), slot + 1, 1):
+        while rows := self._rows.page(self._table, (), slot + 1, 1):
             slot, due_ns, *_ = rows[0]
             if self._slots[slot].state is SlotState.SERVED:
                 self._earliest[slot] = due_ns
         self.next_ns = min(self._earliest.values(), default=None)
 
     def add(self, slot: Slot, due_ns: int, run_id: RunId, key: bytes) -> None:
-        self._rows.add((RowWrite(_TABLE, (slot, due_ns, run_id, key), ()),))
+        self._rows.add((RowWrite(self._table, (slot, due_ns, run_id, key), ()),))
         self._earliest[slot] = min(due_ns, self._earliest.get(slot, due_ns))
         self.next_ns = due_ns if self.next_ns is None else min(due_ns, self.next_ns)
 
     def discard(self, slot: Slot, due_ns: int, run_id: RunId, key: bytes) -> None:
-        self._rows.add((RowWrite(_TABLE, (slot, due_ns, run_id, key), None),))
+        self._rows.add((RowWrite(self._table, (slot, due_ns, run_id, key), None),))
         if self._earliest.get(slot) == due_ns:
             del self._earliest[slot]
-            for row in self._rows.page(_TABLE, (slot,), due_ns, 1):
+            for row in self._rows.page(self._table, (slot,), due_ns, 1):
                 self._earliest[slot] = row[1]
             if self.next_ns == due_ns:
                 self.next_ns = min(self._earliest.values(), default=None)
@@ -54,6 +54,6 @@ class Reminders:
         if self.next_ns is None or self.next_ns > now_ns:
             return None
         slot = min(slot for slot, due_ns in self._earliest.items() if due_ns == self.next_ns)
-        ((_, due_ns, run_id, key),) = self._rows.page(_TABLE, (slot,), self.next_ns, 1)
+        ((_, due_ns, run_id, key),) = self._rows.page(self._table, (slot,), self.next_ns, 1)
         self.discard(slot, due_ns, run_id, key)
         return run_id, key

@@ -12,6 +12,7 @@ from typing import Any, Final
 from flowactor.identity import RunId, Slot
 from flowactor.machine.messages import tables as message_tables
 from flowactor.machine.tables import (
+    EXPIRIES,
     REMINDERS,
     RESIDENT_RECORDS,
     STORED_RECORDS,
@@ -31,7 +32,7 @@ _Values = tuple[Any, ...] | None
 
 _RUN: Final = 0
 _VARIABLE: Final = 1
-_BY_SLOT: Final = tuple(enumerate((*message_tables.BY_SLOT, REMINDERS), 10))
+_BY_SLOT: Final = tuple(enumerate((*message_tables.BY_SLOT, REMINDERS, EXPIRIES), 10))
 """Other tables whose keys begin with the slot, each with its kind."""
 _HEAD_FIRST: Final = 0
 _INBOX, _STEPS, _TIMERS, _VARIABLES, _HISTORY = range(1, 6)
@@ -48,7 +49,7 @@ _SCANNED: Final = (
     (_VARIABLES, "run_variables"),
 )
 
-_RECORDS: Final = sorted((*RESIDENT_RECORDS, *STORED_RECORDS, "actor_state"))
+_RECORDS: Final = sorted((*RESIDENT_RECORDS, *STORED_RECORDS, "actor_state", "attributes"))
 """Their rows follow the history, by table and key."""
 
 _MOVED: Final = {"runs", "history", *_RECORDS} | {table for _, table in _SCANNED}

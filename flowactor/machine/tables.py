@@ -23,6 +23,7 @@ from flowactor.machine.state import (
 from flowactor.ports import Table
 
 __all__ = [
+    "EXPIRIES",
     "LISTED",
     "META_KEY",
     "REMINDERS",
@@ -85,6 +86,7 @@ STORED_RECORDS: Final = (
     "settled_promises",
     "streams",
     "stream_values",
+    "filings",
 )
 """The tables of ``run_records``."""
 
@@ -93,6 +95,8 @@ REMINDERS: Final = Table(
     (("slot", "INTEGER"), ("due_ns", "INTEGER"), ("run_id", "TEXT"), ("name", "BLOB")),
     (),
 )
+
+EXPIRIES: Final = Table("expiries", REMINDERS.key, ())
 
 TABLES: Final[tuple[Table, ...]] = (
     Table(
@@ -144,7 +148,7 @@ TABLES: Final[tuple[Table, ...]] = (
         "runs",
         (("run_id", "TEXT"),),
         RUN_COLUMNS,
-        indexes=(("type", "status", "started_ns"), ("type", "status", "workflow_id")),
+        indexes=tuple(("type", "status", by) for by in ("started_ns", "closed_ns", "workflow_id")),
         tallies=(("type", "status"), ("slot", "type", "status")),
     ),
     Table(
@@ -162,6 +166,7 @@ TABLES: Final[tuple[Table, ...]] = (
             ("command", "BLOB"),
             ("failure", "BLOB"),
         ),
+        rare=("failure",),
     ),
     *message_tables.TABLES,
     Table("refused_ends", (("run_id", "TEXT"),), (("count", "INTEGER"),)),  # since level 2
@@ -170,6 +175,15 @@ TABLES: Final[tuple[Table, ...]] = (
         Table(name, (("run_id", "TEXT"), ("name", "TEXT")), (("record", "BLOB"),))
         for name in (*RESIDENT_RECORDS, *STORED_RECORDS)
     ),
+    Table(
+        "attributes",
+        (("run_id", "TEXT"), ("name", "TEXT")),
+        (("value", "TEXT"), ("type", "TEXT"), ("phase", "TEXT"), ("started_ns", "INTEGER")),
+        indexes=(("name", "value", "type", "phase", "started_ns"),),
+    ),
+    EXPIRIES,
+    Table("retentions", (("node", "INTEGER"),), (("keep", "BLOB"),)),
+    Table("remains", (("deleted_run_id", "TEXT"),), (("history_length", "INTEGER"),)),
     Table("timers", (("run_id", "TEXT"), ("timer", "BLOB")), (("due_ns", "INTEGER"),)),
     Table("actor_state", (("run_id", "TEXT"), ("name", "BLOB")), (("value", "BLOB"),)),
     REMINDERS,

@@ -31,6 +31,7 @@ from flowactor.simulation.checks.clients import (
     final_reads,
 )
 from flowactor.simulation.checks.deliveries import Accepted, check_deliveries
+from flowactor.simulation.checks.filings import check_filings
 from flowactor.simulation.checks.linearizability import Undecided, check_linearizable
 from flowactor.simulation.checks.runs import RunsChecker
 from flowactor.simulation.failure import CheckFailed
@@ -233,6 +234,9 @@ class Recovery:
             for lane in (lane for lanes in leading.machine.outbox.lanes.values() for lane in lanes):
                 said = f"a message from {lane.sender!r} to {lane.target!r} stays in the outbox"
                 return CheckFailed("I52", said, [lane.run_id])
+            for run_id, book in self._checkers.runs.runs.items():
+                if 0 < book.expires_ns < due_ns and leading.machine.find("", run_id):
+                    return CheckFailed("I80", f"run {run_id} outlasts its retention", [run_id])
             for run_id, run in sorted(leading.machine.runs.items()):
                 if run.status is RunStatus.PARKED and run.run_id in self._checkers.killers:
                     continue
@@ -308,7 +312,7 @@ class Recovery:
             name = book.info.workflow_id
             for ours in replicas.values():
                 for node, replica in ours.items():
-                    if replica.machine.elsewhere(name) is not None:
+                    if book.is_deleted or replica.machine.elsewhere(name) is not None:
                         continue
                     run = replica.machine.find("", run_id)
                     if run is None or run.status is not book.status:
@@ -323,6 +327,8 @@ class Recovery:
         """No run waits for an event that has already happened."""
         books = self._checkers.runs.books
         books.messages.check_idle(books.workflows)
+        deleted = {key: b.info.workflow_id for key, b in books.runs.items() if b.is_deleted}
+        gone = set(deleted.values())
         for ours in replicas.values():
             for replica in list(ours.values())[:1]:  # the other replicas have equal states
                 runs = replica.machine.runs.values()
@@ -330,10 +336,11 @@ class Recovery:
                 for run in runs:
                     if run.workflow_id not in held:  # by a node that was never upgraded
                         self._checkers.runs.check_awaited(run)
-                check_answers(self._clients.calls, replica)
+                check_filings(replica, deleted)
+                check_answers([c for c in self._clients.calls if c.act.id not in gone], replica)
                 check_deliveries(
                     self._checkers.app,
-                    [act for act in self._clients.accepted if act.id not in held],
+                    [act for act in self._clients.accepted if act.id not in held | gone],
                     replica,
                     lambda run_id: self._checkers.runs.runs[run_id].level,
                 )
@@ -358,6 +365,9 @@ class Recovery:
 
     def tell(self, world: World, app: App) -> None:
         """Hand the results of all runs to the world, for the user's invariants."""
+        for book in self._checkers.runs.runs.values():
+            if book.is_deleted and book.end is not None:
+                world.ended(book.end.workflow_id, _outcome(book.end, app))
         sound = self._cluster.sound
         for replicas in self._cluster.replicas().values():
             for node in [node for node in replicas if node in sound][:1]:

@@ -35,6 +35,8 @@ __all__ = ["StateStore"]
 
 CHECKPOINT_PAGES: Final = 1000
 """As for the log, the WAL is copied to the main file when it is larger than this (4 MiB)."""
+FREE_PAGES_MAX: Final = 256
+"""More unused pages than these (1 MiB) are given back to the file system."""
 STATEMENT_ROWS: Final = 32
 """Rows of one statement. Each statement releases the interpreter's lock and must get it back."""
 
@@ -398,8 +400,19 @@ class StateStore:
                 if rows:
                     self._put(self._sql[table], rows)
             self._writer.execute("UPDATE applied_index SET idx = ?", (self._flushing_index,))
+            has_shrunk = self._shrink()
         written, _ = self._writer.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE)
-        return written >= CHECKPOINT_PAGES
+        return has_shrunk or written >= CHECKPOINT_PAGES
+
+    def _shrink(self) -> bool:
+        """Give up unused pages, if there are many. The next checkpoint then cuts the file. Files
+        that an older version created cannot do that; they use these pages again.
+        """
+        writer = self._writer
+        if writer.pragma("freelist_count") <= FREE_PAGES_MAX or not writer.pragma("auto_vacuum"):
+            return False
+        writer.execute("PRAGMA incremental_vacuum").fetchall()
+        return True
 
     def _put(self, sql: TableSql, rows: Mapping[_Row, _Row | None]) -> None:
         kept = [(*key, *values) for key, values in rows.items() if values is not None]
@@ -429,6 +442,8 @@ class StateStore:
         connection.set_busy_timeout(BUSY_MILLISECONDS)
         pragmas = ["page_size = 4096", "journal_mode = WAL", "synchronous = NORMAL"]
         pragmas += ["wal_autocheckpoint = 0", "cell_size_check = ON", "temp_store = MEMORY"]
+        if not connection.read("main", 0, 0, 1)[0]:  # a new file
+            pragmas.insert(1, "auto_vacuum = INCREMENTAL")
         if exclusive:
             pragmas.insert(0, "locking_mode = EXCLUSIVE")
         for pragma in pragmas:

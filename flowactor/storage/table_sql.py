@@ -84,6 +84,11 @@ def create(connection: apsw.Connection, table: Table, where: str) -> None:
         f" ({', '.join(columns)}, PRIMARY KEY ({key})) WITHOUT ROWID, STRICT"
     )
     _create_indexes(connection, table)
+    for column in table.rare:
+        connection.execute(
+            f"CREATE INDEX IF NOT EXISTS {_name(f'{table.name}_with_{column}')}"
+            f" ON {_name(table.name)} ({key}) WHERE {_name(column)} IS NOT NULL"
+        )
     for tally in table.tallies:
         _create_tally(connection, table, tally)
 

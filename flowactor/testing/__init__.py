@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from flowactor.simulation.failure import CheckFailed
     from flowactor.simulation.scenario import Depth, Scenario
     from flowactor.simulation.world import Ledger, World, current_world
+    from flowactor.testing.deployment import DeploymentReport, check_deployment
     from flowactor.testing.replay import assert_replays, replay_histories
     from flowactor.testing.scenario_check import ScenarioFailed, check
     from flowactor.testing.simulated_cluster import SimulatedCluster
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 __all__ = [
     "CheckFailed",
     "ClusterShape",
+    "DeploymentReport",
     "Depth",
     "Ledger",
     "Scenario",
@@ -36,6 +38,7 @@ __all__ = [
     "World",
     "assert_replays",
     "check",
+    "check_deployment",
     "clusters",
     "current_world",
     "deviations",
@@ -50,6 +53,7 @@ _HOMES: Final = {
     "flowactor.simulation.scenario": ("Depth", "Scenario"),
     "flowactor.simulation.world": ("Ledger", "World", "current_world"),
     "flowactor.testing.scenario_check": ("ScenarioFailed", "check"),
+    "flowactor.testing.deployment": ("DeploymentReport", "check_deployment"),
     "flowactor.testing.replay": ("assert_replays", "replay_histories"),
     "flowactor.testing.simulated_cluster": ("SimulatedCluster",),
     "flowactor.testing.simulated_test": ("simulate_test",),

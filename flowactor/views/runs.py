@@ -1,6 +1,7 @@
 """Runs, their steps, histories and results as JSON."""
 
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from textwrap import indent
 from typing import Final
 
@@ -74,7 +75,14 @@ def failure_line(value: Failure) -> str:
 
 def run(view: RunView) -> Json:
     """A run as an entry of a list."""
-    return shape(view, _RENAMED, without=_PENDING)
+    document = shape(view, _RENAMED, without=(*_PENDING, "filing"))
+    if view.filing is None:
+        return document
+    attributes = {
+        name: value.isoformat() if isinstance(value, datetime) else value
+        for name, value in view.attributes.items()
+    }
+    return document | {"attributes": attributes, "expires": time(view.expires_ns)}
 
 
 def failing_run(view: RunView) -> Json:

@@ -18,6 +18,7 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import (
     CONTROLS,
     CancelRun,
+    DeleteRun,
     ResumeRun,
     RetryRun,
     RunControl,
@@ -123,12 +124,18 @@ _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
     CancelRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
     TerminateRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
     SkipMessage: lambda run: run.version == ACTOR_VERSION and run.reason not in ("", IDLE),
+    DeleteRun: lambda run: not run.status.is_open,
     ResumeRun: lambda run: run.status is RunStatus.PARKED,
     RetryRun: lambda run: (
         run.status is RunStatus.RUNNING and any(step.due_ns for step in run.steps)
     ),
 }
-_HARSH: Final = frozenset({CancelRun, TerminateRun, SkipMessage})
+_REACHES: Final[Mapping[type, tuple[RunStatus, ...]]] = {
+    ResumeRun: (RunStatus.PARKED,),
+    SkipMessage: (RunStatus.PARKED,),
+    DeleteRun: tuple(status for status in RunStatus if not status.is_open),
+}
+_HARSH: Final = frozenset({CancelRun, DeleteRun, TerminateRun, SkipMessage})
 _REASON: Final = Field("reason", "Reason", "for the history of the run")
 
 
@@ -154,7 +161,7 @@ def _of_control(control: type[RunControl]) -> Action:
         (_REASON,) if _takes_reason(control) else (),
         control in _HARSH,
         control.needs,
-        (RunStatus.PARKED,) if control in (ResumeRun, SkipMessage) else OPEN,
+        _REACHES.get(control, OPEN),
     )
 
 

@@ -55,6 +55,7 @@ from flowactor.workflow.failures import (
     summary,
     without_traceback,
 )
+from flowactor.workflow.filing import Retention, set_attributes
 from flowactor.workflow.handles import RunHandle, get_handle
 from flowactor.workflow.heartbeats import heartbeat, last_heartbeat
 from flowactor.workflow.interpreter import Activation, Interpreter
@@ -118,6 +119,7 @@ __all__ = [
     "Promise",
     "Reporter",
     "Resources",
+    "Retention",
     "RetryPolicy",
     "RunHandle",
     "RunInfo",
@@ -172,6 +174,7 @@ __all__ = [
     "resources",
     "result_of",
     "run_context",
+    "set_attributes",
     "signal",
     "sleep",
     "sleep_forever",

@@ -5,6 +5,7 @@ from typing import Any
 
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
+from flowactor.workflow.filing import Retention, keep_of
 from flowactor.workflow.resources import Lifespan
 from flowactor.workflow.set_order import order_sets
 from flowactor.workflow.step_calls import LoopKind
@@ -25,6 +26,7 @@ class App:
         lifespan: returns an async context manager that opens what steps share, such as a pool of
             connections, and closes it. It is entered when a node starts, in the event loop of the
             async steps. A step gets what it yields from ``resources``.
+        retention: how long runs that start later are kept after their end; by default for ever.
 
     Raises:
         ConfigurationError: ``workflows`` is not a list, a class is not a workflow, a (type,
@@ -38,6 +40,7 @@ class App:
         name: str = "app",
         loop: LoopKind = "trio",
         lifespan: Lifespan | None = None,
+        retention: Retention | None = None,
     ) -> None:
         given: object = workflows
         if isinstance(given, type) or not isinstance(given, Iterable):
@@ -55,6 +58,10 @@ class App:
                 " call it"
             )
         self.lifespan = lifespan
+        try:
+            self.keep = keep_of(retention)
+        except InvalidInput as error:
+            raise ConfigurationError(f"App: {error}") from None
         definitions: dict[tuple[str, int], WorkflowDefinition] = {}
         for cls in workflows:
             try:

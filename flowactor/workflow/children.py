@@ -1,10 +1,11 @@
 """Children: runs that another run starts, and that end with it unless it says otherwise."""
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Literal, TypedDict, TypeVar, TypeVarTuple, Unpack, overload
 
 from flowactor.errors import InvalidInput, WorkflowMisuse
 from flowactor.limits import REQUEST_NUMBER_MAX
+from flowactor.machine.filing import Attribute
 from flowactor.machine.message_kinds import (
     ParentClose,
     SendCancel,
@@ -15,6 +16,7 @@ from flowactor.machine.message_kinds import (
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.context import inside
 from flowactor.workflow.definition import definition_of
+from flowactor.workflow.filing import Retention, filing_of
 from flowactor.workflow.forgotten_awaits import must_await
 from flowactor.workflow.handles import RunHandle, result_of
 from flowactor.workflow.mail import Sent
@@ -36,6 +38,7 @@ class ChildOptions(TypedDict, total=False):
         id: its workflow id. By default one is made that is the same in every replay.
         version: by default that of the class, or for a name the newest one.
         timeout: it is ended as timed out after so many seconds.
+        attributes, retention: as for ``Client.start``. A child inherits neither.
         on_parent_close: what happens to it if its parent ends first; by default ``"cancel"``.
         on_end: in an actor, one of its handlers. When the child has ended, it is called as a
             message, with the child's ``RunHandle``.
@@ -44,6 +47,8 @@ class ChildOptions(TypedDict, total=False):
     id: str | None
     version: int
     timeout: Span | None
+    attributes: Mapping[str, Attribute]
+    retention: Retention
     on_parent_close: Literal["cancel", "terminate", "abandon"]
     on_end: Callable[[RunHandle[Any]], object] | None
 
@@ -146,8 +151,9 @@ def _start_of(
         )
     on_end = _on_end(what, options.get("on_end"))
     limit_ns = timeout_ns(options.get("timeout"))
+    filing = filing_of(options.get("attributes"), options.get("retention"))
     return call, StartChild(
-        call.name, version, call.arguments, limit_ns, ParentClose(policy), on_end
+        call.name, version, call.arguments, limit_ns, ParentClose(policy), on_end, filing=filing
     )
 
 

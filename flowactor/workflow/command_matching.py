@@ -28,9 +28,11 @@ from flowactor.machine.commands import (
     ScheduleStep,
     Send,
     SendValue,
+    SetAttributes,
     SetVariable,
 )
 from flowactor.machine.events import Failure
+from flowactor.machine.filing import describe_attributes
 from flowactor.machine.message_kinds import Wanted, payload_of
 from flowactor.workflow.failures import summary
 
@@ -136,6 +138,8 @@ def _compared_fields(command: Command) -> tuple[Any, ...]:
             return (FailRun, command.failure.error_type, command.failure.message)
         case SetVariable():
             return (SetVariable, command.name, command.value)
+        case SetAttributes():
+            return (SetAttributes, command.changes)
         case CompleteRun():
             return (CompleteRun, command.result)
         case SendValue():
@@ -176,6 +180,8 @@ def _text(command: Command) -> str:
             return f"cancel timer {describe_key(command.timer)}"
         case SetVariable():
             return f"set variable {command.name!r} to {_shown(command.value)}"
+        case SetAttributes():
+            return f"set attributes {describe_attributes(command.changes)}"
         case CompleteRun():
             return f"complete with {_shown(command.result)}"
         case FailRun():

@@ -105,6 +105,7 @@ class Scheduler:
         "_turns",
         "_turns_before",
         "_turns_max",
+        "attributes",
         "commands",
         "disposed",
         "era",
@@ -132,6 +133,7 @@ class Scheduler:
         self.steps: dict[StepKey, Any] = {}
         self.promises: dict[str, Any] = {}
         self.variables: dict[str, Any] = {}
+        self.attributes: frozenset[str] = frozenset()
         self._random: random.Random | None = None
         self._mail: Mail | None = None
         self.patches: dict[str, bool] = {}

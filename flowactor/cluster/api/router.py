@@ -159,7 +159,7 @@ class Router:
             if isinstance(body, requests.ListRuns) and not request.group:
                 return await list_everywhere(request, body, self._groups(), self._ask)
             if isinstance(body, SelectRuns) and not request.group:
-                return await select_everywhere(request, body, self._groups(), self._ask)
+                return await select_everywhere(request, body, self._groups, self._ask)
             if isinstance(body, requests.FollowEvents) and not request.group:
                 return await self._event_feed.follow(request, body)
             if _names_only_a_run(body) and not request.group:

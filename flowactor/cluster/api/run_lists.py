@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 
+import trio
 from attrs import evolve
 
 from flowactor.cluster.protocol.requests import (
@@ -16,7 +17,7 @@ from flowactor.cluster.protocol.requests import (
 from flowactor.cluster.protocol.selection import Criteria, SelectRuns
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.identity import GroupId, RunId
-from flowactor.limits import PAGE_ITEMS_MAX
+from flowactor.limits import PAGE_ITEMS_MAX, SLOTS, TICK_SECONDS
 
 __all__ = ["join_pages", "list_everywhere", "select_everywhere"]
 
@@ -24,21 +25,40 @@ Ask = Callable[[Request, GroupId], Awaitable[Answer]]
 
 
 async def select_everywhere(
-    request: Request, body: SelectRuns, groups: Sequence[GroupId], ask: Ask
+    request: Request, body: SelectRuns, groups: Callable[[], Sequence[GroupId]], ask: Ask
 ) -> Answer:
-    """Return the next runs of all groups, and the sums of their counts."""
-    found: dict[RunId, RunView] = {}
-    counts, is_exact = Counter[tuple[str, str]](), True
-    for group in groups:
-        answer = await ask(evolve(request, group=group), group)
-        if not isinstance(answer, SelectedRuns):
-            return answer
-        found.update((run.run_id, run) for run in answer.runs)
+    """Return the next runs of all groups, and the sums of their counts.
+
+    While a slot changes its group, two answers may have it, or none. Then all are asked again.
+    """
+    while True:
+        answers = []
+        for group in groups():
+            answer = await ask(evolve(request, group=group), group)
+            if not isinstance(answer, SelectedRuns):
+                return answer
+            answers.append(answer)
+        if has_each_slot_once(answers):
+            return _joined(body, answers)
+        await trio.sleep(TICK_SECONDS)
+
+
+def has_each_slot_once(answers: Sequence[SelectedRuns]) -> bool:
+    ranges = sorted(each for answer in answers for each in answer.slots)
+    return [*(first for first, _ in ranges), SLOTS] == [0, *(last + 1 for _, last in ranges)]
+
+
+def _joined(body: SelectRuns, answers: Sequence[SelectedRuns]) -> SelectedRuns:
+    counts = Counter[tuple[str, str]]()
+    for answer in answers:
         counts.update({(name, status): count for name, status, count in answer.counts})
-        is_exact &= answer.is_exact
-    runs = sorted(found.values(), key=body.criteria.order)[: body.limit]
-    sums = tuple((*cell, count) for cell, count in sorted(counts.items()))
-    return SelectedRuns(tuple(runs), sums, is_exact)
+    runs = sorted((run for answer in answers for run in answer.runs), key=body.criteria.order)
+    return SelectedRuns(
+        tuple(runs[: body.limit]),
+        tuple((*cell, count) for cell, count in sorted(counts.items())),
+        all(answer.is_exact for answer in answers),
+        versions=tuple(count for answer in answers for count in answer.versions),
+    )
 
 
 async def list_everywhere(

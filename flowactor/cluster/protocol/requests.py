@@ -26,6 +26,8 @@ from flowactor.codec.records import record, since
 from flowactor.facts import fact
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.machine.events import Failure
+from flowactor.machine.filing import Filing
+from flowactor.machine.level import FILINGS
 from flowactor.machine.messages.operations import Deliver, Delivered
 from flowactor.machine.migration_operations import CopyProgress
 from flowactor.machine.operations import OpenSession
@@ -90,6 +92,12 @@ class StartJson:
     version: int
     arguments: str
     timeout_ns: int = 0
+    filing: Filing | None = since(4, default=None)  # noqa: RUF009  # a field
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a node that can answer."""
+        return 1 if self.filing is None else FILINGS
 
 
 @record(201)

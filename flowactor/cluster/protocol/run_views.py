@@ -6,9 +6,11 @@ from flowactor.cluster.protocol.calls import (
     CallsView,
 )
 from flowactor.cluster.protocol.family import FamilyView
+from flowactor.cluster.protocol.selection import VersionCount
 from flowactor.codec.records import record, since
 from flowactor.identity import NodeId, RunId
 from flowactor.machine.events import Failure
+from flowactor.machine.filing import Attribute, Filing, decode_attributes
 from flowactor.machine.replies import RunStatus
 
 __all__ = ["RunPage", "RunView", "SelectedRuns", "StepView"]
@@ -59,6 +61,17 @@ class RunView:
     large: tuple[tuple[str, int], ...] = ()
     calls: CallsView = since(4, default=CallsView())  # noqa: RUF009  # a field
     family: FamilyView = since(4, default=FamilyView())  # noqa: RUF009  # a field
+    filing: Filing | None = since(4, default=None)  # noqa: RUF009  # a field
+
+    @property
+    def attributes(self) -> dict[str, Attribute]:
+        """What ``Client.select`` finds it by."""
+        return decode_attributes(self.filing.attributes) if self.filing else {}
+
+    @property
+    def expires_ns(self) -> int:
+        """When its retention ends; 0 while it is open, or if it is kept for ever."""
+        return self.filing.expires_ns if self.filing else 0
 
 
 @record(234)
@@ -72,12 +85,15 @@ class RunPage:
 @frozen
 class SelectedRuns:
     """A page of ``runs`` with their failing steps, and the ``counts`` of all that match, as (type,
-    status, number). Unless ``is_exact``, there are more.
+    status, number). Unless ``is_exact``, there are more. A group names the ranges of ``slots`` that
+    it has searched.
     """
 
     runs: tuple[RunView, ...]
     counts: tuple[tuple[str, str, int], ...]
     is_exact: bool
+    slots: tuple[tuple[int, int], ...] = ()
+    versions: tuple[VersionCount, ...] = ()
 
     @property
     def total(self) -> int:

@@ -5,9 +5,10 @@ from typing import Protocol
 from attrs import frozen
 
 from flowactor.codec.records import record
+from flowactor.machine.filing import Attributes
 from flowactor.security import Role
 
-__all__ = ["Criteria", "ListPlace", "Placed", "SelectRuns"]
+__all__ = ["Criteria", "ListPlace", "Placed", "SelectRuns", "VersionCount"]
 
 
 class Placed(Protocol):
@@ -30,6 +31,7 @@ class Criteria:
         failing: open runs with a step that has failed and is tried again.
         id_prefix: the beginning of the workflow id.
         started_since_ns, started_before_ns: log time; the first is included, the second is not.
+        closed_since_ns, closed_before_ns: likewise; either one excludes open runs.
     """
 
     types: tuple[str, ...] = ()
@@ -38,6 +40,10 @@ class Criteria:
     id_prefix: str = ""
     started_since_ns: int = 0
     started_before_ns: int = 0
+    closed_since_ns: int = 0
+    closed_before_ns: int = 0
+    attributes: Attributes = ()
+    version: int = 0
 
     def order(self, run: Placed) -> tuple[str, int, str]:
         """The sort key of a list: newest first, but a search by id is in the order of ids."""
@@ -60,7 +66,8 @@ class SelectRuns:
     """At most ``limit`` runs behind the place ``after``, and the number of all that match.
 
     Numbers by type and status are kept up to date, and cost nothing. Runs that match other criteria
-    must be counted: a group stops at ``count_max`` of them.
+    must be counted: a group stops at ``count_max`` of them. With ``versions``, the answer also has
+    the ``VersionCount`` of the selected types.
     """
 
     needs = Role.READER
@@ -70,3 +77,19 @@ class SelectRuns:
     limit: int
     count_max: int
     after: ListPlace | None = None
+    versions: bool = False
+
+
+@record(705)
+@frozen
+class VersionCount:
+    """The open runs of a version that a node owns in one group; node 0 stands for no owner.
+    Without ``runs``, it says that the node is alive and has the code.
+    """
+
+    workflow_type: str
+    version: int
+    node: int
+    runs: int = 0
+    parked: int = 0
+    oldest_ns: int = 0

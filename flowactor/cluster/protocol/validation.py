@@ -51,6 +51,7 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.events import Failure
+from flowactor.machine.filing import check_filing
 from flowactor.machine.keyed_actors import NOT_STARTED
 from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Rejected
@@ -188,6 +189,8 @@ def checked_start(
     """
     if definition.version == ACTOR_VERSION:
         raise InvalidInput(NOT_STARTED.format(definition.name))
+    if body.filing is not None:
+        check_filing(body.filing)
     return StartRun(
         body.workflow_id,
         body.run_id,
@@ -196,6 +199,7 @@ def checked_start(
         checked_payload(body.arguments, definition.run),
         origin,
         body.timeout_ns,
+        filing=body.filing,
     )
 
 
@@ -241,7 +245,11 @@ def readable_at(level: int, serve: Serve) -> Serve:
     async def serve_readable(request: Request) -> Answer:
         answer = await serve(request)
         if isinstance(answer, RunView):
-            answer = attrs.evolve(answer, calls=CallsView(), family=FamilyView())
+            answer = attrs.evolve(answer, calls=CallsView(), family=FamilyView(), filing=None)
+        elif isinstance(answer, RunPage):
+            answer = RunPage(
+                tuple(attrs.evolve(run, filing=None) for run in answer.runs), answer.total
+            )
         elif isinstance(answer, ClusterView):
             groups = (attrs.evolve(each, undelivered=0, waited_ms=0) for each in answer.groups)
             answer = attrs.evolve(answer, groups=tuple(groups))

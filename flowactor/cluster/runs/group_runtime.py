@@ -105,6 +105,7 @@ class GroupRuntime:
             disk=disk,
             incarnation=incarnation,
             workflows=app.registered,
+            keep=app.keep,
             lease_seconds=lease_seconds,
             level=level,
             version=version,

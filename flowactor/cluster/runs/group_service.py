@@ -378,6 +378,7 @@ class GroupService:
             definition.run, partial(validation.checked_start, body, definition, self._node)
         )
         await self._leases.announced()
+        validation.check_level(start, self.group.machine.level, self.group.name)
         return await self._change(request, start)
 
     async def _signal(self, request: Request, body: SignalRun | requests.SignalJson) -> Answer:
@@ -422,6 +423,7 @@ class GroupService:
         signature = definition.query_named(body.name).signature
         checked = partial(validation.checked_query, body, definition)
         arguments = await self._checked(signature, checked)
+        self._find(run.workflow_id, run.run_id)  # it may have been deleted meanwhile
         has_interpreter = run.status.is_open
         if has_interpreter and definition.standby == "cold" and run.owner != self._node:
             if run.owner:
@@ -477,7 +479,7 @@ class GroupService:
     async def _locate(self, workflow_id: str, run_id: str, request: Request) -> RunSummary:
         """Like ``_find``, but if this node has no such run, wait for a barrier and try again."""
         run = self.group.machine.find(workflow_id, run_id)
-        if run is not None:
+        if run is not None and (run_id or run.status.is_open):  # else the id may have a new run
             self._check_here(run.workflow_id)
             return run
         await self._barrier(request)

@@ -19,7 +19,8 @@ from flowactor.cluster.runs.noted_calls import NotedCalls
 from flowactor.codec.records import encode
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import NANOSECONDS, RESEND_SECONDS, TICK_SECONDS
-from flowactor.machine.level import SUSPECTS, RaiseLevel
+from flowactor.machine.filing import DeclareRetention, Keep
+from flowactor.machine.level import FILINGS, SUSPECTS, RaiseLevel
 from flowactor.machine.operations import AnnounceNode, ReassignRuns
 from flowactor.placement import Topology
 from flowactor.ports import Clock
@@ -28,6 +29,7 @@ __all__ = ["CommonLevel", "OwnerLeases", "common_level"]
 
 _LEVEL_KEY: Final = NodeId(0)
 """The key of the proposal that concerns no node."""
+_RETENTION_KEY: Final = NodeId(-1)
 
 
 @frozen
@@ -62,6 +64,7 @@ class OwnerLeases:
         version: of flowactor; named in errors on nodes that do not know that level.
         clock: limits how often a proposal is repeated.
         calls: knows the runs that may have killed earlier processes of this node.
+        keep: the retention of the app.
     """
 
     def __init__(
@@ -77,9 +80,11 @@ class OwnerLeases:
         version: str,
         clock: Clock,
         calls: NotedCalls | None = None,
+        keep: Keep | None = None,
     ) -> None:
         self._group: Final = group
         self._node: Final = node
+        self._keep: Final = keep
         self._announcement: Final = AnnounceNode(node, incarnation, workflows, disk)
         self._lease_ticks: Final = lease_seconds / TICK_SECONDS
         self._level: Final = level
@@ -94,7 +99,9 @@ class OwnerLeases:
         """Propose all operations that are due."""
         if not self._group.leader:
             return
-        if self._is_registered:
+        if self._must_declare:
+            self._propose(_RETENTION_KEY, encode(DeclareRetention(self._node, self._keep)))
+        elif self._is_registered:
             if not self._awaits_level():
                 self._registered.set(None)
         elif (announcement := self._with_suspects()) is not None:
@@ -136,9 +143,15 @@ class OwnerLeases:
     @property
     def is_busy(self) -> bool:
         """True if an operation is due, or will become due just by the passing of ticks."""
-        if not self._is_registered or not self._registered.done:
+        if not self._is_registered or not self._registered.done or self._must_declare:
             return True
         return self._group.is_leader and (self._can_raise_level or bool(self._silent_peers()))
+
+    @property
+    def _must_declare(self) -> bool:
+        """True if the group has to learn the retention. That precedes the announcement of code."""
+        machine = self._group.machine
+        return machine.level >= FILINGS and machine.archive.declared.get(self._node) != self._keep
 
     @property
     def _can_raise_level(self) -> bool:

@@ -174,7 +174,7 @@ class RunActors:
                     self._observer(notice)
                 case notices.OperationRefused():
                     self._tell(RunId(notice.run_id), notice)
-                case notices.NodeAnnounced() | notices.MoveWentOn():
+                case notices.NodeAnnounced() | notices.MoveWentOn() | notices.RunDeleted():
                     pass
                 case notices.MessageSent() | notices.MessageHandled():
                     pass

@@ -41,7 +41,7 @@ from flowactor.cluster.runs.views import (
     failing_steps,
     run_view,
 )
-from flowactor.errors import InvalidInput, NotFound, StorageError
+from flowactor.errors import InvalidInput, NotFound, StorageError, Unavailable
 from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
 from flowactor.machine.state import RunSummary
@@ -100,6 +100,7 @@ class RunQueries:
             view,
             calls=calls_view(self._group.machine, summary),
             family=family_view(self._group.machine.outbox, summary),
+            filing=self._group.machine.archive.filing_of(summary.run_id),
         )
         is_actor = summary.version == ACTOR_VERSION
         return actor_view(view, self._group.machine.actors) if is_actor else view
@@ -213,6 +214,7 @@ class RunQueries:
     async def export(self, summary: RunSummary, asked: ExportHistory) -> HistoryPart:
         """Return a page of a run's history, as the bytes of its stored rows."""
         await self._flushed()
+        self._check_kept(summary)
         newest = self._rows(_NEWEST_SQL, summary.run_id, REQUEST_NUMBER_MAX)[0].number
         number, offset = asked.after, max(0, asked.offset)
         pieces: list[bytes] = []
@@ -230,9 +232,17 @@ class RunQueries:
                 if not room:
                     break
             await trio.lowlevel.checkpoint()
+        self._check_kept(summary)
         return HistoryPart(
             summary.run_id, summary.started_ns, newest, tuple(pieces), number, offset
         )
+
+    def _check_kept(self, summary: RunSummary) -> None:
+        machine = self._group.machine
+        if machine.find("", summary.run_id) is None:
+            if machine.elsewhere(summary.workflow_id):
+                raise Unavailable(f"run {summary.workflow_id} has just moved: ask again")
+            raise NotFound(f"run {summary.workflow_id} has just been deleted")
 
     async def follow(self, asked: FollowEvents) -> FollowedEvents:
         """Return the events of all runs of this group after a place, in log order. Waits for the

@@ -11,6 +11,7 @@ from flowactor.identity import GroupId, NodeId, RunId, describe_key
 from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine import commands, events, history
 from flowactor.machine.actor_rows import subject_of
+from flowactor.machine.filing import describe_attributes
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep, RunState, RunSummary
@@ -248,6 +249,8 @@ def _command(command: commands.Command) -> _Fact:
             return "timer_armed", describe_key(command.timer), b""
         case commands.CancelTimer():
             return "timer_cancelled", describe_key(command.timer), b""
+        case commands.SetAttributes():
+            return "attributes_set", describe_attributes(command.changes), b""
         case commands.SetVariable():
             return "variable_set", command.name, command.value
         case commands.AnswerUpdate():

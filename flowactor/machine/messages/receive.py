@@ -91,6 +91,7 @@ def _start(state: MachineState, parent: Address, send: Send, start: StartChild) 
         origin,
         start.timeout_ns,
         trace=start.trace,
+        filing=start.filing,
     ).apply(state)
     if not isinstance(reply, Rejected):
         parent = evolve(parent, on_end=start.on_end) if start.on_end else parent

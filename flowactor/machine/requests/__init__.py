@@ -7,6 +7,7 @@ group on every node.
 from flowactor.machine.requests.control import (
     CONTROLS,
     CancelRun,
+    DeleteRun,
     ResumeRun,
     RetryRun,
     RunControl,
@@ -24,6 +25,7 @@ __all__ = [
     "CancelRun",
     "ClientRequest",
     "CompareAndSetVariable",
+    "DeleteRun",
     "ResumeRun",
     "RetryRun",
     "RunControl",

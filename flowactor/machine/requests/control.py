@@ -13,7 +13,7 @@ from flowactor.codec.records import record
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.events import CancelRequested
 from flowactor.machine.keyed_actors import NEVER_ENDS
-from flowactor.machine.level import KEYED_ACTORS
+from flowactor.machine.level import FILINGS, KEYED_ACTORS
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.state import RunState, StepState
@@ -23,6 +23,7 @@ from flowactor.security import Role
 __all__ = [
     "CONTROLS",
     "CancelRun",
+    "DeleteRun",
     "ResumeRun",
     "RetryRun",
     "RunControl",
@@ -158,7 +159,35 @@ class SkipMessage(_Control):
         return run.version == ACTOR_VERSION and state.actors.skip(run, self.reason)
 
 
-RunControl = CancelRun | TerminateRun | ResumeRun | RetryRun | SkipMessage
+@record(704)
+@frozen
+class DeleteRun(_Control):
+    """Delete a run that has ended, with its history and result. Its id can be used again."""
+
+    command = "delete"
+    done = "deleted"
+    level = FILINGS
+
+    def apply(self, state: MachineState) -> Reply:
+        """Delete the run, if it is closed."""
+        run, name = state.live.find(self.workflow_id, self.run_id), self.workflow_id or self.run_id
+        if run is None:
+            return Rejected("NotFound", f"there is no run {name!r}")
+        if run.version == ACTOR_VERSION:
+            return Rejected("InvalidInput", NEVER_ENDS.format(run.workflow_id))
+        if run.status.is_open:
+            return Rejected(
+                "Refused", f"{name!r} is {run.status.value}: cancel or terminate it first"
+            )
+        state.deletion.delete(run.run_id)
+        return Done()
+
+    def change(self, run: RunState, state: MachineState) -> bool:  # noqa: ARG002
+        """An open run stays."""
+        return False
+
+
+RunControl = DeleteRun | CancelRun | TerminateRun | ResumeRun | RetryRun | SkipMessage
 CONTROLS: Final[tuple[type[RunControl], ...]] = get_args(RunControl)
 
 _named = {control.__name__ for control in CONTROLS}

@@ -7,8 +7,9 @@ from flowactor.codec.records import record, since
 from flowactor.facts import fact
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.machine.events import RunStarted
+from flowactor.machine.filing import Filing
 from flowactor.machine.keyed_actors import NOT_STARTED
-from flowactor.machine.level import EXACT_VALUES, KEYED_ACTORS
+from flowactor.machine.level import EXACT_VALUES, FILINGS, KEYED_ACTORS
 from flowactor.machine.live_state import INTEGER_MAX
 from flowactor.machine.notices import RunParked
 from flowactor.machine.ownership import Ownership
@@ -41,6 +42,12 @@ class StartRun:
     origin: NodeId
     timeout_ns: int = 0
     trace: str = since(4, default="")
+    filing: Filing | None = since(4, default=None)  # a field
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a node that can answer."""
+        return 1 if self.filing is None else FILINGS
 
     def apply(self, state: MachineState) -> Reply:
         """Open the run. Idempotent by workflow id: a repeated start with the same type and input
@@ -57,7 +64,7 @@ class StartRun:
         existing = state.live.find(self.workflow_id, "")
         if existing is not None:
             return _same_or_conflict(existing, self, digest)
-        if state.live.find("", self.run_id) is not None:
+        if state.live.find("", self.run_id) is not None or self.run_id in state.deletion.remains:
             return Rejected("AlreadyExists", f"run id {self.run_id!r} is taken")
         version = self._choose_version(state.ownership)
         if isinstance(version, Rejected):
@@ -120,6 +127,7 @@ class StartRun:
             run.parking = Parking.NO_NODE
             run.reason = ownership.no_node_reason(name, version)
         live.open_run(run)
+        live.archive.opened(run, self.filing, live.nodes.values())
         live.enqueue(run, RunStarted(self.arguments, live.level))
         if run.status is RunStatus.PARKED:
             live.notices.append(RunParked(run.run_id, run.workflow_id, run.reason))

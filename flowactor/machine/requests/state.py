@@ -4,6 +4,7 @@ from attrs import frozen
 
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.cluster_variables import Variables
+from flowactor.machine.deletion import Deletion
 from flowactor.machine.keyed_actors import KeyedActors
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.ownership import Ownership
@@ -21,6 +22,7 @@ class MachineState:
     ownership: Ownership
     variables: Variables
     actors: KeyedActors
+    deletion: Deletion
 
     def receiver(self, workflow_id: str, run_id: str, salt: str = "") -> RunState | Rejected:
         """Like ``open_run``, for a signal or an update: the first one creates a keyed actor."""

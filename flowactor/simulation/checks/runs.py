@@ -24,9 +24,10 @@ from flowactor.machine import Applied, Machine, notices
 from flowactor.machine.advance import ENDS_TOO_EARLY
 from flowactor.machine.commands import ArmTimer, CancelStep, CancelTimer, EndMessage, ScheduleStep
 from flowactor.machine.events import StepCompleted, StepEnded, TimerFired
+from flowactor.machine.filing import Filing, Keep
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.state import RunState
+from flowactor.machine.state import RunState, RunSummary
 from flowactor.raft import Configuration, Entry, EntryKind
 from flowactor.simulation.checks.actors import ActorBook, check_activation, check_state
 from flowactor.simulation.checks.clients import RepliedOnce
@@ -62,6 +63,8 @@ class RunBook:
         away: True while it moves between groups.
         left_ns: latest log time at which it left a group. Timers due by then have fired there.
         level: level of its group when it ended.
+        keep: its retention, as of its start.
+        end: how it ended. The machine forgets that when it deletes the run.
         actor: set for a keyed actor.
     """
 
@@ -78,6 +81,18 @@ class RunBook:
     away: bool = False
     left_ns: int = 0
     level: int = 0
+    keep: Keep | None = None
+    closed_ns: int = 0
+    end: RunSummary | None = None
+    is_deleted: bool = False
+
+    @property
+    def expires_ns(self) -> int:
+        """When its retention ends; 0 if that is never, or not known yet."""
+        keep = self.keep or Keep()
+        span_ns = keep.completed_ns if self.status is RunStatus.COMPLETED else keep.failed_ns
+        return self.closed_ns + span_ns if span_ns and self.closed_ns else 0
+
     actor: ActorBook | None = None
 
 
@@ -239,6 +254,10 @@ class RunsChecker:
                 self._arrived(run_id, epoch, machine)
             case notices.RunClosed(run_id=run_id, status=status):
                 self._closed(node, index, run_id, status)
+                self.runs[run_id].closed_ns = machine.clock_ns
+                self.runs[run_id].end = machine.find("", run_id)
+            case notices.RunDeleted():
+                self._deleted(notice, machine)
             case notices.OperationRefused(stale=stale, operation=operation, reason=reason):
                 self._marks["stale epoch refused"] += operation == "Advance" and stale
                 self._marks["end refused for a signal"] += reason == ENDS_TOO_EARLY
@@ -285,7 +304,20 @@ class RunsChecker:
         # More notices about it may follow in this entry.
         actor = ActorBook(info) if run.version == ACTOR_VERSION else None
         self.books.runs[run_id] = RunBook(info, epoch=1, owner=run.owner, actor=actor)
+        self.runs[run_id].keep = (machine.archive.filing_of(run_id) or Filing()).keep
         self._told(node, "opened", (run_id, run.workflow_id, run.workflow_type, run.owner, index))
+
+    def _deleted(self, notice: notices.RunDeleted, machine: Machine) -> None:
+        """I80: a run is deleted once, after its end, and unasked only after its retention."""
+        book, name = self.runs[notice.run_id], f"run {notice.run_id}"
+        if book.status.is_open or book.is_deleted:
+            raise CheckFailed("I80", f"{name} is deleted twice, or while it is open")
+        if notice.expired and not 0 < book.expires_ns <= machine.clock_ns:
+            raise CheckFailed("I80", f"{name} is deleted before its retention ends")
+        book.is_deleted = True
+        if self.books.workflows.get(notice.workflow_id) == notice.run_id:
+            del self.books.workflows[notice.workflow_id]
+        self._marks["run deleted"] += 1
 
     def _left(self, run_id: RunId, epoch: int, machine: Machine) -> None:
         """The run's slot was frozen. It has no owner until it arrives in some group."""

@@ -157,6 +157,7 @@ class NodeProcess:
             disk=f"disk {node}",
             incarnation=self._incarnation,
             workflows=context.app.registered,
+            keep=context.app.keep,
             lease_seconds=OWNER_LEASE_SECONDS,
             level=lambda: CommonLevel(context.level()),
             version="",

@@ -7,6 +7,7 @@ from starlette.responses import Response
 from flowactor.client import WorkflowHandle
 from flowactor.cluster.protocol.requests import EventView, RunView
 from flowactor.errors import PromiseRejected
+from flowactor.machine.requests import DeleteRun
 from flowactor.security import Role
 from flowactor.web.actions import ACTIONS, action_named
 from flowactor.web.panels import PANELS, RunPage
@@ -80,6 +81,8 @@ async def act(visit: Visit) -> Response:
     handle = _handle(visit)
     await visit.require(action.needs, action.name)
     changed = await action.do(handle, visit.form)
+    if action.name == DeleteRun.command:
+        return visit.redirect("/")
     did = f"{action.name}:{'1' if changed else ''}"
     return visit.redirect("/run", id=handle.id, run=handle.run_id, did=did)
 

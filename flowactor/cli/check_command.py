@@ -1,0 +1,68 @@
+"""``check``: tells what a deployment would do to the open runs of a cluster."""
+
+import os
+import sys
+
+import click
+
+from flowactor.cli.exit_codes import Exit
+from flowactor.cli.node_command import fix_hash_seed, load_app
+from flowactor.cli.options import client_command
+from flowactor.cli.output import Output
+from flowactor.cli.replay_command import document
+from flowactor.client import Client
+from flowactor.errors import InvalidInput
+from flowactor.testing.deployment import check_deployment
+
+__all__ = ["check"]
+
+
+def _with_hash_seed(_context: click.Context, _parameter: click.Parameter, path: str) -> str:
+    """Become a process like a node's, before anything is connected."""
+    fix_hash_seed(os.environ, os.execve)
+    return path
+
+
+@click.command(
+    epilog="""\b
+Example:
+  python -m flowactor check orders:app --connect a:7401,b:7401
+"""
+)
+@click.argument("app_path", metavar="MODULE:ATTR", callback=_with_hash_seed)
+@click.option("--type", "types", multiple=True, help="Only runs of this type. May be repeated.")
+@click.option("--strict", is_flag=True, help="Also report use of clocks, random numbers and files.")
+@client_command
+async def check(
+    client: Client, output: Output, app_path: str, types: tuple[str, ...], strict: bool
+) -> Exit:
+    """Tell which open runs new code would park.
+
+    Replays the history of each open run with the App MODULE:ATTR. Executes no steps and changes
+    nothing. Exit code 1 if a run that works now could not go on.
+    """
+    app, is_watched = load_app(app_path), sys.stderr.isatty()
+    for name in sorted(set(types) - {name for name, _ in app.registered}):
+        if not await client.select(type=name).count():
+            raise InvalidInput(f"--type {name}: neither the app nor any run has this type")
+
+    def progress(done: int, total: int) -> None:
+        if is_watched:
+            click.echo(f"\rreplayed {done:,} of {total:,}", nl=False, err=True)
+
+    report = await check_deployment(app, client, types=types, strict=strict, progress=progress)
+    if is_watched and report.checked:
+        click.echo(err=True)
+    if output.as_json:
+        lists = ("would_park", "stay_parked", "could_resume")
+        output.document(
+            {
+                "safe": report.is_safe,
+                "checked": report.checked,
+                **{name: list(map(document, getattr(report, name))) for name in lists},
+                "missing_actors": report.missing_actors,
+            }
+        )
+    else:
+        output.text(str(report))
+    return Exit.OK if report.is_safe else Exit.RUN_ENDED_BADLY

@@ -1,0 +1,148 @@
+"""``list``: finds and counts runs. ``versions``: shows which code they need."""
+
+from typing import Any, Final
+
+import click
+
+from flowactor.cli import run_tables
+from flowactor.cli.options import client_command
+from flowactor.cli.output import Output
+from flowactor.client import Client, Selection
+from flowactor.client.search_terms import parse_terms
+from flowactor.client.system import wall_time
+from flowactor.cluster.protocol.run_views import RunView
+from flowactor.cluster.protocol.selection import ListPlace
+from flowactor.errors import InvalidInput
+from flowactor.machine.filing import describe_attributes
+from flowactor.machine.replies import RunStatus
+from flowactor.views import runs as run_views
+from flowactor.views.json_shapes import shape
+
+__all__ = ["list_runs", "versions"]
+
+_VERSION_COLUMNS: Final = ("type", "version", "open", "parked", "oldest", "executed by", "code on")
+
+
+@click.command(
+    name="list",
+    epilog="""\b
+Terms:
+  type=A,B  status=failed,timed_out (or open, closed)  version=2
+  id_prefix=order-  failing=true
+  since=2h  before=2026-03-01  closed_since=15m  closed_before=7d
+  Any other NAME=VALUE is an attribute; so is attr.NAME=VALUE.
+
+\b
+Example:
+  python -m flowactor list 'type=ProcessOrder status=failed tenant=acme since=2h'
+""",
+)
+@click.argument("terms", nargs=-1)
+@click.option("--status", type=click.Choice([status.value for status in RunStatus]))
+@click.option("--type", "workflow_type", help="Only runs of this type.")
+@click.option("--failing", is_flag=True, help="Only open runs with a step that fails.")
+@click.option("--limit", type=click.IntRange(1, 1000), default=50, show_default=True)
+@click.option("--offset", type=click.IntRange(min=0), default=0, show_default=True)
+@click.option("--after", metavar="PLACE", help="The next page of a search, as the last one says.")
+@click.option("--count", is_flag=True, help="Print only the number of runs.")
+@client_command
+async def list_runs(
+    client: Client,
+    output: Output,
+    terms: tuple[str, ...],
+    status: str | None,
+    workflow_type: str | None,
+    failing: bool,
+    limit: int,
+    offset: int,
+    after: str | None,
+    count: bool,
+) -> None:
+    """List the runs that match all TERMS, newest first."""
+    given: dict[str, Any] = {"type": workflow_type, "failing": failing}
+    given["status"] = status and RunStatus(status)
+    if not (terms or after or count):  # older nodes can answer this, too
+        page = await client.list(limit=limit, offset=offset, **given)
+        _show(output, page.runs, {"total": page.total}, failing=failing)
+        return
+    if offset:
+        raise InvalidInput("a search has no --offset: go on with --after, as its last line says")
+    options = parse_terms(" ".join(terms), wall_time())
+    if twice := [name for name in options if given.get(name)]:
+        raise InvalidInput(f"give either --{twice[0]} or {twice[0]}=, not both")
+    options = given | options
+    selection = client.select(**options)
+    if not count:
+        await _show_page(output, selection, limit, after, failing=options["failing"])
+    elif output.as_json:
+        output.document({"total": await selection.count()})
+    else:
+        output.text(str(await selection.count()))
+
+
+async def _show_page(
+    output: Output, selection: Selection, limit: int, after: str | None, *, failing: bool
+) -> None:
+    page, place = await selection.page(limit, after=_place(after) if after else None), None
+    if len(page.runs) == limit:
+        last = page.runs[-1]
+        if (await selection.page(1, after=last, count_max=0)).runs:
+            place = f"{last.started_ns}.{last.workflow_id.encode().hex()}.{last.run_id}"
+    facts = {"total": page.total, "exact": page.is_exact, "next": place}
+    _show(output, page.runs, facts, failing=failing)
+
+
+def _place(text: str) -> ListPlace:
+    try:
+        started_ns, workflow_id, run_id = text.split(".", 2)
+        return ListPlace(int(started_ns), bytes.fromhex(workflow_id).decode(), run_id)
+    except ValueError:
+        raise InvalidInput(f"--after {text:.80} is no place: copy it from the last page") from None
+
+
+def _show(
+    output: Output, runs: tuple[RunView, ...], facts: dict[str, Any], *, failing: bool
+) -> None:
+    if output.as_json:
+        as_json = run_views.failing_run if failing else run_views.run
+        output.document(facts | {"runs": [as_json(run) for run in runs]})
+        return
+    texts = [describe_attributes(run.filing.attributes) if run.filing else "" for run in runs]
+    if failing:
+        rows = [row for run in runs for row in run_tables.failing_rows(run)]
+        output.table("", run_tables.FAILING_COLUMNS, rows)
+    elif any(texts):
+        rows = [(*run_tables.run_row(run), text) for run, text in zip(runs, texts, strict=True)]
+        output.table("", (*run_tables.RUN_COLUMNS, "attributes"), rows)
+    else:
+        output.table("", run_tables.RUN_COLUMNS, map(run_tables.run_row, runs))
+    more = "" if facts.get("exact", True) else "more than "
+    output.text(f"{len(runs)} of {more}{facts['total']} runs")
+    if facts.get("next"):
+        output.text(f"next page: --after {facts['next']}")
+
+
+@click.command()
+@client_command
+async def versions(client: Client, output: Output) -> None:
+    """Show which versions have open runs, and where.
+
+    A version without open runs can leave the app once nothing starts it any more.
+    """
+    uses = await client.versions()
+    if output.as_json:
+        output.document({"versions": [shape(use, {"workflow_type": "type"}) for use in uses]})
+        return
+    rows = [
+        (
+            use.workflow_type,
+            use.version or "actor",
+            use.open,
+            use.parked,
+            run_tables.day_and_time(use.oldest_ns),
+            ", ".join(f"node {node}: {runs}" for node, runs in use.owners.items()) or "-",
+            ", ".join(map(str, use.nodes)) or "no node",
+        )
+        for use in uses
+    ]
+    output.table("", _VERSION_COLUMNS, rows)

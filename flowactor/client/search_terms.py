@@ -1,0 +1,95 @@
+"""A selection as text: ``type=ProcessOrder status=failed tenant=acme since=2h``."""
+
+import re
+import shlex
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+from flowactor.errors import InvalidInput
+from flowactor.machine.replies import RunStatus
+
+__all__ = ["parse_span", "parse_terms", "term_of"]
+
+_MOMENTS: Final = {
+    "since": "started_since",
+    "before": "started_before",
+    "closed_since": "closed_since",
+    "closed_before": "closed_before",
+}
+_FLAGS: Final = ("failing",)
+_NAMES: Final = ("type", "status", "version", "id_prefix", *_FLAGS, *_MOMENTS)
+_ATTRIBUTE: Final = "attr."
+_STATUSES: Final = {
+    "open": [status.value for status in RunStatus if status.is_open],
+    "closed": [status.value for status in RunStatus if not status.is_open],
+}
+_UNITS: Final = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
+
+
+def parse_terms(text: str, now: datetime) -> dict[str, Any]:
+    """The arguments of ``Client.select``. Terms are separated and quoted as in a shell.
+
+    Raises:
+        InvalidInput: a term is malformed, or a name occurs twice.
+    """
+    try:
+        terms = shlex.split(text)
+    except ValueError as error:
+        raise InvalidInput(f"the search {text!r:.200} is malformed: {error}") from None
+    options: dict[str, Any] = {}
+    attributes: dict[str, Any] = {}
+    for term in terms:
+        name, equals, value = term.partition("=")
+        if not equals or not name or name[-1] in "!<>" or (name in _NAMES and not value):
+            raise InvalidInput(
+                f"{term!r:.80} is no term of a search: write NAME=VALUE, where NAME is an attribute"
+                f" or one of: {', '.join(_NAMES)}"
+            )
+        into = options if name in _NAMES else attributes
+        key = _MOMENTS.get(name, name.removeprefix(_ATTRIBUTE))
+        if key in into:
+            raise InvalidInput(f"{name} occurs twice; type and status take a list: status=a,b")
+        into[key] = _value(name, value, now)
+    return options | ({"attributes": attributes} if attributes else {})
+
+
+def term_of(name: str, text: str) -> str:
+    """The term that finds runs by this attribute."""
+    is_taken = name in _NAMES or name.startswith(_ATTRIBUTE)
+    return f"{_ATTRIBUTE if is_taken else ''}{name}={shlex.quote(text)}"
+
+
+def parse_span(text: str) -> timedelta | None:
+    """A duration such as ``90s``, ``15m``, ``2h``, ``7d`` or ``1w``; None for any other text."""
+    found = re.fullmatch(r"([0-9]{1,8}(?:\.[0-9]+)?)([smhdw])", text)
+    return timedelta(**{_UNITS[found[2]]: float(found[1])}) if found else None
+
+
+def _value(name: str, text: str, now: datetime) -> object:
+    if name in _MOMENTS:
+        return _moment(name, text, now)
+    if name == "type":
+        return text.split(",")
+    if name == "status":
+        return [status for word in text.split(",") for status in _STATUSES.get(word, [word])]
+    if name == "version":
+        if not re.fullmatch(r"[1-9][0-9]{0,17}", text):
+            raise InvalidInput(f"version={text:.80}: it must be a whole number from 1 up")
+        return int(text)
+    if name in _FLAGS:
+        if text != "true":
+            raise InvalidInput(f"{name}={text:.80}: write {name}=true, or leave it out")
+        return True
+    return text
+
+
+def _moment(name: str, text: str, now: datetime) -> datetime:
+    try:
+        age = parse_span(text)
+        moment = datetime.fromisoformat(text) if age is None else now - age
+    except (ValueError, OverflowError):
+        raise InvalidInput(
+            f"{name}={text:.80}: write an age such as 15m, 2h or 7d, or a time such as"
+            " 2026-03-01T14:00 (UTC unless it has an offset)"
+        ) from None
+    return moment if moment.tzinfo else moment.replace(tzinfo=UTC)

@@ -1,0 +1,155 @@
+"""How a run is filed: the attributes by which it is found, and how long it is kept. Since level 4.
+
+The value of an attribute is a letter for its type, and its text. A search compares only the text.
+"""
+
+import math
+import re
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from typing import Final
+
+from attrs import frozen
+
+from flowactor.codec.records import record
+from flowactor.errors import InvalidInput
+from flowactor.identity import NodeId
+from flowactor.limits import ATTRIBUTE_BYTES_MAX, ATTRIBUTES_MAX, NANOSECONDS, RETENTION_SECONDS_MIN
+
+__all__ = [
+    "Attribute",
+    "Attributes",
+    "DeclareRetention",
+    "Filing",
+    "Keep",
+    "check_attributes",
+    "check_filing",
+    "decode_attributes",
+    "describe_attributes",
+    "encode_attributes",
+    "text_of",
+]
+
+Attribute = str | int | float | bool | datetime
+Attributes = tuple[tuple[str, str], ...]
+"""Names and encoded values, sorted. In a change, an empty value removes the attribute."""
+
+_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}")
+_DECODERS: Final[Mapping[str, Callable[[str], Attribute]]] = {
+    "s": str,
+    "i": int,
+    "f": float,
+    "b": lambda text: text == "true",
+    "t": datetime.fromisoformat,
+}
+
+
+@record(700)
+@frozen
+class Keep:
+    """How long a run is kept after it has completed, or ended otherwise. 0 means for ever."""
+
+    completed_ns: int = 0
+    failed_ns: int = 0
+
+
+@record(701)
+@frozen
+class Filing:
+    """In a start, ``keep`` None means the retention of the app. The machine sets ``expires_ns``
+    when the run ends.
+    """
+
+    attributes: Attributes = ()
+    keep: Keep | None = None
+    expires_ns: int = 0
+
+
+@record(702)
+@frozen
+class DeclareRetention:
+    """A node states the retention of its app; None if that has none."""
+
+    node: NodeId
+    keep: Keep | None
+
+
+def encode_attributes(given: object, *, may_remove: bool = False) -> Attributes:
+    """Encode a user's attributes.
+
+    Raises:
+        InvalidInput: a name or value is not allowed, or there are too many.
+    """
+    if not isinstance(given, Mapping):
+        raise InvalidInput(f"attributes is {given!r:.80}, it must be a dict: {{'tenant': 'acme'}}")
+    if len(given) > ATTRIBUTES_MAX:
+        raise InvalidInput(f"there are {len(given)} attributes, {ATTRIBUTES_MAX} are allowed")
+    encoded = []
+    for name, value in given.items():
+        if not isinstance(name, str) or not _NAME.fullmatch(name):
+            raise InvalidInput(
+                f"{name!r:.80} is no name for an attribute: use up to 64 ASCII letters, digits,"
+                " '_', '.' and '-', with a letter first"
+            )
+        encoded.append((name, "" if value is None and may_remove else _encode(name, value)))
+    return tuple(sorted(encoded))
+
+
+def _encode(name: str, value: object) -> str:
+    match value:
+        case bool():
+            return "btrue" if value else "bfalse"
+        case int() if abs(value) < 10**ATTRIBUTE_BYTES_MAX:
+            return f"i{int(value)}"
+        case float() if math.isfinite(value):
+            return f"f{float(value) + 0.0!r}".removesuffix(".0")
+        case datetime() if value.utcoffset() is not None:
+            return "t" + value.astimezone(UTC).isoformat().replace("+00:00", "Z")
+        case str():
+            data = value.encode(errors="replace")
+            if len(data) <= ATTRIBUTE_BYTES_MAX and data.decode() == value:
+                return "s" + data.decode()
+        case _:
+            pass
+    raise InvalidInput(
+        f"attribute {name} is {value!r:.80}; it must be a text of up to {ATTRIBUTE_BYTES_MAX} bytes"
+        " of UTF-8, a finite number, a bool, or a datetime with a time zone"
+    )
+
+
+def decode_attributes(attributes: Attributes) -> dict[str, Attribute]:
+    """The values as they were given; times are in UTC."""
+    return {name: _DECODERS[value[0]](text_of(value)) for name, value in attributes}
+
+
+def check_attributes(attributes: Attributes) -> None:
+    """Raise ``InvalidInput`` unless ``encode_attributes`` could have made these."""
+    try:
+        is_valid = encode_attributes(decode_attributes(attributes)) == attributes
+    except (LookupError, TypeError, ValueError, OverflowError):
+        is_valid = False
+    if not is_valid:
+        raise InvalidInput(f"malformed attributes: {attributes!r:.200}")
+
+
+def check_filing(filing: Filing) -> None:
+    """Raise ``InvalidInput`` unless a start may have this filing."""
+    check_attributes(filing.attributes)
+    keep = filing.keep or Keep()
+    for span_ns in (keep.completed_ns, keep.failed_ns):
+        if span_ns and span_ns < RETENTION_SECONDS_MIN * NANOSECONDS:
+            raise InvalidInput(
+                f"a retention is at least {RETENTION_SECONDS_MIN} s, not {span_ns} ns"
+            )
+
+
+def text_of(value: str) -> str:
+    """The text of an encoded value."""
+    return value[1:]
+
+
+def describe_attributes(attributes: Attributes) -> str:
+    """Attributes, or a change of them, for people."""
+    return ", ".join(
+        f"{name}={text_of(value)}" if value else f"{name} removed" for name, value in attributes
+    )

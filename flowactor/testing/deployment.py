@@ -1,0 +1,114 @@
+"""Replays the open runs of a cluster with new code, before that is deployed."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final
+
+from attrs import evolve, frozen
+
+from flowactor.client import Client
+from flowactor.errors import NotFound
+from flowactor.identity import ACTOR_VERSION
+from flowactor.machine.replies import RunStatus
+from flowactor.testing.replay import Replayed, Verdict, replay_histories
+from flowactor.workflow import App
+
+__all__ = ["DeploymentReport", "check_deployment"]
+
+_OPEN: Final = tuple(status for status in RunStatus if status.is_open)
+_SHOWN: Final = 3
+"""Runs of one version and verdict that the text describes."""
+
+
+@frozen
+class DeploymentReport:
+    """What would happen if all nodes had this code. ``str()`` describes it.
+
+    Attributes:
+        checked: the number of open runs that were replayed.
+        would_park: runs that work now, and that the code cannot continue.
+        stay_parked: parked runs that it cannot continue either.
+        could_resume: parked runs that agree with it.
+        missing_actors: how many keyed actors exist of each type that the app lacks.
+    """
+
+    checked: int
+    would_park: tuple[Replayed, ...]
+    stay_parked: tuple[Replayed, ...]
+    could_resume: tuple[Replayed, ...]
+    missing_actors: Mapping[str, int]
+
+    @property
+    def is_safe(self) -> bool:
+        """True if nothing that works now would stop."""
+        return not (self.would_park or self.missing_actors)
+
+    def __str__(self) -> str:
+        return "\n".join(self._lines())
+
+    def _lines(self) -> Iterator[str]:
+        alike = Counter[str]()
+        for result in self.would_park:
+            assert result.info is not None
+            kind = f"{result.info.workflow_type} v{result.info.version}: {result.verdict.value}"
+            alike[kind] += 1
+            if alike[kind] <= _SHOWN:
+                yield str(result)
+        yield from (f"and {n - _SHOWN:,} more of {kind}" for kind, n in alike.items() if n > _SHOWN)
+        for name, count in self.missing_actors.items():
+            yield f"{name}: not in this app; {count:,} actors would park at their next message"
+        if self.stay_parked or self.could_resume:
+            parked = len(self.stay_parked) + len(self.could_resume)
+            yield f"{len(self.could_resume):,} of {parked:,} parked runs agree with this code"
+        yield f"this code would park {len(self.would_park):,} of {self.checked:,} open runs"
+
+
+async def check_deployment(
+    app: App,
+    client: Client,
+    *,
+    types: tuple[str, ...] = (),
+    strict: bool = False,
+    progress: Callable[[int, int], object] | None = None,
+) -> DeploymentReport:
+    """Replay each open run in this process. Executes no step, and changes nothing.
+
+    Args:
+        app: the new code.
+        client: needs the role of a reader.
+        types: only these workflow types; by default all.
+        strict: also report code that uses clocks, random numbers or files of its process.
+        progress: called after each run, with the number done and the number of all.
+    """
+    counts = (await client.select(type=types or None, status=_OPEN).page(0)).counts
+    sizes, missing = Counter[str](), {}
+    for name, _, count in counts:
+        sizes[name] += count
+    for name in list(sizes):
+        newest = (await client.select(type=name, status=_OPEN).page(1)).runs
+        if newest and newest[0].version == ACTOR_VERSION:
+            count = sizes.pop(name)
+            if app.find(name, ACTOR_VERSION) is None:
+                missing[name] = count
+    checked, found = 0, []
+    for name in sizes:
+        async for run in client.select(type=name, status=_OPEN):
+            try:
+                history = await client.get_handle(run.workflow_id, run.run_id).export()
+            except NotFound:  # it has ended, and was deleted
+                continue
+            if history.status == "open":
+                (result,) = replay_histories(app, [history], strict=strict).results
+                checked += 1
+                if result.verdict is not Verdict.OK or run.status is RunStatus.PARKED:
+                    found.append(evolve(result, status=run.status.value))
+            if progress is not None:
+                progress(checked, max(checked, sizes.total()))
+    parked = [result for result in found if result.status == RunStatus.PARKED.value]
+    return DeploymentReport(
+        checked,
+        tuple(result for result in found if result.status != RunStatus.PARKED.value),
+        tuple(result for result in parked if result.verdict is not Verdict.OK),
+        tuple(result for result in parked if result.verdict is Verdict.OK),
+        missing,
+    )
