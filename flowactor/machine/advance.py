@@ -90,7 +90,7 @@ def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes
 
 def leaves_signals(run: RunState, advance: Advance) -> bool:
     """True if the advance ends the run while its inbox has signals that the code did not see."""
-    if not advance.commands or not isinstance(advance.commands[-1], Terminal):
+    if not run.inbox or not advance.commands or not isinstance(advance.commands[-1], Terminal):
         return False
     consumed = {item.number for item in advance.consumed if isinstance(item, InboxRef)}
     return not waiting_signals(run).keys() <= consumed
@@ -118,9 +118,9 @@ def _unavailable(run: RunState, advance: Advance) -> str:
     for item in advance.consumed:
         name: int | StepKey
         match item:
-            case InboxRef(number):
-                name = number
-                there = number in run.inbox
+            case InboxRef():
+                name = item.number
+                there = name in run.inbox
             case StepCompleted():
                 name = item.step
                 step = run.steps.get(item.step)
@@ -139,6 +139,10 @@ def _unavailable(run: RunState, advance: Advance) -> str:
 
 def _impossible(run: RunState, advance: Advance) -> str:
     """The reason why a command cannot be carried out; empty if all can."""
+    if len(advance.commands) == 1:  # the usual case
+        only = advance.commands[0]
+        if isinstance(only, ScheduleStep) and only.step not in run.steps:
+            return ""
     if any(isinstance(command, Terminal) for command in advance.commands[:-1]):
         return "it has commands after the one that ends the run"
     pending: dict[StepKey, bool] = {

@@ -492,6 +492,8 @@ class LiveState:
             yield from _write("inbox", (run_id, number), values, existed)
         for (run_id, step_key), existed in self._changed_steps.items():
             step = self._any_run(run_id).steps.get(step_key)
+            if step is None and not existed:
+                continue  # most steps end before they get a row
             values = None if step is None else tables.step_values(step)
             yield from _write("steps", (run_id, tables.pack_key(step_key)), values, existed)
         for (run_id, timer_key), existed in self._changed_timers.items():

@@ -103,15 +103,12 @@ def nodes_with_work(
 def _owners(machine: Machine, notices: Sequence[Any]) -> Iterator[NodeId]:
     """The owners of affected runs. For a slot migration, all voters: any may have to fetch rows."""
     for notice in notices:
-        match notice:
-            case InboxGrew(run_id) | StepsDue(run_id) | OwnerChanged(run_id):
-                run = machine.runs.get(run_id)
-                if run is not None:
-                    yield run.owner
-            case MoveWentOn():
-                yield from machine.voters
-            case _:
-                pass
+        kind = type(notice)
+        if kind is InboxGrew or kind is StepsDue or kind is OwnerChanged:
+            if run := machine.runs.get(notice.run_id):
+                yield run.owner
+        elif kind is MoveWentOn:
+            yield from machine.voters
 
 
 def _movers(machine: ManagementMachine, notices: Sequence[Any]) -> Iterator[NodeId]:

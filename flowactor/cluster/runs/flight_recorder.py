@@ -8,7 +8,7 @@ The notes need no sync: the kernel keeps them when a process dies. They cost a f
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from struct import Struct
 from typing import Final
 
@@ -124,10 +124,10 @@ class FlightRecorder:
 
     def begin(self, packed: bytes) -> int:
         """Note that user code starts. Return the entry."""
-        entry = _SCRATCH
-        if self._is_open:
-            with suppress(IndexError):  # all are in use
-                entry = self._free.pop()
+        try:
+            entry = self._free.pop() if self._is_open else _SCRATCH
+        except IndexError:  # all are in use
+            entry = _SCRATCH
         self.memory[entry : entry + _ENTRY.size] = packed
         return entry
 

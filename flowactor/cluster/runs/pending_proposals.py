@@ -63,6 +63,8 @@ class PendingProposals:
         ``RESEND_SECONDS`` is longer than an outcome takes. Pass 0 after a change of leader, when
         all of them may be lost.
         """
+        if not self._proposals:
+            return
         latest_ns = self._clock.monotonic_ns() - int(older_than_seconds * NANOSECONDS)
         for proposal in self._proposals.values():
             if proposal.at_ns <= latest_ns:

@@ -199,10 +199,11 @@ class RunActor:
         """True if the run waits for something that a notice will announce, and the state has all
         that this actor knows.
         """
-        run = self._group.machine.runs.get(self.run_id)
         code = self._code
-        known = (self._proposals, code.activating, code.continues, self._results, self._queries)
-        if run is None or run.inbox or any(known) or self.mailbox.waiting:
+        if code.activating or self._results or self._proposals or code.continues or self._queries:
+            return False
+        run = self._group.machine.runs.get(self.run_id)
+        if run is None or run.inbox or self.mailbox.waiting:
             return False
         if self.diverged or self._has_left:
             return False
@@ -246,14 +247,14 @@ class RunActor:
         match message:
             case Advanced():
                 self._follow(message)
+            case Recheck():
+                self._proposals.repeat(message.lost_after_seconds)
             case StepsDue() | OwnerChanged():
                 self._check_steps = True
             case OperationRefused():
                 self._check_refusal(message)
             case QueryRequest():
                 self._queries.append(message)
-            case Recheck(lost_after_seconds):
-                self._proposals.repeat(lost_after_seconds)
             case _:
                 assert_never(message)
 
@@ -359,7 +360,8 @@ class RunActor:
             return  # its answer wakes this actor
         if self._check_steps and self._code.activating is None:
             self._start_steps(run, tasks)
-        self._settle_failures(run)
+        if self._proposals:
+            self._settle_failures(run)
         if self._code.activating is not None:
             self._code.proceed(run)
         elif self._proposed is None and self._code.is_ready:
@@ -464,10 +466,12 @@ class RunActor:
 
     def _start_steps(self, run: RunState, tasks: Tasks) -> None:
         for step in [step for step in self._bodies if step not in run.steps]:
-            self._bodies.pop(step)[1].cancel()
+            _, scope = self._bodies.pop(step)
+            if step not in self._results:  # otherwise its body has ended
+                scope.cancel()
         # Steps that the code has cancelled in an activation that is not committed yet.
         ahead = self._proposed.commands if self._proposed is not None else ()
-        if any(isinstance(command, _ENDS) for command in ahead):
+        if ahead and any(isinstance(command, _ENDS) for command in ahead):
             return  # the code has ended, and does not know them any more
         given_up = {command.step for command in ahead if isinstance(command, CancelStep)}
         due: list[tuple[StepKey, int]] = []
