@@ -48,8 +48,8 @@ def _ends_quiescence(state: RaftState, event: RaftEvent) -> bool:
     dead, there is no reason to wake.
     """
     match event:
-        case Receive(sender=sender, message=message):
-            return _is_relevant(state, sender, message)
+        case Receive():
+            return _is_relevant(state, event.sender, event.message)
         case WritePersisted() | EntriesLoaded() | SnapshotStaged():
             return False
         case _:

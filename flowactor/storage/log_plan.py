@@ -3,8 +3,6 @@
 from collections.abc import Callable
 from typing import Final
 
-from attrs import evolve
-
 from flowactor.codec import records
 from flowactor.identity import GroupId
 from flowactor.raft import HardState, LogWrite, Snapshot
@@ -49,7 +47,7 @@ class WritePlan:
         """
         tail = self.tails.get(group)
         if tail is None:
-            tail = self.tails[group] = evolve(self._tail_of(group))
+            tail = self.tails[group] = self._tail_of(group).copy()
         if write.snapshot is not None:
             self._install(group, tail, write.snapshot)
         if write.truncate_from:

@@ -169,6 +169,10 @@ class Tail:
     data_bytes: int
     deleted: tuple[int, int] = (0, 0)
 
+    def copy(self) -> "Tail":
+        """For each write, and cheaper than ``attrs.evolve``."""
+        return Tail(self.hard_state, self.start, self.last_index, self.data_bytes, self.deleted)
+
 
 def entry_row(group: GroupId, entry: Entry) -> Row:
     key = (group, entry.index, entry.term, int(entry.kind), entry.data)

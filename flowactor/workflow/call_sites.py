@@ -10,9 +10,6 @@ _PACKAGES: Final = ("flowactor.workflow.", "flowactor.library.")
 _CALLERS: Final = frozenset({"_resume", "consume"})
 """Functions of the scheduler and the interpreter that call user code. No user frame is above them.
 """
-_IS_USER: Final[dict[CodeType, bool]] = {}
-_CACHE: Final[dict[tuple[CodeType, int], str]] = {}
-"""Bounded by the number of lines in the program."""
 
 
 def _is_user(frame: FrameType) -> bool:
@@ -21,13 +18,7 @@ def _is_user(frame: FrameType) -> bool:
 
 
 def _text(frame: FrameType, line: int) -> str:
-    code = frame.f_code
-    key = (code, line)
-    text = _CACHE.get(key)
-    if text is None:
-        text = f"{frame.f_globals.get('__name__', '?')}:{code.co_qualname}:{line}"
-        _CACHE[key] = text
-    return text
+    return f"{frame.f_globals.get('__name__', '?')}:{frame.f_code.co_qualname}:{line}"
 
 
 def here(fallback: str) -> str:
@@ -36,12 +27,9 @@ def here(fallback: str) -> str:
     """
     frame: FrameType | None = sys._getframe(1)  # noqa: SLF001  # inspect.currentframe is the same, slower
     while frame is not None:
-        code = frame.f_code
-        if code not in _IS_USER:
-            _IS_USER[code] = _is_user(frame)
-        if _IS_USER[code]:
+        if _is_user(frame):
             return _text(frame, frame.f_lineno)
-        if code.co_name in _CALLERS:
+        if frame.f_code.co_name in _CALLERS:
             break
         frame = frame.f_back
     return fallback

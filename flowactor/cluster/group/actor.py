@@ -386,10 +386,10 @@ class GroupActor(Generic[M]):
             match message:
                 case bytes():
                     batch.operations.append(message)
-                case FromPeer(sender=sender, envelope=envelope):
-                    self._sort_peer_message(batch, sender, envelope)
-                case Completion(event=event):
-                    batch.events.append(event)
+                case FromPeer():
+                    self._sort_peer_message(batch, message.sender, message.envelope)
+                case Completion():
+                    batch.events.append(message.event)
                 case Barrier(promise=promise):
                     self._reads.add_local(promise)
                 case Deferred(action=action):
@@ -419,9 +419,9 @@ class GroupActor(Generic[M]):
 
     def _sort_peer_message(self, batch: BatchInput, sender: NodeId, envelope: GroupMessage) -> None:
         match envelope:
-            case RaftMessage(message=message):
-                if self._snapshots.admits(message, self._driver.core.commit_index):
-                    batch.events.append(Receive(sender, message))
+            case RaftMessage():
+                if self._snapshots.admits(envelope.message, self._driver.core.commit_index):
+                    batch.events.append(Receive(sender, envelope.message))
             case Forward(operations=operations):
                 batch.forwarded.extend(operations)
                 batch.senders[sender] = None

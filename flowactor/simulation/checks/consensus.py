@@ -221,7 +221,8 @@ class ConsensusChecker:
         appends: list[_FromLeader] = []
         for event in events:
             match event:
-                case Receive(sender=sender, message=message):
+                case Receive():
+                    sender, message = event.sender, event.message
                     if isinstance(message, AppendReply):
                         if message.term == view.term:
                             view.rounds[sender] = max(view.rounds.get(sender, 0), message.round)
@@ -234,8 +235,8 @@ class ConsensusChecker:
                     view.commits.append(view.commit)
                     if view.role is Role.LEADER:
                         self._check_leadership(node, view, core)
-                case WritePersisted(number=number):
-                    self._persisted(node, view, number)
+                case WritePersisted():
+                    self._persisted(node, view, event.number)
                 case ChangeConfiguration(token=token) if token not in dict(effects.refused):
                     view.lost_before_change = frozenset(self._lost)
                 case ReadIndex(token=token):
@@ -509,7 +510,8 @@ class ConsensusChecker:
         durable = self.disks[node]
         state = durable.hard_state
         match message:
-            case Append(previous_index=previous, entries=entries):
+            case Append():
+                previous, entries = message.previous_index, message.entries
                 view.round = max(view.round, message.round)
                 if state.term < message.term:
                     raise CheckFailed("I10", f"node {node} sends entries in a term not yet durable")
@@ -517,7 +519,7 @@ class ConsensusChecker:
                     view.log[previous : previous + len(entries)]
                 ):
                     raise CheckFailed("I4", f"node {node} sends entries that are not in its log")
-            case AppendReply(success=True):
+            case AppendReply() if message.success:
                 if state.term < message.term:
                     raise CheckFailed("I10", f"node {node} acknowledges in a term not yet durable")
                 index = message.index

@@ -242,15 +242,16 @@ class LeadershipChecker:
         ticked, slept = False, view.quiet
         for event in events:
             match event:
-                case Receive(sender=sender, message=message):
+                case Receive():
+                    sender, message = event.sender, event.message
                     if view.has_begun:
                         view.heard_ns[sender] = view.clock.monotonic_ns()
                     self._heard(view, sender, message)
                 case Tick() if not slept:
                     ticked = True
                     self._tick(NodeId(node), view)
-                case WritePersisted(number=number):
-                    while view.writing and view.writing[0][0] <= number:
+                case WritePersisted():
+                    while view.writing and view.writing[0][0] <= event.number:
                         del view.writing[0]
                 case _:
                     pass

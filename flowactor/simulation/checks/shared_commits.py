@@ -72,16 +72,17 @@ class SharedCommitChecker:
             return
         for event in events:
             match event:
-                case Receive(sender=sender, message=AppendReply(success=True) as reply):
-                    if reply.term == shared.term:
-                        shared.acked[sender] = reply.index
+                case Receive() if isinstance(reply := event.message, AppendReply):
+                    if reply.success and reply.term == shared.term:
+                        shared.acked[event.sender] = reply.index
                 case ShareCommit(peers=peers):
                     shared.owed.update(dict.fromkeys(peers, core.commit_index))
                 case EntriesLoaded(peer=peer):
                     shared.loading.discard(peer)
                 case _:
                     pass
-        shared.loading.update(request.peer for request in effects.loads)
+        for request in effects.loads:
+            shared.loading.add(request.peer)
         for peer in effects.snapshots:  # its entries are compacted, so no append can cover them
             shared.owed.pop(peer, None)
         if shared.owed:
