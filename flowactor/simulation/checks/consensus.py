@@ -221,8 +221,7 @@ class ConsensusChecker:
         appends: list[_FromLeader] = []
         for event in events:
             match event:
-                case Receive():
-                    sender, message = event.sender, event.message
+                case Receive(sender=sender, message=message):
                     if isinstance(message, AppendReply):
                         if message.term == view.term:
                             view.rounds[sender] = max(view.rounds.get(sender, 0), message.round)
