@@ -406,6 +406,8 @@ LOG_LINE_BYTES_MAX: Final = 4096
 LOG_LINES_MAX: Final = 200
 """Log lines in one answer, which then fits a message."""
 
+WEB_CONNECTIONS_MAX: Final = 256
+"""Connections to the dashboard of a node, and to its metrics. A new one ends the oldest."""
 WEB_FORM_BYTES_MAX: Final = 1024 * 1024
 """The largest form that a page of the dashboard accepts. It may have the arguments of a signal."""
 

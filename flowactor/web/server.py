@@ -4,18 +4,17 @@ import logging
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 from hypercorn import Config
-from hypercorn.trio import serve
 from starlette.types import ASGIApp
 
 from flowactor.errors import ConfigurationError
+from flowactor.observability import ignore
 from flowactor.transport.network import format_address, parse_address
 from flowactor.transport.tls import Tls
-from flowactor.web.tls_server import serve_tls
+from flowactor.web.connections import Connections
 
 __all__ = ["bind", "serving"]
 
@@ -29,21 +28,21 @@ async def serving(
 ) -> AsyncIterator[str]:
     """Serve an application during the block, in this event loop. The value is its address."""
     host, port = listener.getsockname()[:2]
-    site: Any = build()  # both libraries have a type of their own for it
     config = Config()
-    config.errorlog = _quiet_logger()
-    config.graceful_timeout = _GRACE_SECONDS
+    config.errorlog = logging.getLogger("flowactor.web.server")
     config.include_server_header = False
-    stop = trio.Event()
+    connections = Connections(build(), config, tls)
+    accepting = trio.SocketListener(trio.socket.from_stdlib_socket(listener))
     async with trio.open_nursery() as nursery:
-        if tls is None:
-            config.bind = [f"fd://{listener.detach()}"]
-            await nursery.start(partial(serve, site, config, shutdown_trigger=stop.wait))
-        else:
-            nursery.start_soon(serve_tls, site, config, listener, tls)
-        yield format_address(host, port)
-        stop.set()
         if tls is not None:
+            nursery.start_soon(tls.keep_fresh, ignore)  # the node reports changes of these files
+        nursery.start_soon(trio.serve_listeners, connections.serve, [accepting])
+        try:
+            yield format_address(host, port)
+            with trio.move_on_after(_GRACE_SECONDS):
+                await connections.finish()
+        finally:
+            connections.close()
             nursery.cancel_scope.cancel()
 
 
@@ -61,10 +60,3 @@ def bind(address: str, what: str) -> socket.socket:
         raise ConfigurationError(
             f"{what} cannot listen on {address}: {error.strerror or error}"
         ) from error
-
-
-def _quiet_logger() -> logging.Logger:
-    """Hypercorn's own messages, without the one that it serves."""
-    logger = logging.getLogger("flowactor.web.server")
-    logger.setLevel(logging.WARNING)
-    return logger

@@ -2,12 +2,17 @@
 
 import asyncio
 import re
+from contextlib import AsyncExitStack
 
+import attrs
 import httpx
 import pytest
+import trio
 from fastapi import FastAPI
+from starlette.responses import PlainTextResponse
 
 import flowactor as fa
+from flowactor.web.server import bind, serving
 
 
 @fa.workflow(version=1)
@@ -63,3 +68,56 @@ def test_a_service_mounts_the_dashboard(tmp_path):
                 assert "Done: 0 of 0" in (await http.post("/flows/apply", data=form)).text
 
     asyncio.run(visit())
+
+
+async def connect(address):
+    return await trio.open_tcp_stream("127.0.0.1", int(address.rpartition(":")[2]))
+
+
+MALFORMED = [
+    b"GET / HTTP/1.1\r\nhost: a\r\nupgrade: h2c\r\nhttp2-settings: \xff\r\n\r\n",
+    b"GET / HTTP/1.1\r\nhost: a\r\nupgrade: websocket\r\nconnection: upgrade, \xff\r\n\r\n",
+]
+
+
+async def test_a_malformed_request_ends_only_its_connection(tmp_path):
+    """Hypercorn raises on these. The address of the metrics needs no certificate."""
+    both = attrs.evolve(config(tmp_path, "127.0.0.1:0"), metrics="127.0.0.1:0")
+    async with fa.Node(fa.App([Greet]), both) as node, httpx.AsyncClient(trust_env=False) as http:
+        for address in (node.metrics_address, node.web_address):
+            for request in MALFORMED:
+                async with await connect(address) as stream:
+                    await stream.send_all(request)
+                    await stream.receive_some()
+            assert (await http.get(f"http://{address}/health")).status_code == 200
+
+
+async def test_a_visitor_who_does_not_read_cannot_keep_the_server():
+    """Hypercorn shields its writes from cancellation."""
+    page = PlainTextResponse(bytes(20_000_000))
+    async with serving(lambda: page, bind("127.0.0.1:0", "a page")) as address:
+        stream = await connect(address)
+        await stream.send_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+        await stream.receive_some(1)
+    async with stream:
+        assert sum([len(part) async for part in stream]) < len(page.body)
+
+
+async def test_too_many_connections_end_the_oldest(monkeypatch):
+    """They would use up the file descriptors of the node. A probe still gets in."""
+    monkeypatch.setattr("flowactor.web.connections.WEB_CONNECTIONS_MAX", 2)
+
+    async def page(scope, receive, send):
+        await send({"type": "http.response.start", "status": 200})
+        await trio.sleep_forever()
+
+    async with (
+        serving(lambda: page, bind("127.0.0.1:0", "a page")) as address,
+        AsyncExitStack() as closing,
+    ):
+        streams = []
+        for _ in range(3):
+            streams.append(await closing.enter_async_context(await connect(address)))
+            await streams[-1].send_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+            assert b" 200 " in await streams[-1].receive_some()
+        assert await streams[0].receive_some() == b""

@@ -1,0 +1,115 @@
+"""The connections of a web server. Hypercorn only speaks HTTP on each.
+
+Its own server ends at the first exception of any connection, which a malformed header can cause,
+and has no limit of connections. Its TLS neither tells an application who connected, nor reloads or
+revokes certificates: so the handshake is that of nodes and clients.
+"""
+
+import logging
+import ssl
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+from hypercorn import Config
+from hypercorn.app_wrappers import ASGIWrapper
+from hypercorn.trio.tcp_server import TCPServer
+from hypercorn.trio.worker_context import WorkerContext
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from flowactor.errors import FlowactorError
+from flowactor.limits import LOOK_SECONDS, WEB_CONNECTIONS_MAX
+from flowactor.transport.tls import Tls, TlsStream
+from flowactor.web.visitors import CERTIFIED
+
+__all__ = ["Connections"]
+
+_log: Final = logging.getLogger("flowactor.web")
+
+_HANDSHAKE_SECONDS: Final = 10.0
+_SEND_SECONDS: Final = 10.0
+"""A browser that takes no part of an answer for so long loses its connection."""
+_SEND_BYTES: Final = 64 * 1024
+
+
+class Connections:
+    """Serves an application on each connection that it is given."""
+
+    def __init__(self, site: ASGIApp, config: Config, tls: Tls | None) -> None:
+        self._site: Final = site
+        self._config: Final = config
+        self._tls: Final = tls
+        self._context: Final = WorkerContext(None)
+        self._open: Final[dict[trio.SocketStream, trio.CancelScope]] = {}
+
+    async def serve(self, plain: trio.SocketStream) -> None:
+        """Serve one connection. Nothing that happens on it raises, as that would end the node."""
+        try:
+            stream: trio.abc.Stream = plain
+            if self._tls is not None:
+                with trio.fail_after(_HANDSHAKE_SECONDS):
+                    stream = await self._tls.accept(plain, plain.socket.getpeername()[0])
+            await self._speak(plain, stream)
+        except (FlowactorError, OSError, trio.TooSlowError) as error:
+            _log.debug("a connection was refused: %s", error)
+        except Exception:  # noqa: BLE001  # errors of pages are logged before they get here
+            _log.debug("a connection failed", exc_info=True)
+
+    async def _speak(self, plain: trio.SocketStream, stream: trio.abc.Stream) -> None:
+        app: Any = _certified(self._site, stream) if isinstance(stream, TlsStream) else self._site
+        connection: Any = _Connection(stream, plain.socket)
+        if len(self._open) >= WEB_CONNECTIONS_MAX:
+            self._end(next(iter(self._open)))
+        try:
+            with trio.CancelScope() as self._open[plain]:
+                await TCPServer(ASGIWrapper(app), self._config, self._context, {}, connection).run()
+        finally:
+            self._open.pop(plain, None)
+
+    async def finish(self) -> None:
+        """Let each connection end after its present request, and wait for that."""
+        await self._context.terminated.set()
+        while self._open:  # noqa: ASYNC110  # once, for a moment
+            await trio.sleep(LOOK_SECONDS)
+
+    def close(self) -> None:
+        """End all connections now."""
+        for plain in list(self._open):
+            self._end(plain)
+
+    def _end(self, plain: trio.SocketStream) -> None:
+        self._open.pop(plain).cancel()
+        plain.socket.close()  # Hypercorn shields its writes
+
+
+def _certified(site: ASGIApp, stream: TlsStream) -> ASGIApp:
+    async def app(scope: Scope, receive: Receive, send: Send) -> None:
+        known = {"scheme": "https", CERTIFIED: stream.certificate.account}
+        await site({**scope, **known}, receive, send)
+
+    return app
+
+
+class _Connection:
+    """What Hypercorn takes for a connection without TLS."""
+
+    def __init__(self, stream: trio.abc.Stream, below: trio.socket.SocketType) -> None:
+        self.socket: Final = below
+        self.aclose: Final = stream.aclose
+        self._stream: Final = stream
+
+    async def receive_some(self, max_bytes: int) -> bytes:
+        try:
+            return bytes(await self._stream.receive_some(max_bytes))
+        except trio.BrokenResourceError:  # such as after a revocation: let the browser know at once
+            await self.aclose()
+            raise
+
+    async def send_all(self, data: bytes) -> None:
+        with trio.move_on_after(_SEND_SECONDS) as patience, suppress(ssl.SSLError):
+            for start in range(0, len(data), _SEND_BYTES):
+                await self._stream.send_all(data[start : start + _SEND_BYTES])
+                patience.deadline = trio.current_time() + _SEND_SECONDS
+            return
+        await self.aclose()
+        raise trio.BrokenResourceError("the browser does not take the answer")
