@@ -1,8 +1,11 @@
 """Hands items to a function that may block, in a thread, so that the sender never waits."""
 
 import threading
+import traceback
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Final, Generic, TypeVar
 
 from flowactor.limits import LOGGED_EVENTS_MAX, LOGGING_IDLE_SECONDS, OUTPUT_FLUSH_SECONDS
@@ -17,9 +20,9 @@ class BackgroundQueue(Generic[T]):
 
     Args:
         name: of the thread.
-        handle: may block, but must not raise.
+        handle: may block. What it raises is printed.
         on_lost: called in the thread with the number of items that found the queue full, before
-            the first item that found room again.
+            the first item that found room again, or after the last one.
     """
 
     def __init__(
@@ -28,7 +31,7 @@ class BackgroundQueue(Generic[T]):
         self._name: Final = name
         self._handle: Final = handle
         self._on_lost: Final = on_lost
-        self._waiting: Final[deque[tuple[int, T]]] = deque()
+        self._waiting: Final[deque[Callable[[], None]]] = deque()
         self._changed: Final = threading.Condition()
         self._thread: threading.Thread | None = None
         self._lost = 0
@@ -40,12 +43,19 @@ class BackgroundQueue(Generic[T]):
             if len(self._waiting) >= LOGGED_EVENTS_MAX:
                 self._lost += 1
                 return
-            self._waiting.append((self._lost, item))
-            self._lost = 0
+            self._queue_loss()
+            self._waiting.append(partial(self._handle, item))
             self._changed.notify()
             if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name=self._name, daemon=True)
-                self._thread.start()
+                thread = threading.Thread(target=self._run, name=self._name, daemon=True)
+                with suppress(RuntimeError):  # no more threads: the next item tries again
+                    thread.start()
+                    self._thread = thread
+
+    def _queue_loss(self) -> None:
+        if self._lost:
+            self._waiting.append(partial(self._on_lost, self._lost))
+            self._lost = 0
 
     def close(self) -> None:
         """Wait until all items are handled, but no longer than ``OUTPUT_FLUSH_SECONDS``."""
@@ -59,12 +69,16 @@ class BackgroundQueue(Generic[T]):
     def _run(self) -> None:
         while True:
             with self._changed:
+                if not self._waiting:
+                    self._queue_loss()
                 if not self._waiting and not self._closed:
                     self._changed.wait(LOGGING_IDLE_SECONDS)
                 if not self._waiting:
                     self._thread = None
                     return
-                lost, item = self._waiting.popleft()
-            if lost:
-                self._on_lost(lost)
-            self._handle(item)
+                call = self._waiting.popleft()
+            try:
+                call()
+            except BaseException:  # noqa: BLE001  # not logged: logging may be what fails
+                with suppress(OSError, ValueError):
+                    traceback.print_exc()
