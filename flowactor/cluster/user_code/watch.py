@@ -283,7 +283,7 @@ class CodeWatch:
         the code of another run.
         """
         self._displace(thread)
-        if thread.turn != stay.turn:
+        if thread.work is None or thread.turn != stay.turn:  # ``begin`` sets them the other way
             return False
         thread.given_up = task
         return True

@@ -1,0 +1,35 @@
+"""Moments between the watch and a thread that are too short to meet with real threads."""
+
+import threading
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+
+from flowactor.cluster.user_code import watch
+from flowactor.limits import NANOSECONDS
+from flowactor.observability import ignore
+
+
+@pytest.mark.parametrize("ends", [False, True])
+def test_a_thread_between_two_runs_is_not_interrupted(monkeypatch, ends):
+    """It may have taken the next run already, whose code would get the exception."""
+    interrupted, thread = [], watch.Watched()
+    monkeypatch.setattr(watch, "_interrupt", interrupted.append)
+    thread.thread = threading.current_thread()
+    task = SimpleNamespace(run_id="r", progress=0, is_closed=True)
+    task.answers_request = task.give_up = lambda *_: False
+    thread.begin(task, None)
+
+    def displace(_):
+        if ends:
+            thread.end()
+        return True
+
+    clock = SimpleNamespace(monotonic_ns=count(0, NANOSECONDS).__next__)
+    monkeypatch.setattr(watch, "_BLOCKED_NS", NANOSECONDS)
+    watching = watch.CodeWatch(clock, watch.CodeLimits(), ignore, displace)
+    watching.add(thread)
+    watching._look()
+    watching._look()
+    assert interrupted == ([] if ends else [thread.thread])
