@@ -118,7 +118,9 @@ class ConnectionAcceptor:
         """Answer with the rights that the token has now."""
         account = self._token_of(theirs)
         if account is None:
-            return rejection_of(Refused("this node does not know the token any more"))
+            reason = "this node does not know the token any more"
+            self._observer(AccountRefused(EVERYTHING.name, "", remote, "use token", "", reason))
+            return rejection_of(Refused(reason))
         return await Access(account, serve, self._observer, remote).request(request)
 
     def _token_of(self, theirs: Hello) -> Account | None:

@@ -41,7 +41,15 @@ from flowactor.machine.slots import ALL_SLOTS, Slots, SlotState
 from flowactor.machine.state import Parking, RunState
 from flowactor.machine.timers import DueKind, DueQueue, earliest
 
-__all__ = ["IDLE", "NEVER_ENDS", "NOT_STARTED", "SKIPPED", "ActorState", "KeyedActors"]
+__all__ = [
+    "IDLE",
+    "NEVER_ENDS",
+    "NOT_STARTED",
+    "NO_ACTOR_TYPE",
+    "SKIPPED",
+    "ActorState",
+    "KeyedActors",
+]
 
 IDLE: Final = "idle"
 """The ``reason`` of an idle actor."""
@@ -49,6 +57,8 @@ NOT_STARTED: Final = (
     "{0} is an actor type, and is not started: send an update to get_actor({0}, key), or to the id"
     " {0}/KEY"
 )
+NO_ACTOR_TYPE: Final = ", and no node has registered an actor type {!r}"
+"""Ends the message of ``NotFound`` if any workflow may take the id. Rights to types rely on it."""
 NEVER_ENDS: Final = (
     "{!r} is a keyed actor, which never ends: query it, skip its message, or delete its state"
 )
@@ -149,7 +159,7 @@ class KeyedActors:
         name, key = actor_of(workflow_id)
         if not key or self._live.level < KEYED_ACTORS or self.is_actor_id(workflow_id):
             return ""
-        return f", and no node has registered an actor type {name!r}"
+        return NO_ACTOR_TYPE.format(name)
 
     def create(self, workflow_id: str, salt: str) -> RunState:
         """Open the run of a new actor. ``salt`` makes its run id harder to guess."""

@@ -9,7 +9,7 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.api.access import Access
-from flowactor.cluster.protocol.requests import Body, Request
+from flowactor.cluster.protocol.requests import Body, DescribeRun, Request
 from flowactor.identity import slot_of
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.observability import ignore
@@ -93,6 +93,23 @@ async def test_the_first_message_to_an_actor_needs_its_type(tmp_path, autojump_c
         shop = access(group.node(1), account=Account("shop", Role.OPERATOR, ("Cart",)))
         cart = fa.Client(shop).get_actor(Cart, "a")
         assert [await cart.update(Cart.fill, count) for count in (1, 2)] == [1, 2]
+
+
+async def test_an_id_that_only_looks_like_an_actor_gives_no_right(tmp_path, autojump_clock):
+    """A run of another type takes the id between the check and the request."""
+    async with cluster(tmp_path, APP, 1) as group:
+        admin = group.client(1)
+        await admin.start(Order, id="first")
+
+        async def serve(request):
+            answer = await admin._sender._channel.request(request)
+            if isinstance(request.body, DescribeRun):
+                await admin.start(Payroll, id="Order/7")
+            return answer
+
+        with pytest.raises(fa.NotFound):
+            await fa.Client(Access(CLERK, serve, ignore)).get_handle("Order/7").terminate()
+        assert (await admin.get_handle("Order/7").describe()).status.is_open
 
 
 async def test_hanging_up_does_not_hide_a_change(tmp_path, autojump_clock):

@@ -25,6 +25,7 @@ from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.errors import Forbidden, NotFound
 from flowactor.identity import SessionId, actor_of
+from flowactor.machine.keyed_actors import NO_ACTOR_TYPE
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import StartRun
@@ -79,12 +80,11 @@ class TypeRights:
     async def _about_a_run(self, request: Request, body: Any) -> Answer:
         found = await self._describe(request, body.workflow_id, body.run_id)
         is_new = isinstance(found, Rejected) and found.code == NotFound.__name__
-        actor_type, key = actor_of(body.workflow_id)
         if start := getattr(body, "start", None):
             self._check(request, start.workflow_type)
             if is_new:
                 return await self._serve(request)  # refused if another type takes the id first
-        elif is_new and key and not body.run_id:
+        elif is_new and not body.run_id and (actor_type := _actor_type(body.workflow_id, found)):
             self._check(request, actor_type)
             return await self._serve(request)  # the first message creates a keyed actor
         if not isinstance(found, RunView):
@@ -113,3 +113,10 @@ class TypeRights:
         return await self._serve(
             Request(0, request.timeout_ms, SessionId(""), 0, 0, find, group=request.group)
         )
+
+
+def _actor_type(workflow_id: str, missing: Answer) -> str:
+    """The type of actors for which an unused id is kept, or "" if a run of any type may take it."""
+    name, key = actor_of(workflow_id)
+    assert isinstance(missing, Rejected)
+    return name if key and not missing.message.endswith(NO_ACTOR_TYPE.format(name)) else ""
