@@ -408,6 +408,10 @@ LOG_LINES_MAX: Final = 200
 
 WEB_CONNECTIONS_MAX: Final = 256
 """Connections to the dashboard of a node, and to its metrics. A new one ends the oldest."""
+WEB_LOGIN_SECONDS: Final = 12 * 3600
+"""How long a login to the dashboard lasts."""
+WEB_LOGINS_MAX: Final = 64
+"""Logins with one token on one node. A new one ends the oldest."""
 WEB_FORM_BYTES_MAX: Final = 1024 * 1024
 """The largest form that a page of the dashboard accepts. It may have the arguments of a signal."""
 

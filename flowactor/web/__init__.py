@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING
 
 from flowactor.bridge import Home, in_own_thread
 from flowactor.client import Client
+from flowactor.client.system import SystemEntropy
 from flowactor.cluster.protocol.validation import Serve
+from flowactor.cluster.system_clock import SystemClock
 from flowactor.errors import ConfigurationError
 from flowactor.node_config import NodeConfig
 from flowactor.observability import Observer
@@ -55,6 +57,7 @@ def bind_dashboard(
     if config.web is None:
         return lambda *_: nullcontext()
     from flowactor.metrics.routes import routes
+    from flowactor.web.logins import Logins
     from flowactor.web.server import bind, serving
     from flowactor.web.site import build_site
     from flowactor.web.visitors import NodeVisitors
@@ -63,13 +66,14 @@ def bind_dashboard(
     # The thread of the dashboard shares no objects with that of the node.
     tls = None if config.tls is None else open_tls(config.tls, accepts_plain=config.tls_optional)
     tokens = None if config.tokens is None else TokenFile(config.tokens)
+    logins = None if tokens is None else Logins(tokens, SystemClock(), SystemEntropy())
 
     def serve_pages(
         node: "MeasuredNode", serve: Serve, home: Home | None
     ) -> AbstractAsyncContextManager[str]:
         if home is None:
             raise ConfigurationError("a node in virtual time cannot serve a dashboard: unset web")
-        build = partial(build_site, NodeVisitors(serve, home, observe, tokens), routes(node))
+        build = partial(build_site, NodeVisitors(serve, home, observe, logins), routes(node))
         return in_own_thread(partial(serving, build, listener, tls), "flowactor web")
 
     return serve_pages

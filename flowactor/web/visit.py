@@ -22,7 +22,7 @@ from flowactor.security import Account, Role
 from flowactor.web import texts
 from flowactor.web.assets import Assets
 from flowactor.web.guard import FORM_FIELD
-from flowactor.web.visitors import ANYBODY, LOGIN_COOKIE, Visitors, remote_of
+from flowactor.web.visitors import ANYBODY, Visitors, remote_of
 
 __all__ = ["MenuItem", "Site", "Visit", "read_form"]
 
@@ -105,7 +105,8 @@ class Visit:
     @property
     def has_token(self) -> bool:
         """Whether the browser has logged in."""
-        return self.site.visitors.tokens is not None and LOGIN_COOKIE in self.request.cookies
+        logins = self.site.visitors.logins
+        return logins is not None and logins.cookie in self.request.cookies
 
     async def require(self, needs: Role, what: str) -> None:
         """Raise ``Forbidden``, and report that, unless the visitor has this role."""

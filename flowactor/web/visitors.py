@@ -15,12 +15,12 @@ from flowactor.client import Client
 from flowactor.cluster.api.access import Access
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.observability.events import AccountActed, AccountRefused, Observer
-from flowactor.security import Account, Role, TokenFile
+from flowactor.security import Account, Role
+from flowactor.web.logins import Logins
 
 __all__ = [
     "ANYBODY",
     "CERTIFIED",
-    "LOGIN_COOKIE",
     "NodeVisitors",
     "TrustedVisitors",
     "Visitors",
@@ -31,8 +31,6 @@ ANYBODY: Final = Account("anonymous", Role.ADMIN)
 """The visitor of a dashboard without a login."""
 CERTIFIED: Final = "flowactor.account"
 """The key in the ASGI scope under which a node's server puts the account of a certificate."""
-LOGIN_COOKIE: Final = "flowactor_token"
-"""The token of the visitor: so every node knows who it is, and only while the token is valid."""
 
 _CLIENTS_MAX: Final = 256
 
@@ -46,8 +44,8 @@ class Visitors(Protocol):
     """Decides who may come in, and as whom."""
 
     @property
-    def tokens(self) -> TokenFile | None:
-        """Those with which visitors can log in."""
+    def logins(self) -> Logins | None:
+        """None if there are no tokens to log in with."""
 
     def account_of(self, request: Request, /) -> Account | None:
         """Who asks, or None for somebody who must log in."""
@@ -69,7 +67,7 @@ class TrustedVisitors:
     """Lets everybody in, with the rights of one client: for a service with a login of its own."""
 
     client: Client
-    tokens: None = None
+    logins: None = None
 
     def account_of(self, _: Request, /) -> Account:
         return ANYBODY
@@ -91,10 +89,8 @@ class NodeVisitors:
         serve, observe: answer requests and take events, in the event loop ``home`` of the node.
     """
 
-    def __init__(
-        self, serve: Serve, home: Home, observe: Observer, tokens: TokenFile | None
-    ) -> None:
-        self.tokens = tokens
+    def __init__(self, serve: Serve, home: Home, observe: Observer, logins: Logins | None) -> None:
+        self.logins = logins
         self._serve: Final = serve
         self._home: Final = home
         self._observe: Final = observe
@@ -102,13 +98,13 @@ class NodeVisitors:
 
     def account_of(self, request: Request, /) -> Account | None:
         certified: Account | None = request.scope.get(CERTIFIED)
-        if self.tokens is None:
+        if self.logins is None:
             return certified or ANYBODY
-        token = request.cookies.get(LOGIN_COOKIE)
-        return self.tokens.find(token) if token else certified
+        has_login = self.logins.cookie in request.cookies
+        return self.logins.account_of(request) if has_login else certified
 
     def must_be_local(self, request: Request, /) -> bool:
-        return self.tokens is None and CERTIFIED not in request.scope
+        return self.logins is None and CERTIFIED not in request.scope
 
     def client_of(self, account: Account, remote: str, /) -> Client:
         return self._clients(account, remote)

@@ -223,6 +223,10 @@ def test_a_reader_of_one_type_logs_in(nodes, client, tab):
 @pytest.mark.long
 def test_a_node_dies_and_its_run_is_resumed(nodes, client, tab, tmp_path):
     """Its own page says so; those of the others show the node, and both owners of the run."""
+    for node in (1, 3):  # these logins leave the one to node 2 alone
+        tab.open(address(nodes, "/", node=node))
+        log_in(tab, "acts")
+        tab.see("operator", ".who")
     flag = tmp_path / "flag"
     run = client.start(Fickle.run, str(flag))
     reach(run, "timer_armed")

@@ -156,6 +156,26 @@ def test_a_token_counts_until_it_is_taken_back(site):
     assert audited(site, AccountActed, "ada", "log in")
 
 
+@pytest.mark.parametrize("end", ["log out", "time", "others"])
+def test_a_copied_cookie_ends_with_its_login(site, monkeypatch, end):
+    """It never has the token, which clients could use, too."""
+    (site.folder / "tokens").write_text(Tokens.line_of("word", Account("ada", Role.ADMIN)))
+    monkeypatch.setattr("flowactor.web.logins.WEB_LOGINS_MAX", 1)
+    if end == "time":
+        monkeypatch.setattr("flowactor.web.logins.WEB_LOGIN_SECONDS", 0)
+    with visit(site, "reader") as visitor, visit(site, "reader") as copy:
+        visitor.send_form("/login", token="word")
+        assert "word" not in str(visitor.cookies)
+        copy.cookies.update(visitor.cookies)
+        assert ("ada · admin" in copy.get("/").text) == (end != "time")
+        if end == "log out":
+            visitor.send_form("/login", "/logout")
+        elif end == "others":
+            visitor.cookies.clear()
+            visitor.send_form("/login", token="word")
+        assert copy.get("/").headers["location"].startswith("/login")
+
+
 def test_plain_visitors_log_in_while_a_cluster_changes_to_tls(site, tmp_path):
     """One port serves both kinds."""
     config = attrs.evolve(site.config, data=tmp_path, tls_optional=True)

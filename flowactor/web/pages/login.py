@@ -6,25 +6,26 @@ from starlette.responses import RedirectResponse, Response
 
 from flowactor.observability.events import AccountActed
 from flowactor.web.cookies import set_cookie
+from flowactor.web.logins import LOGIN_COOKIES
 from flowactor.web.visit import Visit
-from flowactor.web.visitors import LOGIN_COOKIE, remote_of
+from flowactor.web.visitors import remote_of
 
 __all__ = ["log_in", "log_out", "show"]
 
 
 async def show(visit: Visit) -> Response:
     """The form for the token."""
-    if visit.site.visitors.tokens is None:
+    if visit.site.visitors.logins is None:
         return visit.redirect("/")
     return visit.page("login.html", wrong=False, next=visit.asked("next"))
 
 
 async def log_in(visit: Visit) -> Response:
     """Check the token, and go to the page that was asked for."""
-    tokens, token = visit.site.visitors.tokens, visit.form.get("token", "").strip()
+    logins, token = visit.site.visitors.logins, visit.form.get("token", "").strip()
     target = visit.form.get("next", "")
-    account = None if tokens is None else tokens.find(token)
-    if account is None:
+    account = None if logins is None else logins.tokens.find(token)
+    if logins is None or account is None:
         await visit.report_refusal("log in", "no account has this token")
         return visit.page("login.html", HTTPStatus.FORBIDDEN, wrong=True, next=target)
     remote = remote_of(visit.request)
@@ -36,12 +37,17 @@ async def log_in(visit: Visit) -> Response:
     response = RedirectResponse(
         visit.url("/").removesuffix("/") + (target if is_own else "/"), HTTPStatus.SEE_OTHER
     )
-    set_cookie(visit, response, LOGIN_COOKIE, token)
+    logins.end(visit.request)
+    set_cookie(visit, response, logins.cookie, logins.begin(token))
     return response
 
 
 async def log_out(visit: Visit) -> Response:
-    """Forget the token."""
+    """End the login. The browser also forgets those to other nodes with this host name."""
     response = visit.redirect("/")
-    set_cookie(visit, response, LOGIN_COOKIE, "")
+    if logins := visit.site.visitors.logins:
+        logins.end(visit.request)
+    for name in visit.request.cookies:
+        if name.startswith(LOGIN_COOKIES) and name.isascii() and name.isidentifier():
+            set_cookie(visit, response, name, "")
     return response
