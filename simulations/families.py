@@ -15,7 +15,7 @@ from flowactor.simulation.orders import Abort, Drain, Shift, Split
 from flowactor.simulation.scenario import Act, Cancel, Depth, Scenario, Start
 from flowactor.simulation.world import World
 
-__all__ = ["FAMILIES", "check_families", "each_family", "with_families"]
+__all__ = ["FAMILIES", "check_families", "each_family", "moves_near", "with_families"]
 
 NOTES: Final = 12
 WRITERS: Final = 3
@@ -190,10 +190,12 @@ def with_families(scenario: Scenario, depth: Depth) -> Scenario:
         return scenario
     if depth is Depth.CORE:
         return evolve(scenario, direct_messages=chance.choice((0, 1, 2)))
-    return evolve(scenario, changes=(*scenario.changes, *_moves(chance, acts, scenario.seconds)))
+    return evolve(
+        scenario, changes=(*scenario.changes, *moves_near(chance, acts, scenario.seconds))
+    )
 
 
-def _moves(chance: Random, acts: list[Act], seconds: float) -> list[Change]:
+def moves_near(chance: Random, acts: list[Act], seconds: float) -> list[Change]:
     changes: list[Change] = [Split(0, min(0.5, seconds))]
     for _ in range(chance.randint(0, 4)):
         at = round(min(chance.choice(acts).at + chance.uniform(0, 3), seconds - 0.1), 3)

@@ -49,6 +49,7 @@ from flowactor.simulation.scenario import Act, Depth, Scenario
 from flowactor.simulation.strike import Strike
 from simulations.calls import draw_calls
 from simulations.families import with_families
+from simulations.filings import with_filings
 from simulations.workflows import app
 from simulations.workloads import INVARIANTS, WORKLOADS, registers, workload
 
@@ -59,6 +60,8 @@ CALLS_SHARE = 0.35
 """Share of runs that also have workloads of ``simulations.calls``."""
 FAMILIES_SHARE = 0.35
 """Share of runs that also have workloads of ``simulations.families``."""
+FILINGS_SHARE = 0.2
+"""Share of runs that also have the workload of ``simulations.filings``."""
 IDLE_SHARE = 0.2
 """Share of runs in which all work is done early, so that faults hit quiet groups."""
 IDLE_RUN_SECONDS = 20.0
@@ -110,6 +113,8 @@ def draw_at(depth: Depth) -> Callable[[int], Scenario]:
 
 def _draw_at(depth: Depth, seed: int) -> Scenario:
     scenario = draw_reshaping(seed) if depth is Depth.CORE else draw_changing(seed)
+    if Random(f"has filings {seed}").random() < FILINGS_SHARE:
+        scenario = with_filings(scenario, depth)
     has_families = Random(f"has families {seed}").random() < FAMILIES_SHARE
     return with_families(scenario, depth) if has_families else scenario
 

@@ -8,7 +8,7 @@ from attrs import field, frozen
 
 import flowactor as fa
 from flowactor.simulation.world import current_world
-from simulations import calls
+from simulations import calls, filings
 from simulations.families import FAMILIES
 
 __all__ = [
@@ -545,6 +545,7 @@ app: Final = fa.App(
         Computation,
         Fibonacci,
         *FAMILIES,
+        *filings.WORKFLOWS,
         GivesUp,
         Month,
         Order,

@@ -3,7 +3,7 @@
 import functools
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -12,7 +12,8 @@ import click
 from flowactor.cli.options import client_command, run_option
 from flowactor.cli.output import Output
 from flowactor.client import Client, WorkflowHandle
-from flowactor.errors import ConfigurationError
+from flowactor.client.exports import ExportedHistory
+from flowactor.errors import ConfigurationError, NotFound, Refused
 from flowactor.identity import RunId
 from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.machine.replies import RunStatus
@@ -95,27 +96,31 @@ async def export(
     else:
         runs = [client.get_handle(workflow_id, run_id) for workflow_id in workflow_ids]
     if folder is not None:
-        files = await write_each(runs, folder)
+        files = await write_each(runs, folder, everything)
+        count = len(files)
     elif file is not None:
         with written(file) as stream:
-            await write_all(runs, stream)
+            count = await write_all(runs, stream, everything)
         files = [file]
     else:
-        await write_all(runs, sys.stdout.buffer)
+        await write_all(runs, sys.stdout.buffer, everything)
         return
     if output.as_json:
-        output.document({"histories": len(runs), "files": [str(path) for path in files]})
+        output.document({"histories": count, "files": [str(path) for path in files]})
     else:
-        noun = "history" if len(runs) == 1 else "histories"
-        output.text(f"{len(runs)} {noun} in {file or folder}")
+        noun = "history" if count == 1 else "histories"
+        output.text(f"{count} {noun} in {file or folder}")
 
 
 async def all_runs(
     client: Client, status: RunStatus | None, workflow_type: str | None
 ) -> list[WorkflowHandle[Any]]:
-    """All runs, newest first, without duplicates. If a run changes its status during the listing,
-    another one may be missing.
+    """All runs, newest first, without duplicates. Older nodes list by offsets: if a run changes
+    its status meanwhile, another one may be missing.
     """
+    with suppress(Refused):
+        selection = client.select(status=status, type=workflow_type)
+        return [client.get_handle(run.workflow_id, run.run_id) async for run in selection]
     found: dict[RunId, str] = {}
     offset = 0
     while True:
@@ -128,21 +133,37 @@ async def all_runs(
             return [client.get_handle(name, run_id) for run_id, name in found.items()]
 
 
-async def write_all(runs: Sequence[WorkflowHandle[Any]], stream: BinaryIO) -> None:
-    """Write all histories to one stream."""
+async def _history(run: WorkflowHandle[Any], may_lack: bool) -> ExportedHistory | None:
+    """With ``may_lack``, None for a run that was deleted since it was listed."""
+    try:
+        return await run.export()
+    except NotFound:
+        if may_lack:
+            return None
+        raise
+
+
+async def write_all(runs: Sequence[WorkflowHandle[Any]], stream: BinaryIO, may_lack: bool) -> int:
+    """Write all histories to one stream. Returns their number."""
+    count = 0
     for run in runs:
-        stream.writelines((await run.export()).lines())
+        if history := await _history(run, may_lack):
+            stream.writelines(history.lines())
+            count += 1
     stream.flush()
+    return count
 
 
-async def write_each(runs: Sequence[WorkflowHandle[Any]], folder: Path) -> list[Path]:
+async def write_each(
+    runs: Sequence[WorkflowHandle[Any]], folder: Path, may_lack: bool
+) -> list[Path]:
     """Write each history to its own file. Returns the files."""
     files = []
     for run in runs:
-        history = await run.export()
-        files.append(folder / history.file_name)
-        with written(files[-1]) as stream:
-            stream.writelines(history.lines())
+        if history := await _history(run, may_lack):
+            files.append(folder / history.file_name)
+            with written(files[-1]) as stream:
+                stream.writelines(history.lines())
     return files
 
 

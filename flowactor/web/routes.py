@@ -7,7 +7,7 @@ from attrs import frozen
 from starlette.responses import Response
 
 from flowactor.security import Role
-from flowactor.web.pages import apply, cluster, login, run, run_list
+from flowactor.web.pages import apply, cluster, login, run, run_list, versions
 from flowactor.web.visit import Visit
 
 __all__ = ["PAGES", "Page"]
@@ -43,5 +43,6 @@ PAGES: Final = (
     Page("/login", login.show, needs=None),
     Page("/login", login.log_in, "POST", None),
     Page("/logout", login.log_out, "POST", None),
+    Page("/versions", versions.show, title="Versions"),
     Page("/cluster", cluster.show, title="Cluster"),
 )

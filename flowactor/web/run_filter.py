@@ -4,12 +4,13 @@ of the list and of the actions on it.
 
 from collections.abc import Collection, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from typing import Any, Final
 
 import attrs
 from attrs import evolve, frozen
 
 from flowactor.client import Selection
+from flowactor.client.search_terms import parse_terms
 from flowactor.cluster.protocol.requests import SelectedRuns
 from flowactor.errors import InvalidInput
 from flowactor.machine.replies import RunStatus
@@ -35,7 +36,7 @@ class RunFilter:
 
     Attributes:
         status: one of ``STATUSES``.
-        q: the beginning of an id.
+        q: the beginning of an id, or the terms of a search. The other fields take precedence.
         since: one of ``PERIODS``.
     """
 
@@ -54,6 +55,8 @@ class RunFilter:
         given = cls(*(visit.asked(field.name).strip() for field in attrs.fields(cls)))
         _check("status", given.status, STATUSES)
         _check("period", given.since, PERIODS)
+        for status in given._terms(_EPOCH).get("status", ()):
+            _check("status", status, [each.value for each in RunStatus])
         return given
 
     @property
@@ -68,23 +71,32 @@ class RunFilter:
     def with_status(self, status: str) -> "RunFilter":
         return evolve(self, status=status)
 
+    def _terms(self, now: datetime) -> dict[str, Any]:
+        return parse_terms(self.q, now) if "=" in self.q else {"id_prefix": self.q}
+
     def among(self, statuses: Collection[RunStatus]) -> list[RunStatus]:
         """Those of the statuses that a chosen run may have."""
-        return [each for each in statuses if self.status in {"", FAILING, each.value}]
+        wanted = (
+            self._terms(_EPOCH).get("status") if self.status in {"", FAILING} else [self.status]
+        )
+        return [each for each in statuses if wanted is None or each.value in wanted]
 
     def select(
         self, visit: Visit, statuses: Collection[RunStatus] = tuple(RunStatus), until_ns: int = 0
     ) -> Selection:
         """The runs that the visitor may see, have one of ``statuses``, and started up to then."""
         now = _moment(visit.site.clock.now_ns())
-        return visit.client.select(
-            type=self.type or None,
-            status=self.among(statuses),
-            failing=self.status == FAILING,
-            id_prefix=self.q,
-            started_since=now - PERIODS[self.since][1] if self.since else None,
-            started_before=_moment(until_ns + 1000) if until_ns else None,
-        )
+        options = self._terms(now) | {"status": self.among(statuses)}
+        if self.type:
+            options["type"] = self.type
+        if self.status == FAILING:
+            options["failing"] = True
+        if self.since:
+            options["started_since"] = now - PERIODS[self.since][1]
+        if until_ns:
+            until = _moment(until_ns + 1000)
+            options["started_before"] = min(until, options.get("started_before", until))
+        return visit.client.select(**options)
 
     def describe(self, found: SelectedRuns, kind: str = "") -> str:
         """The choice in words: ``1,204 failed runs of Order``. ``kind`` stands for no status."""
@@ -95,7 +107,7 @@ class RunFilter:
             "run" if found.total == 1 else "runs",
             self.type and f"of {self.type}",
             self.since and f"from the {PERIODS[self.since][0]}",
-            self.q and f"whose id begins with “{self.q}”",
+            f"with {self.q}" if "=" in self.q else self.q and f"whose id begins with “{self.q}”",
         ]
         return " ".join(filter(None, words))
 

@@ -6,9 +6,11 @@ from datetime import UTC, datetime
 from itertools import pairwise
 from typing import Any, Final
 
+from flowactor.client.search_terms import term_of
 from flowactor.cluster.protocol.requests import RunView
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import Failure
+from flowactor.machine.filing import text_of
 from flowactor.views.group_health import node_state
 from flowactor.views.json_shapes import payload
 from flowactor.workflow import failure_lines, summary
@@ -42,6 +44,12 @@ def stopwatch(length_ns: int) -> str:
     minutes, milliseconds = divmod(max(0, length_ns) // 1_000_000, 60_000)
     head = f"{minutes // 60}:{minutes % 60:02}" if minutes >= 60 else minutes
     return f"{head}:{milliseconds / 1000:06.3f}"
+
+
+def attributes(run: RunView) -> list[tuple[str, str, str]]:
+    """Name, value and search term of each attribute."""
+    pairs = run.filing.attributes if run.filing else ()
+    return [(name, text_of(value), term_of(name, text_of(value))) for name, value in pairs]
 
 
 def ago(stamp_ns: int, now_ns: int) -> str:
@@ -115,6 +123,7 @@ def traceback(failure: Failure) -> str:
 
 FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "ago": ago,
+    "attributes": attributes,
     "arguments": arguments,
     "cut": cut,
     "date_time": date_time,

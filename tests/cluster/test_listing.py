@@ -12,9 +12,12 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.cluster.api.run_lists import select_everywhere
+from flowactor.cluster.protocol.requests import Request, SelectedRuns
 from flowactor.cluster.protocol.selection import Criteria, ListPlace, SelectRuns
-from flowactor.cluster.runs import run_queries
+from flowactor.cluster.runs import listing, run_queries
 from flowactor.cluster.runs.listing import select_runs
+from flowactor.machine.archive import phase_of
 from flowactor.machine.state import RunState
 from flowactor.machine.tables import TABLES, run_values
 from flowactor.ports import RowWrite
@@ -52,6 +55,19 @@ def row_of(run):
     return RowWrite("runs", (run.run_id,), run_values(run))
 
 
+def tags_of(run):
+    return {"half": f"s{int(run.run_id) // 2 % 2}", "own": f"s{run.run_id}"}
+
+
+def attribute_rows(runs):
+    return [
+        RowWrite("attributes", (run.run_id, name), (value[1:], *place))
+        for run in runs
+        for place in [(run.workflow_type, phase_of(run.status), run.started_ns)]
+        for name, value in tags_of(run).items()
+    ]
+
+
 def ask(store, criteria, limit, after=None, count_max=100):
     found = []
     place = after and ListPlace(after.started_ns, after.workflow_id, after.run_id)
@@ -68,6 +84,8 @@ def change_runs(store, runs, random):
         run_id, name = f"{random.randrange(90):02}", "".join(random.choices(LETTERS, k=2))
         run = RunState(name, run_id, random.choice("AB"), 1, b"", random.randrange(1, 9), 0)
         runs[run_id] = evolve(runs.get(run_id, run), status=random.choice(list(fa.RunStatus)[:3]))
+        runs[run_id].closed_ns = 0 if runs[run_id].status.is_open else random.randrange(1, 9)
+        runs[run_id].version = random.choice([1, 2])
         rows.append(row_of(runs[run_id]))
         if random.random() < 0.2:
             del runs[run_id]
@@ -76,23 +94,30 @@ def change_runs(store, runs, random):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_pages_and_counts_agree_with_a_plain_filter(tmp_path, seed):
+def test_pages_and_counts_agree_with_a_plain_filter(tmp_path, seed, monkeypatch):
     """Also if slots are hidden, and if a version without tallies wrote the file now and then."""
     random, runs = Random(seed), {}
     for tables in (OLDER_TABLES, TABLES, OLDER_TABLES, TABLES):
         with opened(tmp_path, tables) as store:
             change_runs(store, runs, random)
     with opened(tmp_path) as store:
+        write(store, attribute_rows(runs.values()))
         upper = ("served", "leaving", "arriving", "away")[seed]
         write(store, [RowWrite("slots", (0,), (699, "served", 0, 0))])
         write(store, [RowWrite("slots", (700,), (1023, upper, 0, 0))])
-        for _ in range(60):
+        for _ in range(300):
+            monkeypatch.setattr(listing, "_SORTED_MAX", random.choice([0, 3, 1000]))
+            tags = [*tags_of(random.choice([*runs.values()])).items()]
             c = Criteria(
                 random.choice([(), ("A",), ("A", "B")]),
                 random.choice([(), ("running",), ("running", "completed")]),
                 id_prefix="".join(random.choices(LETTERS, k=random.randrange(3))),
                 started_since_ns=random.choice([0, 3]),
                 started_before_ns=random.choice([0, 7]),
+                closed_since_ns=random.choice([0, 0, 3]),
+                closed_before_ns=random.choice([0, 0, 7]),
+                attributes=tuple(tags[: random.randrange(3)]),
+                version=random.choice([0, 0, 2]),
             )
             wanted = [
                 run
@@ -102,6 +127,10 @@ def test_pages_and_counts_agree_with_a_plain_filter(tmp_path, seed):
                 and (not c.statuses or run.status.value in c.statuses)
                 and run.workflow_id.startswith(c.id_prefix)
                 and c.started_since_ns <= run.started_ns < (c.started_before_ns or 99)
+                and c.closed_since_ns <= run.closed_ns
+                and (not c.closed_before_ns or 0 < run.closed_ns < c.closed_before_ns)
+                and {*c.attributes} <= tags_of(run).items()
+                and c.version in (0, run.version)
             ]
             page = None
             for start in range(0, len(wanted) + 1, 3):
@@ -118,9 +147,14 @@ def instructions(folder, count):
     runs = [RunState(f"r{n:05}", f"{n}", "AB"[n % 2], 1, b"", n, 0, 0, done) for n in range(count)]
     with opened(folder) as store:
         write(store, [RowWrite("slots", (0,), (1023, "served", 0, 0)), *map(row_of, runs)])
+        write(store, attribute_rows(runs))
         assert ask(store, Criteria(), 0).total == count
         searched = ask(store, Criteria(id_prefix="r"), 0)
         assert (searched.total, searched.is_exact) == (100, False)
+        waiting = RunState("open", "open", "A", 1, b"", 0, 0)
+        step = ("s", 1, "running", 0, 0, b"", None)
+        steps = [RowWrite("steps", ("open", b"%d" % n), step) for n in range(count)]
+        write(store, [row_of(waiting), *steps])
         executed = []
         store._background.set_progress_handler(lambda: bool(executed.append(1)), 1)
         for criteria in (
@@ -128,6 +162,9 @@ def instructions(folder, count):
             Criteria(types=("A",)),
             Criteria(statuses=("failed",)),
             Criteria(failing=True),
+            Criteria(attributes=(("half", "s1"),)),
+            Criteria(attributes=(("half", "s1"), ("own", "s7"))),
+            Criteria(closed_since_ns=5),
             Criteria(id_prefix="r"),
             Criteria(id_prefix="r0001", statuses=("completed",)),
             Criteria(started_since_ns=5, started_before_ns=count - 2),
@@ -138,11 +175,12 @@ def instructions(folder, count):
                 yield len(executed)
 
 
-def test_a_page_costs_the_same_with_ten_times_the_runs(tmp_path):
+def test_a_page_costs_the_same_with_ten_times_the_runs(tmp_path, monkeypatch):
     """The cost is counted in instructions of SQLite."""
-    few = list(instructions(tmp_path / "few", 400))
+    monkeypatch.setattr(listing, "_SORTED_MAX", 50)
+    few = list(instructions(tmp_path / "few", 440))
     assert min(few) > 0
-    assert list(instructions(tmp_path / "many", 4000)) == few
+    assert list(instructions(tmp_path / "many", 4400)) == few
 
 
 async def test_the_node_works_while_a_list_is_read(tmp_path, monkeypatch):
@@ -193,6 +231,19 @@ async def test_a_selection_spans_groups_and_keeps_its_place(tmp_path, autojump_c
         ):
             with pytest.raises(fa.InvalidInput, match=text):
                 await client.select(**wrong).count()
+
+
+async def test_groups_are_asked_again_while_a_slot_changes_hands(autojump_clock):
+    """The last slot is first in no answer, then in both. Each slot has one run."""
+    told = [(0, 9), (10, 1022), (0, 1023), (1023, 1023), (0, 1022), (1023, 1023)]
+
+    async def answer(request, group):
+        first, last = told.pop(0)
+        return SelectedRuns((), (("A", "failed", last + 1 - first),), True, ((first, last),))
+
+    body = SelectRuns(Criteria(), 0, 0)
+    found = await select_everywhere(Request(1, 1000, "", 0, 0, body), body, lambda: (1, 2), answer)
+    assert found.total == 1024
 
 
 async def test_a_state_is_deleted_after_its_last_list(tmp_path):

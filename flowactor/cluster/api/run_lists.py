@@ -38,12 +38,12 @@ async def select_everywhere(
             if not isinstance(answer, SelectedRuns):
                 return answer
             answers.append(answer)
-        if has_each_slot_once(answers):
+        if _has_each_slot_once(answers):
             return _joined(body, answers)
         await trio.sleep(TICK_SECONDS)
 
 
-def has_each_slot_once(answers: Sequence[SelectedRuns]) -> bool:
+def _has_each_slot_once(answers: Sequence[SelectedRuns]) -> bool:
     ranges = sorted(each for answer in answers for each in answer.slots)
     return [*(first for first, _ in ranges), SLOTS] == [0, *(last + 1 for _, last in ranges)]
 

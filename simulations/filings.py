@@ -1,0 +1,54 @@
+"""A workload of runs with attributes and short retentions. The checkers I80 and I81 watch it."""
+
+from contextlib import suppress
+from random import Random
+from typing import Final
+
+from attrs import evolve
+
+import flowactor as fa
+from flowactor.simulation.scenario import Depth, Scenario, Start
+from simulations.families import moves_near
+
+__all__ = ["WORKFLOWS", "with_filings"]
+
+
+@fa.workflow
+class Letter:
+    async def run(self, number: int) -> None:
+        fa.set_attributes(stage="sent", draft=None)
+        await fa.variable("stamps", number)
+        await fa.sleep(number / 10)
+        if number % 3 == 0:
+            raise ValueError("no such address")
+
+
+@fa.workflow
+class PostOffice:
+    """It must learn how each letter has ended, even if that is deleted before the news arrives."""
+
+    async def run(self, seconds: list[int]) -> None:
+        async with fa.open_nursery() as nursery:
+            for number, kept in enumerate(seconds):
+                nursery.start_soon(self._send, number, kept)
+        fa.set_attributes(letters=len(seconds))
+
+    async def _send(self, number: int, kept: int) -> None:
+        retention = fa.Retention(completed=kept or None, failed=kept + 2)
+        with suppress(fa.WorkflowFailed):
+            await fa.execute_child(
+                Letter.run, number, attributes={"draft": True, "to": number}, retention=retention
+            )
+
+
+WORKFLOWS: Final = (Letter, PostOffice)
+
+
+def with_filings(scenario: Scenario, depth: Depth) -> Scenario:
+    """Add this workload. At node depth, slots move meanwhile."""
+    chance = Random(f"filings {scenario.seed}")
+    at, kept = round(chance.uniform(0, scenario.seconds / 3), 3), chance.choices((0, 1, 1, 4), k=8)
+    start = Start(at, "PostOffice", "post office", (kept,))
+    acts = tuple(sorted((*scenario.acts, start), key=lambda act: act.at))
+    moves = moves_near(chance, [start], scenario.seconds) if depth is Depth.NODE else ()
+    return evolve(scenario, acts=acts, changes=(*scenario.changes, *moves))

@@ -1,0 +1,51 @@
+"""Versions in use, the check of a deployment, and who may see them."""
+
+import pytest
+import trio
+
+import flowactor as fa
+from flowactor.cluster.api.access import Access
+from flowactor.security import Account, Role
+from flowactor.testing import check_deployment
+from tests.cluster.harness import cluster
+from tests.search.workflows import Pallet, Parcel, app, changed
+
+
+async def test_the_check_foretells_the_deployment(tmp_path, autojump_clock):
+    """Exactly the runs that it names are parked. Then it tells that the old code would help."""
+    async with cluster(tmp_path, app, size=1) as c:
+        runs = [await c.client(1).start(Parcel.run, "wait", n, id=f"{n} steps") for n in (0, 1)]
+        await c.client(1).start(Pallet.run, id="pallet")
+        await trio.sleep(1)
+        report = await check_deployment(changed, c.client(1))
+        named = {result.name: result.verdict.value for result in report.would_park}
+        assert named == {"1 steps": "mismatch", "pallet": "unregistered"}
+        await c.stop()
+        await c.start(app=changed)
+        client = c.client(1)
+        for run in runs:
+            await client.get_handle(run.id).cancel()  # wakes it
+        await trio.sleep(2)
+        assert {run.workflow_id async for run in client.select(status="parked")} == {*named}
+        uses = [(use.workflow_type, use.parked, use.nodes) for use in await client.versions()]
+        assert uses == [("Pallet", 1, ()), ("Parcel", 1, (1,))]
+        again = await check_deployment(changed, client)
+        assert (again.is_safe, len(again.stay_parked)) == (True, 2)
+        assert "2 of 2 parked runs agree" in str(await check_deployment(app, client))
+
+
+async def test_an_account_reaches_only_its_types(tmp_path, autojump_clock):
+    """And a reader deletes nothing."""
+    async with cluster(tmp_path, app, size=1) as c:
+
+        def client_of(role, *types):
+            serve = c.client(1)._sender._channel.request
+            return fa.Client(Access(Account("ann", role, types), serve, lambda _: None))
+
+        await c.client(1).execute(Parcel.run, id="parcel", attributes={"a": 1})
+        confined, reader = client_of(Role.OPERATOR, "Pallet"), client_of(Role.READER)
+        assert [await each.search("a=1").count() for each in (confined, reader)] == [0, 1]
+        assert [use.workflow_type for use in await confined.versions()] == ["Pallet"]
+        for client in (confined, reader):
+            with pytest.raises(fa.Forbidden):
+                await client.get_handle("parcel").delete()
