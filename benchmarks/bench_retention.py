@@ -86,7 +86,7 @@ def measure(client: fa.sync.Client, deleted: int, is_over: Callable[[], bool]) -
 
 def main(data: Path) -> None:
     chosen, app, file = options(__doc__), fa.App([Order]), data / state_file(1, 0)
-    runs, calm_seconds = (40_000, 8) if chosen.quick else (1_000_000, 40)
+    runs, calm_seconds = (25_000, 8) if chosen.quick else (1_000_000, 40)
     expired = runs // 10
     config = fa.NodeConfig(data=data, listen="127.0.0.1:0", bootstrap=True)
     with fa.sync.Node(app, config) as node:

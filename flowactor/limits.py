@@ -472,8 +472,8 @@ ATTRIBUTE_BYTES_MAX: Final = 256
 RETENTION_SECONDS_MIN: Final = 1
 """Clients that wait for a result must be able to read it."""
 SWEEP_NS: Final = 20_000_000
-SWEEP_RUNS: Final = 8
+SWEEP_RUNS: Final = 5
 SWEEP_ROWS: Final = 256
 """In each such period a group deletes so many expired runs, or about so many rows of them. That
-takes a few milliseconds, which other requests must wait. They are rules of level 4.
+takes about a millisecond, which other requests must wait. They are rules of level 4.
 """

@@ -91,6 +91,7 @@ class Deletion:
             gone += [(table, row[:width]) for row in rows.scan(table, (slot, run_id))]
         rows.add(RowWrite(table, key, None) for table, key in gone)
         self._live.journal.fold(run_id.encode())
+        self._live.records.tally["runs_deleted", "retention" if expired else "request"] += 1
         self._live.notices.append(RunDeleted(run_id, workflow_id, expired))
         return self._clear(run_id, history_length(values))
 

@@ -1,5 +1,6 @@
 """When the reminders of actors fall due. Memory has only the earliest time of each slot."""
 
+from bisect import bisect_left, insort
 from typing import Final
 
 from flowactor.identity import RunId, Slot
@@ -24,36 +25,44 @@ class Reminders:
         self._rows: Final = rows
         self._slots: Final = slots
         self._earliest: Final[dict[Slot, int]] = {}
+        self._in_order: Final[list[tuple[int, Slot]]] = []
 
     def load(self) -> None:
         """Read the earliest times: at first, and whenever other slots are served."""
         self._earliest.clear()
+        self._in_order.clear()
+        self.next_ns = None
         slot = Slot(-1)
         while rows := self._rows.page(self._table, (), slot + 1, 1):
             slot, due_ns, *_ = rows[0]
             if self._slots[slot].state is SlotState.SERVED:
-                self._earliest[slot] = due_ns
-        self.next_ns = min(self._earliest.values(), default=None)
+                self._set_earliest(slot, due_ns)
+
+    def _set_earliest(self, slot: Slot, due_ns: int | None) -> None:
+        in_order = self._in_order
+        if slot in self._earliest:
+            del in_order[bisect_left(in_order, (self._earliest.pop(slot), slot))]
+        if due_ns is not None:
+            self._earliest[slot] = due_ns
+            insort(in_order, (due_ns, slot))
+        self.next_ns = in_order[0][0] if in_order else None
 
     def add(self, slot: Slot, due_ns: int, run_id: RunId, key: bytes) -> None:
         self._rows.add((RowWrite(self._table, (slot, due_ns, run_id, key), ()),))
-        self._earliest[slot] = min(due_ns, self._earliest.get(slot, due_ns))
-        self.next_ns = due_ns if self.next_ns is None else min(due_ns, self.next_ns)
+        if due_ns <= self._earliest.get(slot, due_ns):
+            self._set_earliest(slot, due_ns)
 
     def discard(self, slot: Slot, due_ns: int, run_id: RunId, key: bytes) -> None:
         self._rows.add((RowWrite(self._table, (slot, due_ns, run_id, key), None),))
         if self._earliest.get(slot) == due_ns:
-            del self._earliest[slot]
-            for row in self._rows.page(self._table, (slot,), due_ns, 1):
-                self._earliest[slot] = row[1]
-            if self.next_ns == due_ns:
-                self.next_ns = min(self._earliest.values(), default=None)
+            later = self._rows.page(self._table, (slot,), due_ns, 1)
+            self._set_earliest(slot, later[0][1] if later else None)
 
     def pop(self, now_ns: int) -> tuple[RunId, bytes] | None:
         """Remove the first reminder that is due, and return its actor and key."""
         if self.next_ns is None or self.next_ns > now_ns:
             return None
-        slot = min(slot for slot, due_ns in self._earliest.items() if due_ns == self.next_ns)
+        _, slot = self._in_order[0]
         ((_, due_ns, run_id, key),) = self._rows.page(self._table, (slot,), self.next_ns, 1)
         self.discard(slot, due_ns, run_id, key)
         return run_id, key

@@ -22,7 +22,7 @@ from flowactor.raft import Effects, Entry, Raft, RaftEvent, Restored, Role, Snap
 
 __all__ = ["GroupMetrics", "GroupTotals"]
 
-_TALLIES: Final = ("updates", "promises", "stream_values", "step_heartbeats")
+_TALLIES: Final = ("updates", "promises", "stream_values", "step_heartbeats", "runs_deleted")
 _OF_RUNS: Final = frozenset(
     {
         notices.RunOpened,

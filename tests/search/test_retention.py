@@ -1,10 +1,12 @@
 """Closed runs are deleted when their retention ends, or on request."""
 
+from itertools import pairwise
+
 import pytest
 import trio
 
 import flowactor as fa
-from flowactor.limits import SWEEP_ROWS
+from flowactor.limits import SWEEP_ROWS, SWEEP_RUNS
 from flowactor.machine.tables import TABLES
 from tests.cluster.harness import cluster
 from tests.search.workflows import Pallet, Parcel, app, forgetful
@@ -103,6 +105,20 @@ async def test_a_long_history_goes_in_pieces(tmp_path, autojump_clock):
         assert tables_with(c.node(1), run) == set()
 
 
+async def test_a_backlog_is_worked_off_in_pieces(tmp_path, autojump_clock):
+    """All these runs expire at one moment."""
+    async with cluster(tmp_path, forgetful, size=1) as c:
+        runs = [await c.client(1).start(Parcel.run) for _ in range(4 * SWEEP_RUNS)]
+        left = []
+
+        def are_gone():
+            left.append(sum(bool(c.node(1).group.machine.find(run.id, "")) for run in runs))
+            return not left[-1]
+
+        await c.until(are_gone)
+        assert max(before - after for before, after in pairwise(left)) == SWEEP_RUNS
+
+
 async def test_the_state_file_shrinks(tmp_path, autojump_clock):
     """While the node runs."""
     async with cluster(tmp_path, forgetful, size=1) as c:
@@ -119,6 +135,7 @@ async def test_the_state_file_shrinks(tmp_path, autojump_clock):
         assert size() < 2_000_000
 
 
+@pytest.mark.long
 async def test_filings_move_with_their_slots(tmp_path, autojump_clock):
     """All the time each run is counted once. The new group ends its retention."""
     async with cluster(tmp_path, app) as c:

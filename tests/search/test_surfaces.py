@@ -102,3 +102,4 @@ def test_the_dashboard_searches_and_deletes(node):
         assert visitor.send_form("/run?id=web-1", action="delete").status_code == 200
         asked = visitor.get("/apply", params={"action": "delete", "q": "last=false"}).text
         assert "1 closed run with last=false" in asked
+        assert 'flowactor_runs_deleted_total{cause="request"}' in visitor.get("/metrics").text

@@ -15,6 +15,7 @@ from starlette.responses import Response, StreamingResponse
 from flowactor.cluster.protocol.requests import RunView
 from flowactor.errors import AlreadyClosed, FlowactorError, Forbidden, InvalidInput
 from flowactor.limits import REQUEST_NUMBER_MAX
+from flowactor.machine.replies import RunStatus
 from flowactor.web.actions import OPEN, Action, action_named
 from flowactor.web.run_filter import RunFilter
 from flowactor.web.visit import Visit
@@ -82,6 +83,8 @@ async def _asked(visit: Visit, name: str) -> tuple[Action, RunFilter]:
 
 
 def _kind_of(action: Action) -> str:
+    if {*action.statuses} == {*RunStatus} - {*OPEN}:
+        return "closed"
     return "open" if action.statuses == OPEN else " or ".join(s.value for s in action.statuses)
 
 
