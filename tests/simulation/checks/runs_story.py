@@ -1,5 +1,7 @@
 """Scripted entries applied by a fake state machine, for tests of the run checker."""
 
+from types import SimpleNamespace
+
 from attrs import Factory, define, frozen
 
 import flowactor as fa
@@ -92,6 +94,8 @@ class Machine:
     clock_ns: int = 0
     level: int = 1
     state: bytes = b""
+    outbox = SimpleNamespace(unanswered=0)
+    archive = SimpleNamespace(filing_of=lambda _: None)
 
     def find(self, workflow_id, run_id):
         assert not workflow_id
