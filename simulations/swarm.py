@@ -50,12 +50,15 @@ from flowactor.simulation.strike import Strike
 from simulations.calls import draw_calls
 from simulations.families import with_families
 from simulations.filings import with_filings
+from simulations.keyed import draw_accounts
 from simulations.workflows import app
 from simulations.workloads import INVARIANTS, WORKLOADS, registers, workload
 
 HEALING_SECONDS = 90.0
 ORDERS_SHARE = 0.7
 """Probability that a cluster with membership changes also creates groups and moves slots."""
+ACCOUNTS_SHARE = 0.35
+"""Share of runs that also have workloads of ``simulations.keyed``."""
 CALLS_SHARE = 0.35
 """Share of runs that also have workloads of ``simulations.calls``."""
 FAMILIES_SHARE = 0.35
@@ -115,6 +118,9 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
     scenario = draw_reshaping(seed) if depth is Depth.CORE else draw_changing(seed)
     if Random(f"has filings {seed}").random() < FILINGS_SHARE:
         scenario = with_filings(scenario, depth)
+    if (keyed := Random(f"accounts {seed}")).random() < ACCOUNTS_SHARE:
+        acts = (*scenario.acts, *draw_accounts(keyed, scenario.seconds))
+        scenario = evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
     has_families = Random(f"has families {seed}").random() < FAMILIES_SHARE
     return with_families(scenario, depth) if has_families else scenario
 

@@ -16,9 +16,12 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec.payloads import decode_payload, payload_to_json
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.limits import NANOSECONDS
+from flowactor.machine.events import is_actor_message
 from flowactor.machine.level import level_awaited
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState, RunSummary, StepState
+from flowactor.simulation.checks.actor_calls import check_calls
+from flowactor.simulation.checks.actors import check_state, state_rows
 from flowactor.simulation.checks.answers import Observed, check_answers
 from flowactor.simulation.checks.checkers import FIRST_GROUP, Checkers
 from flowactor.simulation.checks.clients import (
@@ -38,6 +41,7 @@ from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Signal
 from flowactor.simulation.world import Unfinished, World
 from flowactor.workflow import App, decode_failure
+from flowactor.workflow.keyed.message import object_at_rest
 
 __all__ = ["RecoveringCluster", "Recovery", "RecoveryTime", "WaitingClients", "wait_until_idle"]
 
@@ -46,6 +50,10 @@ LOOK_NS: Final = 100_000_000
 NEAR_NS: Final = 5 * NANOSECONDS
 """Timers due within this time must fire before recovery is complete."""
 TERMS_WHEN_HEALED_MAX: Final = 20
+ROUNDS_MAX: Final = 100
+"""An actor may remind itself for ever, and a run continue as new. Time is no longer skipped once
+one of them has done so this often.
+"""
 
 
 class RecoveringCluster(Protocol):
@@ -147,6 +155,7 @@ class Recovery:
         self._time: Final = time
         self._horizon_ns: Final = round(horizon_seconds * NANOSECONDS)
         self._terms: Final = _terms(checkers)
+        self._rounds: Final = checkers.runs.books.rounds
         self._patience_ns: Final = round(patience_seconds * NANOSECONDS)
         self.end_ns = time.now_ns + self._patience_ns
 
@@ -242,7 +251,8 @@ class Recovery:
                     continue
                 if level_awaited(run.reason) > leading.machine.level:
                     continue
-                if reason := _unfinished(run, due_ns):
+                actor = leading.machine.actors.active.get(run_id)
+                if reason := _unfinished(run, due_ns, is_busy=bool(actor and actor.current)):
                     said = f"run {run.workflow_id!r} ({run_id}) {reason}"
                     return CheckFailed("I36", said, [run_id])
         return None
@@ -266,6 +276,8 @@ class Recovery:
         ]
         left_ns = min(left, default=0)
         if not 0 < left_ns < self._horizon_ns:
+            return False
+        if self._checkers.runs.books.rounds > self._rounds + ROUNDS_MAX:
             return False
         self._time.skip(left_ns - NEAR_NS)
         self.end_ns = self._time.now_ns + self._patience_ns
@@ -338,12 +350,19 @@ class Recovery:
                         self._checkers.runs.check_awaited(run)
                 check_filings(replica, deleted)
                 check_answers([c for c in self._clients.calls if c.act.id not in gone], replica)
+                self._check_actors(replica)
                 check_deliveries(
                     self._checkers.app,
                     [act for act in self._clients.accepted if act.id not in held | gone],
                     replica,
                     lambda run_id: self._checkers.runs.runs[run_id].level,
                 )
+
+    def _check_actors(self, replica: ExecutionGroup) -> None:
+        for book in self._checkers.runs.runs.values():
+            if book.actor and replica.machine.elsewhere(book.info.workflow_id) is None:
+                check_state(book.actor, replica.machine)
+                check_calls(book.actor, self._clients.calls, self._clients.accepted)
 
     def _check_operations(self, replicas: Mapping[GroupId, Mapping[int, ExecutionGroup]]) -> None:
         operations = self._clients.operations
@@ -379,6 +398,11 @@ class Recovery:
                         world.ended(run.workflow_id, _outcome(run, app))
         if self.is_promised:
             for run_id, book in self._checkers.runs.open.items():
+                if actor := book.actor:
+                    state = object_at_rest(actor.definition, book.info, state_rows(actor.rows))
+                    world.actors[book.info.workflow_id] = state
+                    if not actor.current:
+                        continue
                 waits_at = self._checkers.runs.place(run_id) or book.info.workflow_type
                 name = book.info.workflow_id
                 world.never_ended(name, self._describe_unfinished(name, waits_at))
@@ -450,11 +474,11 @@ def _terms(checkers: Checkers) -> Mapping[GroupId, int]:
     return defaultdict(int, {group: c.consensus.last_term for group, c in checkers.groups.items()})
 
 
-def _unfinished(run: RunState, log_ns: int) -> str:
+def _unfinished(run: RunState, log_ns: int, *, is_busy: bool) -> str:
     """Why this run still has work to do; empty if it only waits for a signal or a distant timer."""
     if run.status is RunStatus.PARKED:
         return f"is parked: {run.reason}"
-    if run.inbox:
+    if any(not (is_busy and is_actor_message(event)) for event in run.inbox.values()):
         return "has unread events"
     for step in run.steps.values():
         if step.state is StepState.RUNNING or step.due_ns - log_ns <= NEAR_NS:

@@ -232,6 +232,8 @@ class World:
         """Workflow id -> what its run waits for, for every run that stayed open. Empty if a group
         lost its majority for good, because then nothing is promised.
         """
+        self.actors: Final[dict[str, Any]] = {}
+        """Id -> the object of a keyed actor after its last message. Empty like ``unfinished``."""
 
     def ledger(self, name: str) -> Ledger:
         """The ledger of this name, created on first use."""

@@ -9,6 +9,7 @@ from simulations.mutants import (
     elections,
     filings,
     hot_path,
+    keyed,
     messages,
     replication,
     runs,
@@ -45,6 +46,7 @@ MUTANTS: Final = tuple(
         filings,
         cluster,
         hot_path,
+        keyed,
         messages,
     )
     for mutant in _mutants_of(module)
@@ -65,6 +67,8 @@ CONTROLS: Final = (
     _control("moving-filings", filings.MOVING_FILINGS, 4),
     _control("calls", calls.CALLS, 20),
     _control("moving-calls", calls.MOVING_CALLS, 4),
+    _control("accounts", keyed.ACCOUNTS, 20),
+    _control("moving-accounts", keyed.MOVING_ACCOUNTS, 4),
     _control("changing-cluster", CHANGING_CLUSTER, 8),
     _control("failing-disks", FAILING_DISKS, 12),
 )
@@ -135,6 +139,8 @@ RULES: Final = (
     "heartbeat_resumes",
     "found_by_attributes",
     "deleted_after_retention",
+    "actor_is_linearizable",
+    "idle_actor_loses_nothing",
     "slot_hand_off",
     "two_joiners",
     "voter_is_its_disk",

@@ -4,6 +4,8 @@ Actors have no standbys that would compare their commands. So each activation is
 new interpreter and from the checker's state.
 """
 
+from bisect import bisect_left
+from collections import Counter
 from typing import Final
 
 from attrs import Factory, define
@@ -12,19 +14,19 @@ from flowactor.codec import records
 from flowactor.errors import FlowactorError
 from flowactor.machine import Machine
 from flowactor.machine.actor_rows import PAST_ALL, REMINDER, StatePage, subject_of
-from flowactor.machine.commands import BeginMessage, EndMessage
-from flowactor.machine.events import is_actor_message
+from flowactor.machine.commands import AnswerUpdate, BeginMessage, EndMessage
+from flowactor.machine.events import SignalReceived, is_actor_message
 from flowactor.machine.history import Arrived, HistoryRecord
 from flowactor.machine.keyed_actors import SKIPPED
 from flowactor.machine.notices import Advanced
 from flowactor.machine.operations import InboxRef
 from flowactor.simulation.failure import CheckFailed
-from flowactor.workflow import App, RunInfo, compare
+from flowactor.workflow import RunInfo, compare
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
 from flowactor.workflow.keyed.rows import StateRows
 
-__all__ = ["ActorBook", "check_activation", "check_state"]
+__all__ = ["ActorBook", "check_activation", "check_state", "state_rows"]
 
 _PAGE_ROWS: Final = 3
 """Fewer than nodes read, so that an outcome that depends on pages is noticed."""
@@ -35,30 +37,46 @@ class ActorBook:
     """The checker's record of an actor.
 
     Attributes:
-        rows: its state.
+        states: its rows at first, and after each message.
+        answers: by the id of an update, the number of the state after it and its answer.
+        signals: how many of each name it has handled.
         current: the history of the message that waits.
         last: the number of the last message that has begun.
         consumed: how many inbox items it has consumed.
     """
 
     info: RunInfo
-    rows: dict[bytes, bytes] = Factory(dict)
+    definition: ActorDefinition
+    states: list[dict[bytes, bytes]] = Factory(lambda: [{}])
+    answers: dict[str, tuple[int, AnswerUpdate]] = Factory(dict)
+    signals: Counter[str] = Factory(Counter)
     current: list[HistoryRecord] = Factory(list)
     last: int = 0
     consumed: int = 0
 
-    def page(self, start: bytes) -> StatePage:
-        """See ``ReadPage``."""
-        rows = sorted(row for row in self.rows.items() if row[0] >= start)
-        end = rows[_PAGE_ROWS][0] if len(rows) > _PAGE_ROWS else PAST_ALL
-        return StatePage(tuple(rows[:_PAGE_ROWS]), end)
+    @property
+    def rows(self) -> dict[bytes, bytes]:
+        """Its present state."""
+        return self.states[-1]
 
     def failure(self, invariant: str, text: str) -> CheckFailed:
         """The error for a broken invariant."""
         return CheckFailed(invariant, f"actor {self.info.workflow_id} {text}", [self.info.run_id])
 
 
-def check_activation(app: App, book: ActorBook, fact: Advanced) -> None:
+def state_rows(state: dict[bytes, bytes]) -> StateRows:
+    """One of the checker's states, for the code of the actor."""
+    rows = sorted(state.items())
+
+    def page(start: bytes) -> StatePage:
+        at = bisect_left(rows, (start,))
+        end = rows[at + _PAGE_ROWS][0] if at + _PAGE_ROWS < len(rows) else PAST_ALL
+        return StatePage(tuple(rows[at : at + _PAGE_ROWS]), end)
+
+    return StateRows(page)
+
+
+def check_activation(book: ActorBook, fact: Advanced) -> None:
     """I70: messages are handled one at a time and in order, each from the state that the one before
     left. Handling one again gives the same answer and the same changes.
     """
@@ -72,20 +90,28 @@ def check_activation(app: App, book: ActorBook, fact: Advanced) -> None:
         raise book.failure("I70", f"handles messages {messages} after {book.last}")
     book.last = max([book.last, *messages])
     if not any(end.failure and end.failure.error_type == SKIPPED for end in ends):
-        _repeat(app, book, fact)
-    for end in ends:
-        kept = {key: value for key, value in book.rows.items() if not key.startswith(end.cleared)}
-        book.rows = {key: value for key, value in (kept | dict(end.writes)).items() if value}
-        book.current.clear()
+        _repeat(book, fact)
+    book.signals.update(event.name for event in fact.events if isinstance(event, SignalReceived))
+    for each in advance.commands:
+        if isinstance(each, AnswerUpdate):
+            if each.id in book.answers:
+                raise book.failure("I72", f"handles update {each.id} twice")
+            book.answers[each.id] = (len(book.states), each)
+        elif isinstance(each, EndMessage):
+            kept = {
+                key: data for key, data in book.rows.items() if not key.startswith(each.cleared)
+            }
+            book.states.append(
+                {key: data for key, data in (kept | dict(each.writes)).items() if data}
+            )
+            book.current.clear()
     if book.current or any(isinstance(each, BeginMessage) for each in advance.commands):
         book.current += [*arrived, advance]
 
 
-def _repeat(app: App, book: ActorBook, fact: Advanced) -> None:
-    advance, definition = fact.advance, app.find(book.info.workflow_type, book.info.version)
-    if not isinstance(definition, ActorDefinition):
-        return
-    interpreter = ActorInterpreter(definition, book.info, StateRows(book.page), strict=True)
+def _repeat(book: ActorBook, fact: Advanced) -> None:
+    advance, definition = fact.advance, book.definition
+    interpreter = ActorInterpreter(definition, book.info, state_rows(book.rows), strict=True)
     problem: object = None
     try:
         interpreter.replay(book.current)
@@ -103,17 +129,19 @@ def _repeat(app: App, book: ActorBook, fact: Advanced) -> None:
 
 
 def check_state(book: ActorBook, machine: Machine) -> None:
-    """I71: an active actor has all rows that its messages wrote, and all messages that it has not
+    """I71: an actor has all rows that its messages wrote, and all messages that it has not
     consumed, also after it was idle or has moved. Its reminders will fall due, or are in its inbox.
     """
-    run = machine.runs[book.info.run_id]
-    rows = dict(machine.actors.rows.between(run.run_id, b"", PAST_ALL))
+    run, fired = machine.runs.get(book.info.run_id), []
+    rows = dict(machine.actors.rows.between(book.info.run_id, b"", PAST_ALL))
     for key, _ in sorted(rows.items() ^ book.rows.items()):
         raise book.failure("I71", f"has another {subject_of(key)} than its messages left")
-    if lost := run.inbox_last - book.consumed - len(run.inbox):
-        raise book.failure("I71", f"has lost {lost} items of its inbox")
-    current, next_ns = machine.actors.active[run.run_id].current, machine.actors.next_due_ns
-    fired = [*run.inbox.values(), *([current.event] if current else [])]
+    if run is not None:
+        if lost := run.inbox_last - book.consumed - len(run.inbox):
+            raise book.failure("I71", f"has lost {lost} items of its inbox")
+        current = machine.actors.active[run.run_id].current
+        fired = [*run.inbox.values(), *([current.event] if current else [])]
+    next_ns = machine.actors.next_due_ns
     for reminder in (records.decode(rows[key]) for key in rows if key.startswith(REMINDER)):
         will_fire = next_ns is not None and machine.clock_ns < next_ns <= reminder.due_ns
         if not will_fire and reminder not in fired:

@@ -24,7 +24,7 @@ from attrs import frozen
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec import records
-from flowactor.identity import RunId
+from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.machine import RunSummary
 from flowactor.machine.events import CancelRequested, RunEvent, SignalReceived
 from flowactor.machine.history import Arrived, Closed, HistoryRecord
@@ -84,7 +84,7 @@ def check_deliveries(
         if run is None:
             raise CheckFailed("I43", f"{_told(acts[0])} was acknowledged, but there is no such run")
         definition = app.find(run.workflow_type, run.version)
-        if definition is not None:
+        if definition is not None and run.version != ACTOR_VERSION:  # for actors see I72
             rows = group.state.scan("history", (run.run_id,))
             history = [records.decode(row[-1]) for row in rows]
             check_run(definition, run, acts, history, level_of(run.run_id))

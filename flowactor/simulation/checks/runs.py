@@ -12,7 +12,6 @@ from attrs import Factory, define, frozen
 from flowactor.codec.records import decode
 from flowactor.errors import DeterminismViolation
 from flowactor.identity import (
-    ACTOR_VERSION,
     NodeId,
     RunId,
     SessionId,
@@ -23,7 +22,7 @@ from flowactor.identity import (
 from flowactor.machine import Applied, Machine, notices
 from flowactor.machine.advance import ENDS_TOO_EARLY
 from flowactor.machine.commands import ArmTimer, CancelStep, CancelTimer, EndMessage, ScheduleStep
-from flowactor.machine.events import StepCompleted, StepEnded, TimerFired
+from flowactor.machine.events import Reminder, StepCompleted, StepEnded, TimerFired
 from flowactor.machine.filing import Filing, Keep
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
@@ -36,6 +35,7 @@ from flowactor.simulation.checks.steps import StepsChecker
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed
 from flowactor.workflow import Activated, App, RunInfo, replay
+from flowactor.workflow.keyed.definition import ActorDefinition
 
 __all__ = ["RunBook", "RunBooks", "RunsChecker"]
 
@@ -66,6 +66,7 @@ class RunBook:
         keep: its retention, as of its start.
         end: how it ended. The machine forgets that when it deletes the run.
         actor: set for a keyed actor.
+        rounds: how often it was reminded, or has continued as new.
     """
 
     info: RunInfo
@@ -94,6 +95,7 @@ class RunBook:
         return self.closed_ns + span_ns if span_ns and self.closed_ns else 0
 
     actor: ActorBook | None = None
+    rounds: int = 0
 
 
 @frozen
@@ -115,6 +117,11 @@ class RunBooks:
     replied: set[tuple[SessionId, int]] = Factory(set)
     once: RepliedOnce = Factory(RepliedOnce)
     messages: MessagesChecker = Factory(MessagesChecker)
+
+    @property
+    def rounds(self) -> int:
+        """The highest ``rounds`` of a run."""
+        return max((book.rounds for book in self.runs.values()), default=0)
 
 
 class RunsChecker:
@@ -202,7 +209,8 @@ class RunsChecker:
         if entry.kind is EntryKind.CONFIGURATION:
             self._check_voters(entry, machine)
         self._check_owners(outcome, machine)
-        for run_id in sorted(machine.actors.active):
+        touched = {getattr(notice, "run_id", RunId("")) for notice in outcome.notices}
+        for run_id in sorted(touched & machine.actors.active.keys()):
             if actor := self.runs[run_id].actor:
                 check_state(actor, machine)
 
@@ -302,7 +310,8 @@ class RunsChecker:
             raise CheckFailed("I19", f"workflow {run.workflow_id} has a second run {run_id}")
         info = RunInfo(run.workflow_id, run_id, run.workflow_type, run.version, run.started_ns)
         # More notices about it may follow in this entry.
-        actor = ActorBook(info) if run.version == ACTOR_VERSION else None
+        definition = self._app.find(run.workflow_type, run.version)
+        actor = ActorBook(info, definition) if isinstance(definition, ActorDefinition) else None
         self.books.runs[run_id] = RunBook(info, epoch=1, owner=run.owner, actor=actor)
         self.runs[run_id].keep = (machine.archive.filing_of(run_id) or Filing()).keep
         self._told(node, "opened", (run_id, run.workflow_id, run.workflow_type, run.owner, index))
@@ -362,7 +371,7 @@ class RunsChecker:
             Activated(advance.now_ns, fact.events, advance.commands, advance.last_turn)
         )
         if book.actor is not None:
-            check_activation(self._app, book.actor, fact)
+            check_activation(book.actor, fact)
             book.past.clear()
         self._consumed(fact, book, machine)
         self._asked_for(fact.run_id, advance, book)
@@ -379,6 +388,8 @@ class RunsChecker:
                 case StepCompleted() | StepEnded():
                     self.books.steps.recorded(fact.run_id, event)
                     book.steps.discard(event.step)
+                case Reminder():
+                    book.rounds += 1
                 case TimerFired(timer=timer, due_ns=due_ns):
                     # It may have fired after the code had decided to cancel it.
                     if due_ns not in (book.timers.pop(timer, 0), book.taken_back.pop(timer, 0)):

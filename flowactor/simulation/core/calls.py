@@ -8,21 +8,24 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from flowactor.actors import Promise
+from flowactor.cluster.runs.actor_service import actor_query
 from flowactor.cluster.runs.call_views import calls_view
+from flowactor.cluster.user_code import InlineCode
 from flowactor.codec import records
+from flowactor.codec.payloads import payload_to_json
 from flowactor.errors import AlreadyClosed, FlowactorError, Unavailable
 from flowactor.machine.level import UPDATES
 from flowactor.machine.promises import parse_token
 from flowactor.machine.replies import Done, Rejected, Reply
 from flowactor.machine.requests import SettlePromise, UpdateRun
-from flowactor.simulation.checks.answers import heard_of
+from flowactor.simulation.checks.answers import Heard, heard_of
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.core.node_process import NodeProcess
-from flowactor.simulation.scenario import Resolve, Update
+from flowactor.simulation.scenario import AskQuery, Resolve, Update
 from flowactor.workflow import WorkflowDefinition
 from flowactor.workflow.prechecks import PRECHECK, CheckPromise
 
-__all__ = ["await_answer", "check_value", "update_of"]
+__all__ = ["ask_actor", "await_answer", "check_value", "update_of"]
 
 _FIRST_LOOK_NS: Final = 2_000_000
 _LAST_LOOK_NS: Final = 600_000_000
@@ -86,3 +89,13 @@ def check_value(
 
     check = records.encode(CheckPromise(key, b"", json.dumps(act.value)))
     life.watch(life.query(run.run_id, PRECHECK, check), settled)
+
+
+def ask_actor(life: NodeProcess, definition: WorkflowDefinition, act: AskQuery) -> Heard | Rejected:
+    """Answer the query of a keyed actor. The node has passed a barrier."""
+    try:
+        arguments = definition.query_named(act.name).signature.encode_json(list(act.arguments))
+        with actor_query(life.group, InlineCode(), definition, act.id) as query:
+            return Heard("completed", payload_to_json(query(act.name, arguments)))
+    except FlowactorError as error:
+        return Rejected(type(error).__name__, str(error))

@@ -12,7 +12,7 @@ from flowactor.actors import Promise
 from flowactor.cluster.runs.replay_history import query_by_replay
 from flowactor.codec.payloads import decode_payload, encode_payload
 from flowactor.errors import FlowactorError, Unavailable
-from flowactor.identity import RunId, SessionId
+from flowactor.identity import ACTOR_VERSION, RunId, SessionId, actor_of
 from flowactor.limits import NANOSECONDS
 from flowactor.machine import VariableState
 from flowactor.machine.entries import ClientOperation
@@ -30,7 +30,13 @@ from flowactor.machine.requests import (
     WriteVariable,
 )
 from flowactor.simulation import scenario
-from flowactor.simulation.checks.answers import Heard, Observed, ObservedResolve, ObservedUpdate
+from flowactor.simulation.checks.answers import (
+    Heard,
+    Observed,
+    ObservedQuery,
+    ObservedResolve,
+    ObservedUpdate,
+)
 from flowactor.simulation.checks.clients import Deleted, Held, Mismatched, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
 from flowactor.simulation.core import calls
@@ -299,6 +305,9 @@ class CoreClient:
     def _query(self, life: NodeProcess, request: _Request, answer: Callable[[Any], None]) -> None:
         act = request.act
         assert isinstance(act, scenario.AskQuery)
+        if actor := self._actor(act.id):
+            answer(calls.ask_actor(life, actor, act))
+            return
         run = life.group.machine.find(act.id, "")
         if run is None:
             answer(Rejected("NotFound", f"there is no run {act.id}"))
@@ -356,7 +365,13 @@ class CoreClient:
             case _:
                 assert_never(act)
 
+    def _actor(self, workflow_id: str) -> WorkflowDefinition | None:
+        name, key = actor_of(workflow_id)
+        return self._app.find(name, ACTOR_VERSION) if key else None
+
     def _definition(self, life: NodeProcess, workflow_id: str) -> WorkflowDefinition:
+        if actor := self._actor(workflow_id):
+            return actor
         run = life.group.machine.find(workflow_id, "")
         if run is None:
             raise Unavailable(f"run {workflow_id} is not known here yet")
@@ -455,6 +470,10 @@ class CoreClient:
         if isinstance(act, scenario.Update) and not isinstance(answer, Rejected):
             times = (request.asked_ns, self._heap.now_ns)
             self.calls.append(ObservedUpdate(act, self._update_id(request, act), *times, answer))
+        elif isinstance(act, scenario.AskQuery) and isinstance(answer, Heard):
+            self.calls.append(
+                ObservedQuery(act, request.asked_ns, self._heap.now_ns, answer.result)
+            )
         elif isinstance(act, scenario.Resolve) and isinstance(answer, Done) and request.settle:
             self.calls.append(ObservedResolve(act, request.settle.key, answer.changed))
 

@@ -14,7 +14,7 @@ from flowactor.client import Client, connect
 from flowactor.errors import AlreadyExists, FlowactorError, NotFound, Unavailable
 from flowactor.identity import NodeId, RunId, SessionId
 from flowactor.placement.operations import ManagementBody, RemoveNode
-from flowactor.simulation.checks.answers import Observed
+from flowactor.simulation.checks.answers import Observed, ObservedQuery
 from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.checks.clients import Deleted, Held, Mismatched, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
@@ -298,7 +298,9 @@ class _Client:
                 self._all.calls.append(await calls.resolve(self._client, act))
                 return "done"
             case AskQuery():
+                asked_ns = self._all.now_ns
                 answer = await handle.query_json(act.name, json.dumps(list(act.arguments)))
+                self._all.calls.append(ObservedQuery(act, asked_ns, self._all.now_ns, answer))
                 return json.dumps(answer, sort_keys=True)
             case Cancel():
                 await handle.cancel("asked by the simulation")

@@ -34,7 +34,7 @@ from flowactor.workflow.reminders import HANDLING, Handling
 from flowactor.workflow.run_updates import refusal_of
 from flowactor.workflow.scheduler import RunInfo, Scheduler
 
-__all__ = ["MessageInterpreter", "query_actor"]
+__all__ = ["MessageInterpreter", "object_at_rest", "query_actor"]
 
 
 class MessageInterpreter(Interpreter):
@@ -182,6 +182,12 @@ def query_actor(
         if _attributes(actor) != before:
             raise ReadOnlyViolation(f"{caller} changed the actor; a query may only look")
         return payloads.encode_payload(answer, handler.signature.returns, f"answer of {caller}")
+
+
+def object_at_rest(definition: ActorDefinition, info: RunInfo, rows: StateRows) -> Any:
+    """The object of an actor outside any message, for tests."""
+    with ActiveRun(_observer(info, info.started_ns)):
+        return _object_of(definition, info, rows).instance
 
 
 def _attributes(actor: ActorObject) -> dict[bytes, bytes] | None:

@@ -1,0 +1,124 @@
+"""Workloads with keyed actors. The checkers I70 to I72 watch them."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from random import Random
+from typing import Final
+
+import trio
+
+import flowactor as fa
+from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.scenario import Act, AskQuery, Signal, Start, Update
+from flowactor.simulation.world import World
+
+__all__ = ["WORKFLOWS", "check_accounts", "draw_accounts"]
+
+
+@fa.step
+async def clear_cheque(amount: int) -> int:
+    await trio.sleep(amount / 10)
+    return amount
+
+
+@fa.actor(idle=0.3)
+@dataclass
+class Account:
+    """Its balance is the sum of its bookings, and never negative."""
+
+    name: str
+    balance: int = 0
+    bookings: fa.Map[int, int] = field(default_factory=fa.Map)
+    promised: int = 0
+
+    @fa.update
+    def book(self, amount: int) -> int:
+        self.bookings[len(self.bookings)] = amount
+        fa.remind(self.tidy, after=1.5)
+        if self.balance + amount < 0:
+            raise ValueError("overdrawn")
+        self.balance += amount
+        return self.balance
+
+    @book.validator
+    def _(self, amount: int) -> None:
+        if not amount:
+            raise ValueError("nothing to book")
+
+    @fa.update
+    async def cash(self, amount: int) -> int:
+        """Loses a booking if another message comes in between."""
+        balance = self.balance
+        with fa.move_on_after(0.35):
+            await clear_cheque(abs(amount))
+        self.balance = balance
+        return self.book(amount)
+
+    @fa.update
+    async def promise(self, amount: int) -> None:
+        self.promised += 2
+        fa.remind(self.pay, abs(amount), after=abs(amount) * 3, key=str(fa.uuid4()))
+        await fa.start_child(clear_cheque.run, abs(amount), on_end=self.cleared)
+
+    @fa.signal
+    def pay(self, amount: int) -> None:
+        self.promised -= 1
+        self.book(amount)
+
+    @fa.signal
+    async def cleared(self, cheque: fa.RunHandle[int]) -> None:
+        self.pay(await cheque.result())
+
+    @fa.signal
+    def tidy(self) -> None:
+        self.bookings = fa.Map({0: sum(self.bookings.values())})
+
+    @fa.query
+    def statement(self) -> list[int]:
+        return [self.balance, *self.bookings.values()]
+
+
+@fa.workflow
+class StandingOrder:
+    """Sends enough updates at once to have the history of an account cut."""
+
+    async def run(self, name: str, times: int) -> None:
+        account = fa.get_actor(Account, name)
+        async with fa.open_nursery() as nursery:
+            for _ in range(times):
+                nursery.start_soon(lambda: account.update(Account.book, 1))
+        balance, *bookings = await account.query(Account.statement)
+        assert balance == sum(bookings)
+
+
+WORKFLOWS: Final = (Account, StandingOrder, clear_cheque)
+
+
+def draw_accounts(chance: Random, seconds: float) -> Iterator[Act]:
+    """Bursts of calls to a few actors, with pauses in which they become idle."""
+    for key in chance.sample(range(100), chance.choice((1, 3))):
+        account = f"Account/{key}"
+        moments = [chance.uniform(0, seconds - 0.1) for _ in range(5)]
+        for number in range(chance.choice((4, 12))):
+            name = chance.choice(("book", "book", "cash", "promise"))
+            amount = (chance.randint(-4, 5),)
+            for client in chance.sample(range(1, 5), chance.choice((1, 1, 2))):
+                at = round(chance.choice(moments), 3)
+                yield Update(at, account, name, amount, f"u{number}", client)
+                soon = round(at + chance.uniform(0, 0.1), 3)
+                yield AskQuery(soon, account, "statement", (), chance.randint(1, 4))
+        yield Signal(round(moments[0], 3), account, "tidy")
+        order = (str(key), chance.choice((1, 2, 3, 3, 3, 3, 3, 200)))
+        yield Start(round(moments[1], 3), "StandingOrder", f"keyed/{key}", order)
+
+
+def check_accounts(world: World) -> None:
+    """Failed handlers have left nothing, and each reminder and each end of a child came once."""
+    for name, account in world.actors.items():
+        if isinstance(account, Account) and (
+            account.promised or account.balance != sum(account.bookings.values())
+        ):
+            raise CheckFailed("results", f"{name} ends as {account}")
+    for name, outcome in world.results.items():
+        if name.startswith("keyed/") and isinstance(outcome, Exception):
+            raise CheckFailed("results", f"{name} failed: {outcome!r}")

@@ -1,0 +1,75 @@
+"""Mutants of keyed actors."""
+
+from collections.abc import Iterator
+from random import Random
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.cluster.runs.actor_service import ActorService
+from flowactor.machine import slot_rows
+from flowactor.machine.keyed_actors import KeyedActors
+from flowactor.machine.reminders import Reminders
+from flowactor.machine.updates import Updates
+from flowactor.simulation.scenario import Depth, Scenario
+from flowactor.workflow.keyed.rows import StateRows
+from simulations import swarm
+from simulations.keyed import check_accounts, draw_accounts
+from simulations.mutants.mutant import Original, mutant
+from simulations.mutants.workload import CHANGING_CLUSTER, Workload
+from simulations.workflows import app
+
+_RULE: Final = "actor_is_linearizable"
+
+
+def _with_accounts(scenario: Scenario) -> Scenario:
+    acts = draw_accounts(Random(f"only accounts {scenario.seed}"), scenario.seconds)
+    in_time = tuple(sorted(acts, key=lambda act: act.at))
+    return evolve(scenario, app=app, acts=in_time, old=(), invariants=(check_accounts,))
+
+
+ACCOUNTS: Final = Workload(lambda seed: _with_accounts(swarm.draw(seed)))
+MOVING_ACCOUNTS: Final = Workload(
+    lambda seed: _with_accounts(CHANGING_CLUSTER.draw(seed)), Depth.NODE
+)
+
+
+@mutant(StateRows.apply, rule=_RULE, workload=ACCOUNTS)
+def owner_keeps_old_rows(original: Original, rows: Any, end: Any) -> None:
+    """The next message of an actor does not see what the last one has changed."""
+
+
+@mutant(Updates.find, rule=_RULE, workload=ACCOUNTS)
+def actor_forgets_answers(original: Original, updates: Any, run_id: Any, update: str) -> Any:
+    """An update that is sent again after its answer has a second turn."""
+    return updates.pending(run_id).get(update)
+
+
+@mutant(ActorService._query, rule=_RULE, workload=MOVING_ACCOUNTS)
+async def actor_query_without_barrier(
+    original: Original, service: Any, request: Any, body: Any, definition: Any
+) -> Any:
+    """A node answers the query of an actor from whatever it has applied."""
+
+    async def no_barrier(_: Any) -> None:
+        pass
+
+    hasty = evolve(service, parts=evolve(service._parts, barrier=no_barrier))
+    return await original(hasty, request, body, definition)
+
+
+@mutant(KeyedActors._may_idle, rule="idle_actor_loses_nothing", workload=ACCOUNTS)
+def idle_with_messages(original: Original, actors: Any, run: Any) -> bool:
+    """An actor leaves memory although a message has just arrived."""
+    return True
+
+
+@mutant(Reminders.load, rule="idle_actor_loses_nothing", workload=ACCOUNTS)
+def restart_forgets_reminders(original: Original, reminders: Any) -> None:
+    """A restarted node does not know when reminders are due."""
+
+
+@mutant(slot_rows.copies, rule="idle_actor_loses_nothing", workload=MOVING_ACCOUNTS)
+def reminders_stay_behind(original: Original, rows: Any, slots: Any, after: Any) -> Iterator[Any]:
+    """An actor moves to another group, which does not remind it."""
+    return (item for item in original(rows, slots, after) if item[1].table != "reminders")
