@@ -18,6 +18,7 @@ __all__ = [
     "TimerKey",
     "actor_of",
     "describe_key",
+    "describe_version",
     "slot_of",
 ]
 
@@ -65,3 +66,8 @@ def actor_of(workflow_id: str) -> tuple[str, str]:
     """Split the id of a keyed actor, ``Cart/alice``, into type and key."""
     name, _, key = workflow_id.partition("/")
     return name, key
+
+
+def describe_version(version: int) -> str:
+    """What follows the name of a type for people: ``v2``, or ``actor``."""
+    return "actor" if version == ACTOR_VERSION else f"v{version}"

@@ -253,6 +253,9 @@ ACTOR_PAGE_ROWS: Final = 64
 """Rows of a keyed actor that are read at once. Most actors need one page."""
 ACTOR_CACHE_BYTES_MAX: Final = 1024 * 1024
 """Rows that the owner of a keyed actor keeps in memory from one activation to the next."""
+LONG_HISTORY_EVENTS: Final = 10_000
+LONG_HISTORY_BYTES: Final = 16 * 1024 * 1024
+"""From here on ``history_is_long``. Workflow code sees these, so they are fixed."""
 REPLAY_PAGE_ROWS: Final = 1000
 """History rows that the engine reads at once for a replay: about 2 ms of its time."""
 

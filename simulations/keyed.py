@@ -21,6 +21,14 @@ async def clear_cheque(amount: int) -> int:
     return amount
 
 
+@fa.workflow
+class Cheque:
+    """A child that may take longer than its actor stays active."""
+
+    async def run(self, amount: int) -> int:
+        return await clear_cheque(amount)
+
+
 @fa.actor(idle=0.3)
 @dataclass
 class Account:
@@ -58,7 +66,7 @@ class Account:
     async def promise(self, amount: int) -> None:
         self.promised += 2
         fa.remind(self.pay, abs(amount), after=abs(amount) * 3, key=str(fa.uuid4()))
-        await fa.start_child(clear_cheque.run, abs(amount), on_end=self.cleared)
+        await fa.start_child(Cheque.run, abs(amount), on_end=self.cleared)
 
     @fa.signal
     def pay(self, amount: int) -> None:
@@ -91,7 +99,7 @@ class StandingOrder:
         assert balance == sum(bookings)
 
 
-WORKFLOWS: Final = (Account, StandingOrder, clear_cheque)
+WORKFLOWS: Final = (Account, StandingOrder, Cheque)
 
 
 def draw_accounts(chance: Random, seconds: float) -> Iterator[Act]:

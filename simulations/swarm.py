@@ -48,6 +48,7 @@ from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Act, Depth, Scenario
 from flowactor.simulation.strike import Strike
 from simulations.calls import draw_calls
+from simulations.continuing import draw_tallies
 from simulations.families import with_families
 from simulations.filings import with_filings
 from simulations.keyed import draw_accounts
@@ -57,8 +58,8 @@ from simulations.workloads import INVARIANTS, WORKLOADS, registers, workload
 HEALING_SECONDS = 90.0
 ORDERS_SHARE = 0.7
 """Probability that a cluster with membership changes also creates groups and moves slots."""
-ACCOUNTS_SHARE = 0.35
-"""Share of runs that also have workloads of ``simulations.keyed``."""
+ACCOUNTS_SHARE = 0.45
+"""Share of runs that also have workloads of ``simulations.keyed`` or ``continuing``."""
 CALLS_SHARE = 0.35
 """Share of runs that also have workloads of ``simulations.calls``."""
 FAMILIES_SHARE = 0.35
@@ -119,7 +120,10 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
     if Random(f"has filings {seed}").random() < FILINGS_SHARE:
         scenario = with_filings(scenario, depth)
     if (keyed := Random(f"accounts {seed}")).random() < ACCOUNTS_SHARE:
-        acts = (*scenario.acts, *draw_accounts(keyed, scenario.seconds))
+        acts = (
+            *scenario.acts,
+            *keyed.choice((draw_accounts, draw_accounts, draw_tallies))(keyed, scenario.seconds),
+        )
         scenario = evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
     has_families = Random(f"has families {seed}").random() < FAMILIES_SHARE
     return with_families(scenario, depth) if has_families else scenario

@@ -8,7 +8,7 @@ from attrs import field, frozen
 
 import flowactor as fa
 from flowactor.simulation.world import current_world
-from simulations import calls, filings, keyed
+from simulations import calls, continuing, filings, keyed
 from simulations.families import FAMILIES
 
 __all__ = [
@@ -538,6 +538,7 @@ class Poller:
 app: Final = fa.App(
     [
         *calls.WORKFLOWS,
+        *continuing.WORKFLOWS,
         *keyed.WORKFLOWS,
         Branches,
         Cart,

@@ -24,6 +24,7 @@ from flowactor.simulation.scenario import (
 )
 from flowactor.simulation.world import Effect, World
 from simulations.calls import check_calls
+from simulations.continuing import check_tallies
 from simulations.keyed import check_accounts
 from simulations.workflows import Computed, Declined, Receipt, Tally
 
@@ -362,6 +363,7 @@ INVARIANTS: Final[tuple[Invariant, ...]] = (
     check_ends,
     check_results,
     check_calls,
+    check_tallies,
     check_accounts,
     check_deeds,
     check_one_effect_a_step,

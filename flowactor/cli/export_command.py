@@ -14,7 +14,7 @@ from flowactor.cli.output import Output
 from flowactor.client import Client, WorkflowHandle
 from flowactor.client.exports import ExportedHistory
 from flowactor.errors import ConfigurationError, NotFound, Refused
-from flowactor.identity import RunId
+from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.machine.replies import RunStatus
 
@@ -116,18 +116,24 @@ async def all_runs(
     client: Client, status: RunStatus | None, workflow_type: str | None
 ) -> list[WorkflowHandle[Any]]:
     """All runs, newest first, without duplicates. Older nodes list by offsets: if a run changes
-    its status meanwhile, another one may be missing.
+    its status meanwhile, another one may be missing. Actors have no history to replay.
     """
     with suppress(Refused):
         selection = client.select(status=status, type=workflow_type)
-        return [client.get_handle(run.workflow_id, run.run_id) async for run in selection]
+        return [
+            client.get_handle(run.workflow_id, run.run_id)
+            async for run in selection
+            if run.version != ACTOR_VERSION
+        ]
     found: dict[RunId, str] = {}
     offset = 0
     while True:
         page = await client.list(
             status=status, type=workflow_type, limit=PAGE_ITEMS_MAX, offset=offset
         )
-        found.update((run.run_id, run.workflow_id) for run in page.runs)
+        found.update(
+            (run.run_id, run.workflow_id) for run in page.runs if run.version != ACTOR_VERSION
+        )
         offset += len(page.runs)
         if len(page.runs) < PAGE_ITEMS_MAX:
             return [client.get_handle(name, run_id) for run_id, name in found.items()]

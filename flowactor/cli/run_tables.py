@@ -8,6 +8,7 @@ from typing import Final
 from flowactor.cli.output import Output
 from flowactor.cluster.protocol.calls import CallsView
 from flowactor.cluster.protocol.requests import EventView, RunView, StepView
+from flowactor.identity import ACTOR_VERSION, describe_version
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import Failure
 from flowactor.machine.filing import describe_attributes
@@ -54,7 +55,7 @@ def day_and_time(stamp_ns: int) -> str:
 def run_row(view: RunView) -> Sequence[object]:
     return (
         view.workflow_id,
-        f"{view.workflow_type} v{view.version}",
+        _type_of(view),
         view.status.value,
         owner(view),
         day_and_time(view.started_ns),
@@ -74,6 +75,10 @@ def failing_rows(view: RunView) -> Iterator[Sequence[object]]:
             day_and_time(step.due_ns),
             why,
         )
+
+
+def _type_of(view: RunView) -> str:
+    return f"{view.workflow_type} {describe_version(view.version)}"
 
 
 def owner(view: RunView) -> str:
@@ -102,7 +107,7 @@ def event_line(view: EventView) -> str:
 
 def print_run(output: Output, view: RunView, failure: Failure | None = None) -> None:
     """Print everything about a run except its history. ``failure`` is how it ended."""
-    output.text(f"{view.workflow_id}  {view.workflow_type} v{view.version}  run {view.run_id}")
+    output.text(f"{view.workflow_id}  {_type_of(view)}  run {view.run_id}")
     output.text(f"status    {view.status.value}")
     if failure is not None:
         for line in failure_lines(failure):
@@ -118,6 +123,8 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
         output.text(f"found by  {describe_attributes(view.filing.attributes)}")
     if view.family.parent:
         output.text(f"parent    {view.family.parent}")
+    if view.replay_total:
+        output.text(f"replay    {view.replayed:,} of {view.replay_total:,} history rows")
     if view.inbox:
         output.text(f"inbox     {view.inbox} waiting")
     if view.diverged and view.diverged != view.reason:
@@ -125,7 +132,9 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
     if view.variables or view.large:
         rows = [(name, shortened(value)) for name, value in view.variables]
         rows += [(name, f"({size} bytes)") for name, size in view.large]
-        output.table("variables", ("name", "value"), rows)
+        output.table(
+            "state" if view.version == ACTOR_VERSION else "variables", ("name", "value"), rows
+        )
     if view.steps:
         columns = ("step", "attempt", "state", "due", "last failure")
         output.table("pending steps", columns, map(step_row, view.steps))

@@ -322,7 +322,8 @@ class WorkflowHandle(Generic[R]):
             begun = rows.pop() if offset else b""
             rows += (begun + part.pieces[0], *part.pieces[1:])
             after, offset = part.next_after, part.next_offset
-        facts = tuple(map(records.decode, rows[:total]))  # the last part may end within a row
+        later = after - total + bool(offset)  # the last part may end within a row
+        facts = tuple(map(records.decode, rows[: max(1, len(rows) - later)]))
         return ExportedHistory(RunId(run_id), started_ns, facts)
 
     def stream(self, stream: Stream[T], *, after: int = 0, follow: bool = True) -> StreamReader[T]:

@@ -23,6 +23,7 @@ from flowactor.machine.commands import (
     CancelTimer,
     Command,
     CompleteRun,
+    ContinueAsNew,
     CreatePromise,
     EndMessage,
     FailRun,
@@ -34,6 +35,7 @@ from flowactor.machine.commands import (
     SetAttributes,
     SetVariable,
 )
+from flowactor.machine.continuation import continue_run
 from flowactor.machine.events import RunEvent, StepCompleted
 from flowactor.machine.live_state import LiveState, waiting_signals
 from flowactor.machine.message_kinds import SendSignal, SendUpdate, StartChild
@@ -201,6 +203,8 @@ def _perform(live: LiveState, run: RunState, command: Command) -> None:
             pass
         case BeginMessage() | EndMessage():
             live.drop_waits(run)  # ``KeyedActors`` does the rest
+        case ContinueAsNew():
+            continue_run(live, run, command)
         case CompleteRun(result):
             live.close_run(run, RunStatus.COMPLETED, result=result)
         case FailRun(failure):

@@ -21,6 +21,7 @@ __all__ = [
     "CancelTimer",
     "Command",
     "CompleteRun",
+    "ContinueAsNew",
     "CreatePromise",
     "EndMessage",
     "FailRun",
@@ -237,6 +238,20 @@ class EndMessage:
     site: str = field(default="", eq=False)
 
 
+@record(610)
+@frozen
+class ContinueAsNew:
+    """Begin the code again with a new history; the last command of an activation. ``unread`` counts
+    the signals and updates that were consumed, but that the code has not received.
+    """
+
+    level = 4
+
+    arguments: bytes
+    unread: int = 0
+    site: str = field(default="", eq=False)
+
+
 Command = (
     ScheduleStep
     | CancelStep
@@ -254,4 +269,5 @@ Command = (
     | RunEndedCancelled
     | BeginMessage
     | EndMessage
+    | ContinueAsNew
 )

@@ -35,11 +35,13 @@ class RunStarted:
     """The first event of every run. ``arguments`` is the payload of the argument tuple.
 
     ``level`` is that of the group when the run started. Its rules apply to everything that the code
-    can observe, until the run ends and in every replay.
+    can observe, until the run ends and in every replay. After continue-as-new, ``position`` is the
+    number of earlier activations.
     """
 
     arguments: bytes
     level: int = since(2, default=1)
+    position: int = since(4, default=0)
 
 
 @record(11)

@@ -5,6 +5,7 @@ takes no memory on any node.
 """
 
 from hashlib import blake2b
+from itertools import pairwise
 from typing import Final
 
 from attrs import evolve, frozen
@@ -31,7 +32,7 @@ from flowactor.machine.events import (
 )
 from flowactor.machine.level import KEYED_ACTORS
 from flowactor.machine.live_state import INTEGER_MAX, LiveState
-from flowactor.machine.notices import ActorIdled, ActorWoke
+from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.reminders import Reminders
@@ -229,9 +230,13 @@ class KeyedActors:
         if ends:
             state = evolve(state, current=None, current_row=0, idle_ns=ends[-1].idle_ns)
             state = self._trim(run, self._note_answers(advance, state), row)
-        for command in advance.commands:
+        for before, command in pairwise((None, *advance.commands)):
             if isinstance(command, BeginMessage):
                 state = evolve(state, current=command, current_row=row)
+            elif isinstance(command, EndMessage):
+                failure = (before if isinstance(before, AnswerUpdate) else command).failure
+                outcome = "completed" if failure is None else "failed"
+                self._live.notices.append(ActorHandled(run.workflow_type, outcome))
         if ends or state.current_row in (0, row):
             self._put(run, state, rests=state.current is None)
 
@@ -263,7 +268,7 @@ class KeyedActors:
         rows = range(state.first_row, row - ACTOR_HISTORY_ROWS)
         if len(rows) < ACTOR_HISTORY_ROWS:
             return state
-        self._live.forget_history(run, rows)
+        self._live.history.forget(run.run_id, rows)
         first, old_ns = state.first_answer, self._live.clock_ns - ACTOR_ANSWER_SECONDS * NANOSECONDS
         while first < min(state.next_answer, state.first_answer + ACTOR_HISTORY_ROWS):
             kept: KeptAnswers = self._answers.get(run.run_id, str(first))

@@ -14,6 +14,7 @@ from flowactor.machine import tables
 from flowactor.machine.archive import Archive
 from flowactor.machine.events import Failure, RunEvent, SignalReceived, TimerFired
 from flowactor.machine.history import Arrived, Closed, HistoryRecord, Journal, Opened
+from flowactor.machine.history_rows import HistoryRows
 from flowactor.machine.level import SIGNALS_BEFORE_THE_END, Level
 from flowactor.machine.messages.lanes import Lanes
 from flowactor.machine.messages.outbox import Outbox
@@ -58,6 +59,7 @@ class LiveState:
         self._level = level
         self._slots = slots
         self.journal = journal
+        self.history = HistoryRows(rows, journal)
         chained = ChainedRows(rows, journal)
         self.outbox = Outbox(chained, slots)
         self.lanes = Lanes(chained, slots)
@@ -287,11 +289,6 @@ class LiveState:
         self.open[run_id], self._by_workflow[run.workflow_id] = run, run_id
         self._changed_runs[run_id] = None
         return run
-
-    def forget_history(self, run: RunState, numbers: range) -> None:
-        """Delete rows of a history."""
-        self._rows.add(self.journal.take_rows())
-        self._rows.add(RowWrite("history", (run.run_id, number), None) for number in numbers)
 
     def time_out(self, run: RunState) -> None:
         """End a run at its deadline, even if this is noticed later."""

@@ -16,6 +16,7 @@ from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 
 __all__ = [
+    "ActorHandled",
     "ActorIdled",
     "ActorWoke",
     "Advanced",
@@ -219,6 +220,14 @@ class RunDeleted:
     expired: bool
 
 
+@frozen
+class ActorHandled:
+    """A message of a keyed actor has ``completed`` or ``failed``."""
+
+    actor_type: str
+    outcome: str
+
+
 Notice = (
     RunOpened
     | Advanced
@@ -241,6 +250,7 @@ Notice = (
     | OperationRefused
     | ActorIdled
     | ActorWoke
+    | ActorHandled
 )
 
 

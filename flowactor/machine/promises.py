@@ -67,6 +67,11 @@ class Promises:
     def create(self, run_id: RunId, command: CreatePromise, now_ns: int) -> None:
         self._open.put(run_id, command.key, OpenPromise(command.expects, now_ns, command.site))
 
+    def drop(self, run_id: RunId) -> None:
+        """Remove the open promises of a run, as no code waits for them any more."""
+        for key in sorted(self.open(run_id)):
+            self._open.delete(run_id, key)
+
     def settle(self, run_id: RunId, key: str) -> None:
         """Note that an open promise was answered."""
         self._settled.put(run_id, key, self.open(run_id)[key])

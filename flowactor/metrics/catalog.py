@@ -28,6 +28,7 @@ _ALL: Final = (
     _gauge("flowactor_runs_parked", "Parked runs of the groups that this node leads."),
     _gauge("flowactor_runs_owned", "Open runs that this node executes."),
     _counter("flowactor_runs_deleted_total", "Closed runs that were deleted.", "cause"),
+    _counter("flowactor_actor_messages_total", "Messages that actors handled.", "type", "outcome"),
     _counter("flowactor_messages_total", "Handled messages between runs.", "kind", "outcome"),
     _gauge("flowactor_messages_undelivered", "Messages between runs that have no answer."),
     _gauge("flowactor_message_delay_seconds", "How long the oldest of them has waited."),

@@ -31,6 +31,8 @@ _OF_RUNS: Final = frozenset(
         notices.RunArrived,
         notices.RunParked,
         notices.RunResumed,
+        notices.ActorWoke,
+        notices.ActorIdled,
     }
 )
 
@@ -42,6 +44,7 @@ class GroupTotals:
     started: Counter = field(factory=Counter)
     closed: Counter = field(factory=Counter)
     messages: Counter = field(factory=Counter)
+    actor_messages: Counter = field(factory=Counter)
     tallies: dict[str, Counter] = field(factory=lambda: {name: Counter() for name in _TALLIES})
     proposals: Counter = field(factory=Counter)
     applied: Counter = field(factory=Counter)
@@ -135,6 +138,8 @@ class GroupMetrics:
         for notice in outcome.notices:
             if type(notice) in _OF_RUNS:
                 self._run_changed(notice, is_new=is_new)
+            elif type(notice) is notices.ActorHandled and is_new and self._leads:
+                self._totals.actor_messages.add(notice.actor_type, notice.outcome)
             elif type(notice) is notices.MessageHandled and is_new and self._leads:
                 how = notice.answer.code if isinstance(notice.answer, Rejected) else "accepted"
                 self._totals.messages.add(describe_message(notice.send.message).split()[0], how)
@@ -164,7 +169,7 @@ class GroupMetrics:
             self.parked.add(run_id)
         elif kind is notices.RunResumed:
             self.parked.discard(run_id)
-        elif kind is notices.RunOpened or kind is notices.RunArrived:
+        elif kind in (notices.RunOpened, notices.RunArrived, notices.ActorWoke):
             run = self._find(run_id)
             workflow_type = self._types[run_id] = "" if run is None else run.workflow_type
             if workflow_type not in self.open:  # else increase() would miss the first failure

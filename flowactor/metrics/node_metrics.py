@@ -180,6 +180,7 @@ class NodeMetrics:
         return {
             "flowactor_runs_started_total": groups.started.values,
             "flowactor_runs_closed_total": groups.closed.values,
+            "flowactor_actor_messages_total": groups.actor_messages.values,
             "flowactor_messages_total": groups.messages.values,
             **{f"flowactor_{name}_total": each.values for name, each in groups.tallies.items()},
             "flowactor_step_attempts_total": steps.attempts(),

@@ -240,6 +240,9 @@ class Recovery:
         sound = [NodeId(self._checkers.node_of(machine)) for machine in self._cluster.sound]
         for leading in filter(None, map(self._leading, replicas.values())):
             due_ns = self._checkers.clocks.due_ns(leading, sound)
+            next_ns = leading.machine.actors.next_due_ns
+            if next_ns is not None and next_ns <= leading.clock.now_ns() and not self._is_endless:
+                return CheckFailed("I71", "an actor is not reminded, or does not become idle")
             for lane in (lane for lanes in leading.machine.outbox.lanes.values() for lane in lanes):
                 said = f"a message from {lane.sender!r} to {lane.target!r} stays in the outbox"
                 return CheckFailed("I52", said, [lane.run_id])
@@ -266,6 +269,10 @@ class Recovery:
         leader = self._leader(replicas)
         return None if leader is None else replicas[leader]
 
+    @property
+    def _is_endless(self) -> bool:
+        return self._checkers.runs.books.rounds > self._rounds + ROUNDS_MAX
+
     def _skip(self) -> bool:
         """Skip to just before the next timer of a run. False if none is near enough."""
         leading = filter(None, map(self._leading, self._cluster.replicas().values()))
@@ -277,7 +284,7 @@ class Recovery:
         left_ns = min(left, default=0)
         if not 0 < left_ns < self._horizon_ns:
             return False
-        if self._checkers.runs.books.rounds > self._rounds + ROUNDS_MAX:
+        if self._is_endless:
             return False
         self._time.skip(left_ns - NEAR_NS)
         self.end_ns = self._time.now_ns + self._patience_ns

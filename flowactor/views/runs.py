@@ -35,7 +35,18 @@ _RENAMED: Final[Mapping[str, str]] = {
     "key": "step",
     "error_type": "type",
 }
-_PENDING: Final = ("variables", "large", "steps", "timers", "inbox", "diverged", "family", "calls")
+_PENDING: Final = (
+    "replayed",
+    "replay_total",
+    "variables",
+    "large",
+    "steps",
+    "timers",
+    "inbox",
+    "diverged",
+    "family",
+    "calls",
+)
 """Fields that only the description of a single run contains."""
 
 
@@ -103,6 +114,9 @@ def run_in_full(
         **shape(view.calls),
         "inbox": view.inbox,
         "diverged": view.diverged,
+        "replay": {"done": view.replayed, "total": view.replay_total}
+        if view.replay_total
+        else None,
         "failure": failure(ended_with),
     }
 

@@ -13,6 +13,7 @@ from flowactor.client import WorkflowHandle
 from flowactor.client.family import read_tree
 from flowactor.cluster.protocol.requests import Ended, EventView, RunView
 from flowactor.errors import NotFound
+from flowactor.identity import ACTOR_VERSION
 from flowactor.security import Role
 from flowactor.views.family import tree_rows
 from flowactor.web.graph import graph_of
@@ -110,6 +111,8 @@ async def _timeline(page: RunPage) -> Values | None:
 
 
 async def _data(page: RunPage) -> Values | None:
+    if page.run.version == ACTOR_VERSION:
+        return None
     events = page.events
     if page.hidden:
         first = page.handle.events(follow=False)

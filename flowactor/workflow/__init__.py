@@ -35,6 +35,7 @@ from flowactor.workflow.clock import (
 )
 from flowactor.workflow.command_matching import Mismatch, compare
 from flowactor.workflow.context import CallUserCode
+from flowactor.workflow.continuation import continue_as_new
 from flowactor.workflow.definition import (
     HandlerDefinition,
     HandlerKind,
@@ -139,6 +140,7 @@ __all__ = [
     "checkpoint",
     "compare",
     "compute",
+    "continue_as_new",
     "decode_failure",
     "definition_of",
     "deprecate_patch",

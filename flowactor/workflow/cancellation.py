@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from flowactor.workflow.scheduler import Task
 
-__all__ = ["CancelStatus", "Cancelled"]
+__all__ = ["CancelStatus", "Cancelled", "ContinuedAsNew"]
 
 
 class Cancelled(BaseException):
@@ -25,6 +25,10 @@ class Cancelled(BaseException):
     def __init__(self, reason: str = "") -> None:
         super().__init__(reason or "cancelled")
         self.reason = reason
+
+
+class ContinuedAsNew(BaseException):
+    """Leaves ``run`` after ``continue_as_new``. Like ``Cancelled``, it must not be caught."""
 
 
 class CancelStatus:

@@ -20,6 +20,7 @@ from flowactor.machine.commands import (
     CancelTimer,
     Command,
     CompleteRun,
+    ContinueAsNew,
     CreatePromise,
     EndMessage,
     FailRun,
@@ -193,6 +194,8 @@ def _text(command: Command) -> str:
             return f"send {_shown(command.value)} to stream {command.stream!r}"
         case CreatePromise():
             return f"create promise {command.key:.8} of {command.expects}"
+        case ContinueAsNew():
+            return f"continue as new with {_shown(command.arguments)}"
         case BeginMessage():
             return f"wait in message {command.number}"
         case EndMessage():

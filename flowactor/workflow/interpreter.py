@@ -19,6 +19,7 @@ from flowactor.machine.commands import (
     AnswerUpdate,
     Command,
     CompleteRun,
+    ContinueAsNew,
     FailRun,
     RunEndedCancelled,
     ScheduleStep,
@@ -133,6 +134,7 @@ class Interpreter:
         self._strict: Final = strict
         self._call_user_code: Final = call_user_code
         self._events: list[RunEvent] = []
+        self._unread = 0  # messages that came after continue_as_new
         # Coroutines and the scheduler refer to each other, but not to the interpreter. The
         # interpreter is therefore collected first and can close them in order (see __del__).
         self._scheduler: Final = Scheduler(info)
@@ -207,7 +209,9 @@ class Interpreter:
         self.unfinished = not self._root.done and work.rest is Rest.FULL
         unread_from = None
         if self._root.done:
-            if any(isinstance(event, SignalReceived) for event in self._events):
+            if not self._continuation() and any(
+                isinstance(e, SignalReceived) for e in self._events
+            ):
                 unread_from = work.turns - 1
             self._end()
         return Activation(
@@ -372,8 +376,10 @@ class Interpreter:
 
     def _deliver(self, event: RunEvent, work: "_Work") -> None:
         scheduler = self._scheduler
+        scheduler.events += 1
         match event:
             case StepCompleted():
+                scheduler.event_bytes += len(event.result)
                 self._step_done(event.step, event.result)
             case StepEnded():
                 self._step_done(event.step, event.failure)
@@ -381,9 +387,13 @@ class Interpreter:
                 scheduler.mail.receive(event)
             case TimerFired():
                 scheduler.fire_timer(event.timer)
+            case SignalReceived() | UpdateReceived() if scheduler.continuation:
+                self._unread += 1
             case SignalReceived():
+                scheduler.event_bytes += len(event.arguments)
                 self._signal(event)
             case UpdateReceived():
+                scheduler.event_bytes += len(event.arguments)
                 self._update(event, work)
             case PromiseSettled():
                 settle_promise(scheduler, event)
@@ -403,7 +413,7 @@ class Interpreter:
 
     def _start(self, event: RunStarted) -> None:
         assert self._instance is None, "a run starts once"
-        self._scheduler.level = event.level
+        self._scheduler.level, self._scheduler.era = event.level, event.position
         try:
             args, kwargs = self.definition.run.decode(event.arguments)
             self._instance = self.definition.cls()
@@ -458,13 +468,23 @@ class Interpreter:
 
     def _end(self) -> None:
         self.closed = True
+        self._scheduler.emit(self._continuation() or self._last_command())
         self._events = []
-        self._scheduler.emit(self._last_command())
+
+    def _continuation(self) -> ContinueAsNew | None:
+        """The last command, if the code has asked to continue, and was not ended otherwise."""
+        asked = self._scheduler.continuation
+        if asked is None or self._root.error is not None or self._scheduler.root.called:
+            return None
+        left = sum(isinstance(event, SignalReceived | UpdateReceived) for event in self._events)
+        return evolve(asked, unread=self._unread + left)
 
     def _last_command(self) -> Command:
         root = self._root
         site = root.site or call_sites.of_function(self.definition.run.function)
         error = root.error
+        if error is None and self._scheduler.continuation:
+            error = Cancelled()
         if error is None:
             try:
                 returns, where = self.definition.run.returns, f"result of {self.definition.name}"

@@ -6,7 +6,7 @@ from typing import Any, Literal, Self, TypeVar, TypeVarTuple, overload
 
 from flowactor.errors import WorkflowMisuse
 from flowactor.workflow import call_sites
-from flowactor.workflow.cancellation import Cancelled
+from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
 from flowactor.workflow.context import current
 from flowactor.workflow.locks import Semaphore
 from flowactor.workflow.scheduler import Task, Wait, suspend
@@ -88,6 +88,10 @@ class Nursery:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool:
+        if isinstance(error, ContinuedAsNew):
+            self.cancel_scope.cancel()
+            await self.__aexit__(None, None, None)
+            return False
         if error is not None and not isinstance(error, (Exception, Cancelled, BaseExceptionGroup)):
             # The run is being removed from memory, or the process is stopping: do not wait for
             # branches.

@@ -47,17 +47,19 @@ def activations(history: Iterable[HistoryRecord]) -> Iterator[Activated]:
         MalformedDataError: rows are missing or out of order, so this is not the history of a run.
     """
     inbox: dict[int, RunEvent] = {}
-    position = 0
+    position = first = 0
     for record in history:
         match record:
             case Arrived(number=number, event=event):
                 inbox[number] = event
+                if isinstance(event, RunStarted):
+                    position = first = event.position
             case Advance() if record.position != position:
                 raise MalformedDataError(
                     f"activation {record.position} stands where {position} belongs"
                 )
             case Advance():
-                events = _events(record, inbox)
+                events = _events(record, inbox, first)
                 yield Activated(
                     record.now_ns, events, record.commands, record.last_turn, record.loop_turns
                 )
@@ -66,7 +68,7 @@ def activations(history: Iterable[HistoryRecord]) -> Iterator[Activated]:
                 continue  # it was not delivered to the code
 
 
-def _events(advance: Advance, inbox: dict[int, RunEvent]) -> tuple[RunEvent, ...]:
+def _events(advance: Advance, inbox: dict[int, RunEvent], first: int) -> tuple[RunEvent, ...]:
     events: list[RunEvent] = []
     for item in advance.consumed:
         if not isinstance(item, InboxRef):
@@ -78,7 +80,7 @@ def _events(advance: Advance, inbox: dict[int, RunEvent]) -> tuple[RunEvent, ...
                 f"activation {advance.position} consumes what never arrived: item {item.number}"
             )
     starts = [number for number, event in enumerate(events) if isinstance(event, RunStarted)]
-    if starts != ([] if advance.position else [0]):
+    if starts != ([0] if advance.position == first else []):
         raise MalformedDataError(f"activation {advance.position}: a run starts once, at first")
     return tuple(events)
 

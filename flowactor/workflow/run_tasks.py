@@ -31,13 +31,11 @@ class RunTasks:
         """True if the run would end but for so many handlers."""
         return self._main_ended and self._open == handlers
 
-    @property
-    def _path(self) -> tuple[int, ...]:
-        return (self._scheduler.era,) if self._scheduler.era else ()
-
     def start(self, body: Any, site: str) -> None:
         self._open += 1
-        self._main = self._scheduler.spawn(body, self._path, self, self._scheduler.root, site)
+        self._main = self._scheduler.spawn(
+            body, self._scheduler.root_path, self, self._scheduler.root, site
+        )
 
     def start_handler(
         self, body: Any, site: str, parent: Parent | None = None, scope: CancelStatus | None = None
@@ -47,7 +45,7 @@ class RunTasks:
         """
         self._open += 1
         self._handlers += 1
-        path, status = (*self._path, -self._handlers), scope or self._scheduler.root
+        path, status = (*self._scheduler.root_path, -self._handlers), scope or self._scheduler.root
         return self._scheduler.spawn(body, path, parent or self, status, site)
 
     def child_finished(self, task: Task, value: Any, error: BaseException | None) -> None:

@@ -125,6 +125,8 @@ class RunUpdates:
             root = self._scheduler.root
             cancelled = WorkflowCancelled(root.reason or "cancelled")
             error = cancelled if root.called else AlreadyClosed(_RUN_ENDED)
+            if self._scheduler.continuation and not root.called:
+                error = WorkflowCancelled("the run continued as new before the handler had ended")
         self._answer(update_id, handler, value, error)
         self._root.child_finished(task, None, None)
 

@@ -20,13 +20,16 @@ from flowactor.identity import ACTOR_VERSION, RunId, StepKey, TimerKey
 from flowactor.limits import (
     ACTIVATION_BYTES_MAX,
     ACTIVATION_COMMANDS_MAX,
+    LONG_HISTORY_BYTES,
+    LONG_HISTORY_EVENTS,
     LOOP_TURNS_MAX,
     SLICE_TURNS_MAX,
 )
-from flowactor.machine.commands import ArmTimer, CancelTimer, Command, MarkPatch
+from flowactor.machine.commands import ArmTimer, CancelTimer, Command, ContinueAsNew, MarkPatch
 from flowactor.machine.level import CONDITIONS_ONE_BY_ONE, ENDLESS_LOOPS_FAIL
 from flowactor.workflow import call_sites, foreign_awaits
-from flowactor.workflow.cancellation import Cancelled, CancelStatus
+from flowactor.workflow.cancellation import Cancelled, CancelStatus, ContinuedAsNew
+from flowactor.workflow.context import current
 from flowactor.workflow.disposal import close_for_good, expect_refusal
 from flowactor.workflow.forgotten_awaits import ForgottenAwaits
 from flowactor.workflow.mail import Mail
@@ -52,6 +55,17 @@ class RunInfo:
     workflow_type: str
     version: int
     started_ns: int
+
+    @property
+    def history_is_long(self) -> bool:
+        """In the run's code: True after 10,000 events, or 16 MiB of results and arguments."""
+        run = current("history_is_long")
+        return run.events >= LONG_HISTORY_EVENTS or run.event_bytes >= LONG_HISTORY_BYTES
+
+    @property
+    def open_handlers(self) -> int:
+        """In the run's code: the number of signal and update handlers that have not ended."""
+        return current("open_handlers").open_handlers
 
 
 _PAUSE: Final = Yielded()
@@ -79,6 +93,8 @@ class Scheduler:
         level: the level of the group at which the run started (``RunStarted``).
         era: counts up whenever the code of a run begins anew. Unless it is 0, it is part of all
             task paths and of the seed.
+        events, event_bytes: what the code has received: their number, and their payloads.
+        continuation: set once the code has called ``continue_as_new``.
         steps: pending steps by key, in the order they were scheduled.
         variables: replicated variables by name (owned by the module ``variables``).
         patches: the answers of ``patched`` so far.
@@ -107,8 +123,11 @@ class Scheduler:
         "_turns_max",
         "attributes",
         "commands",
+        "continuation",
         "disposed",
         "era",
+        "event_bytes",
+        "events",
         "forgotten",
         "info",
         "level",
@@ -130,6 +149,8 @@ class Scheduler:
         self.commands: list[Command] = []
         self.level = 1
         self.era = 0
+        self.events = self.event_bytes = 0
+        self.continuation: ContinueAsNew | None = None
         self.steps: dict[StepKey, Any] = {}
         self.promises: dict[str, Any] = {}
         self.variables: dict[str, Any] = {}
@@ -299,6 +320,8 @@ class Scheduler:
                 wait = run(body.throw, refusal)
         except StopIteration as stop:
             self._finish(task, stop.value, self.forgotten.error(stop.value))
+        except ContinuedAsNew:
+            self._finish(task, None, None)
         except (Exception, Cancelled, BaseExceptionGroup) as raised:  # noqa: BLE001  # passed to its parent
             self._finish(task, None, foreign_awaits.translated(raised, self.level))
         else:
@@ -310,6 +333,20 @@ class Scheduler:
         del self._tasks[task]
         del task.status.tasks[task]
         task.parent.child_finished(task, value, error)
+
+    @property
+    def root_path(self) -> tuple[int, ...]:
+        """The path of the main task. No branch or handler of a first history has one with -1 in the
+        second place.
+        """
+        if self.info.version == ACTOR_VERSION:
+            return (self.era,)
+        return (self.era, -1) if self.era else ()
+
+    @property
+    def open_handlers(self) -> int:
+        """The number of tasks of handlers. Their paths end with a negative number."""
+        return sum(task.path[-1] < 0 for task in self._tasks if task.path != self.root_path)
 
     @property
     def places(self) -> tuple[str, ...]:

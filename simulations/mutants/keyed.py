@@ -1,4 +1,4 @@
-"""Mutants of keyed actors."""
+"""Mutants of keyed actors and of continue-as-new."""
 
 from collections.abc import Iterator
 from random import Random
@@ -7,13 +7,15 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.cluster.runs.actor_service import ActorService
-from flowactor.machine import slot_rows
+from flowactor.machine import continuation, slot_rows
 from flowactor.machine.keyed_actors import KeyedActors
 from flowactor.machine.reminders import Reminders
 from flowactor.machine.updates import Updates
 from flowactor.simulation.scenario import Depth, Scenario
+from flowactor.workflow import Interpreter
 from flowactor.workflow.keyed.rows import StateRows
 from simulations import swarm
+from simulations.continuing import check_tallies, draw_tallies
 from simulations.keyed import check_accounts, draw_accounts
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import CHANGING_CLUSTER, Workload
@@ -23,9 +25,12 @@ _RULE: Final = "actor_is_linearizable"
 
 
 def _with_accounts(scenario: Scenario) -> Scenario:
-    acts = draw_accounts(Random(f"only accounts {scenario.seed}"), scenario.seconds)
+    chance = Random(f"only accounts {scenario.seed}")
+    acts = (*draw_accounts(chance, scenario.seconds), *draw_tallies(chance, scenario.seconds))
     in_time = tuple(sorted(acts, key=lambda act: act.at))
-    return evolve(scenario, app=app, acts=in_time, old=(), invariants=(check_accounts,))
+    return evolve(
+        scenario, app=app, acts=in_time, old=(), invariants=(check_accounts, check_tallies)
+    )
 
 
 ACCOUNTS: Final = Workload(lambda seed: _with_accounts(swarm.draw(seed)))
@@ -73,3 +78,15 @@ def restart_forgets_reminders(original: Original, reminders: Any) -> None:
 def reminders_stay_behind(original: Original, rows: Any, slots: Any, after: Any) -> Iterator[Any]:
     """An actor moves to another group, which does not remind it."""
     return (item for item in original(rows, slots, after) if item[1].table != "reminders")
+
+
+@mutant(continuation._unread, rule="message_once_and_in_order", workload=ACCOUNTS)
+def new_history_lacks_messages(original: Original, live: Any, run: Any, consumed: int) -> Any:
+    """Messages that came right after continue_as_new are not carried over."""
+    return original(live, run, 0)
+
+
+@mutant(Interpreter._start, rule="message_once_and_in_order", workload=ACCOUNTS)
+def new_history_repeats_keys(original: Original, interpreter: Any, event: Any) -> None:
+    """Steps and messages after continue_as_new have the keys of earlier ones."""
+    original(interpreter, evolve(event, position=0))

@@ -40,6 +40,7 @@ class RunView:
         reason: why the run is parked, cancelled or terminated.
         large: variables whose values do not fit into this answer, with their sizes in bytes. Each
             can be read on its own.
+        replayed, replay_total: history rows, while the run is being replayed.
     """
 
     workflow_id: str
@@ -62,6 +63,8 @@ class RunView:
     calls: CallsView = since(4, default=CallsView())  # noqa: RUF009  # a field
     family: FamilyView = since(4, default=FamilyView())  # noqa: RUF009  # a field
     filing: Filing | None = since(4, default=None)  # noqa: RUF009  # a field
+    replayed: int = since(4, default=0)
+    replay_total: int = since(4, default=0)
 
     @property
     def attributes(self) -> dict[str, Attribute]:

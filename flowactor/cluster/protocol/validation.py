@@ -245,7 +245,14 @@ def readable_at(level: int, serve: Serve) -> Serve:
     async def serve_readable(request: Request) -> Answer:
         answer = await serve(request)
         if isinstance(answer, RunView):
-            answer = attrs.evolve(answer, calls=CallsView(), family=FamilyView(), filing=None)
+            answer = attrs.evolve(
+                answer,
+                calls=CallsView(),
+                family=FamilyView(),
+                filing=None,
+                replayed=0,
+                replay_total=0,
+            )
         elif isinstance(answer, RunPage):
             answer = RunPage(
                 tuple(attrs.evolve(run, filing=None) for run in answer.runs), answer.total

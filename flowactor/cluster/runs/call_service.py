@@ -5,6 +5,7 @@ any node with a replica can wait for it.
 """
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -23,7 +24,7 @@ from flowactor.cluster.protocol.calls import (
     UpdateRunJson,
     UpdateState,
 )
-from flowactor.cluster.protocol.requests import Answer, Request
+from flowactor.cluster.protocol.requests import Answer, DescribeRun, Request, RunView
 from flowactor.cluster.runs.call_waiters import STREAMS
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.codec import records
@@ -37,8 +38,8 @@ from flowactor.errors import (
     Unavailable,
     UpdateFailed,
 )
-from flowactor.identity import NodeId
-from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX
+from flowactor.identity import ACTOR_VERSION, NodeId
+from flowactor.limits import LONG_HISTORY_EVENTS, PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import Failure
 from flowactor.machine.level import UPDATES
@@ -108,6 +109,17 @@ class CallService:
                 return await self._update(request, body)
             case UpdateRun() | SignalRun():
                 return await self._with_start(request, body)
+
+    async def owners_view(self, request: Request, body: DescribeRun) -> RunView | None:
+        """Let the owner describe a run with a long history: only it knows how far its replay is."""
+        run = self._group.machine.find(body.workflow_id, body.run_id)
+        if run is None or run.position < LONG_HISTORY_EVENTS or not run.status.is_open:
+            return None
+        if run.version != ACTOR_VERSION and self._parts.may_relay(request, run.owner):
+            with trio.move_on_after(_ANSWER_SECONDS), suppress(Unavailable):
+                view = await self._relay(request, run)
+                return view if isinstance(view, RunView) else None
+        return None
 
     # -- updates ----------------------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from typing import Final, Protocol, assert_never
 from attrs import frozen
 
 from flowactor.actors import Promise
+from flowactor.cluster.runs.replay_history import HistoryPages
 from flowactor.cluster.user_code import (
     Activate,
     Activated,
@@ -36,6 +37,7 @@ from flowactor.cluster.user_code import (
 )
 from flowactor.errors import FlowactorError
 from flowactor.identity import RunId, StepKey
+from flowactor.machine.events import RunStarted
 from flowactor.machine.notices import Advanced
 from flowactor.machine.state import RunState
 from flowactor.workflow import StepCall
@@ -55,6 +57,13 @@ class QueryRequest:
     arguments: bytes
     inbox_last: int
     promise: Promise[bytes]
+
+    def must_wait(self, run: RunState) -> bool:
+        """True if the code has yet to get earlier items. Continue-as-new gives them new numbers."""
+        items = run.inbox.items()
+        return any(
+            number <= self.inbox_last or type(event) is RunStarted for number, event in items
+        )
 
 
 class CodeClient(Protocol):
@@ -84,6 +93,7 @@ class CodeSession:
         continues: the last activation was cut short and needs no event to go on.
         calls: how to execute steps that have not begun yet.
         activating: the activation under way.
+        activations_max: at least the number of activations in the history.
 
     Args:
         source: None if this node does not have the code. The session then stays closed.
@@ -95,6 +105,7 @@ class CodeSession:
         self, run_id: RunId, source: CodeSource | None, side: UserCode, client: CodeClient
     ) -> None:
         self.continues = False
+        self.activations_max = 0
         self.calls: dict[StepKey, StepCall] = {}
         self.activating: Activate | None = None
         self._run_id: Final = run_id
@@ -103,6 +114,7 @@ class CodeSession:
         self._client: Final = client
         self._code: RunCode | None = None
         self._generation = 0
+        self._pages: HistoryPages | None = None
         self._awaited: type[Answer] | None = None
         self._has_followed = False  # since it was ready
         self._is_paused = False
@@ -120,6 +132,12 @@ class CodeSession:
     def is_ready(self) -> bool:
         """True if the interpreter has followed the history, and ``continues`` is up to date."""
         return self._code is not None and self._awaited is None
+
+    @property
+    def replay_progress(self) -> tuple[int, int]:
+        """The rows that a replay under way has read, and all that it must read. Otherwise zeros."""
+        pages = self._pages
+        return (pages.done, pages.total) if pages and self._awaited is CaughtUp else (0, 0)
 
     def open(self) -> None:
         """Create an interpreter for a run without activations."""
@@ -140,11 +158,14 @@ class CodeSession:
         """Create an interpreter that replays the history."""
         self.open()
         self._awaited = CaughtUp
+        self._pages = request.rows if isinstance(request.rows, HistoryPages) else None
+        self.activations_max = self.replay_progress[1]
         self._submit(request)
 
     def follow(self, committed: Advanced) -> None:
         """Follow a committed activation."""
         self._has_followed = True
+        self.activations_max += 1
         self._submit(Follow(committed.advance, committed.events))
 
     def find_steps(self, steps: Sequence[StepKey] = ()) -> None:
@@ -160,6 +181,7 @@ class CodeSession:
     def activate(self, run: RunState, request: Activate) -> None:
         """Run the code with new events."""
         self.activating = request
+        self.activations_max += 1
         self._submit(request, run)
 
     def proceed(self, run: RunState) -> None:

@@ -261,6 +261,8 @@ class GroupService:
                 return await self._queries.select(body)
             case requests.DescribeMove() | Deliver():
                 return await self._for_other_group(request, body)
+            case requests.DescribeRun() if view := await self._calls.owners_view(request, body):
+                return view
             case requests.FollowEvents():
                 if body.from_now:
                     await self._barrier(request)  # acknowledged events are not new

@@ -48,7 +48,7 @@ from flowactor.limits import (
     RESEND_SECONDS,
 )
 from flowactor.machine.advance import Terminal, leaves_signals, level_of
-from flowactor.machine.commands import CancelStep, EndMessage, FailRun
+from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage, FailRun
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.level import ENDLESS_LOOPS_FAIL, awaits_level
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
@@ -77,7 +77,7 @@ _TOO_LARGE: Final = (
     "one activation records {} bytes, more than a message can carry: let the workflow wait in"
     " between, for example with fa.checkpoint"
 )
-_ENDS: Final = Terminal | EndMessage
+_ENDS: Final = Terminal | EndMessage | ContinueAsNew
 _ADVANCE: Final = "advance"
 _PARK: Final = "park"
 
@@ -192,7 +192,12 @@ class RunActor:
     @property
     def activations(self) -> int:
         """The length of the history that a new interpreter would have to replay."""
-        return 0 if self._is_keyed else self._followed
+        return 0 if self._is_keyed else min(self._followed, self._code.activations_max)
+
+    @property
+    def replay_progress(self) -> tuple[int, int]:
+        """See ``CodeSession``."""
+        return self._code.replay_progress
 
     @property
     def is_idle(self) -> bool:
@@ -293,8 +298,9 @@ class RunActor:
         self._check_steps |= bool(committed.advance.commands)
         if not self._code.is_open or committed.advance.position != self._followed:
             return
-        if self._code.activating is not None:
-            self._discard_code()  # another owner was faster
+        commands = committed.advance.commands
+        if self._code.activating is not None or (commands and type(commands[-1]) is ContinueAsNew):
+            self._discard_code()  # another owner was faster, or the history has begun anew
             return
         proposed, self._proposed = self._proposed, None
         self._proposals.settle(_ADVANCE)
@@ -549,12 +555,7 @@ class RunActor:
             return
         waiting: list[QueryRequest] = []
         for query in self._queries:
-            behind = run is not None and run.status is RunStatus.RUNNING and run.owner
-            if (
-                behind
-                and run is not None
-                and any(number <= query.inbox_last for number in run.inbox)
-            ):
+            if run is not None and run.owner and query.must_wait(run):
                 waiting.append(query)
                 continue
             self._answer(query)

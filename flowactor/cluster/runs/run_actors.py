@@ -174,7 +174,12 @@ class RunActors:
                     self._observer(notice)
                 case notices.OperationRefused():
                     self._tell(RunId(notice.run_id), notice)
-                case notices.NodeAnnounced() | notices.MoveWentOn() | notices.RunDeleted():
+                case (
+                    notices.NodeAnnounced()
+                    | notices.MoveWentOn()
+                    | notices.RunDeleted()
+                    | notices.ActorHandled()
+                ):
                     pass
                 case notices.MessageSent() | notices.MessageHandled():
                     pass
@@ -229,6 +234,11 @@ class RunActors:
         """
         actor = self._actors.get(run_id)
         return actor.diverged if actor is not None else self._given_up.get(run_id, "")
+
+    def replay_progress(self, run_id: RunId) -> tuple[int, int]:
+        """Return how many rows of how many this node has replayed, if it is doing so."""
+        actor = self._actors.get(run_id)
+        return (0, 0) if actor is None else actor.replay_progress
 
     async def query(self, run_id: RunId, name: str, arguments: bytes) -> bytes:
         """Query the interpreter of an open run on this node. Also raises the errors of the query

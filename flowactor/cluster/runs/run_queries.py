@@ -102,6 +102,8 @@ class RunQueries:
             family=family_view(self._group.machine.outbox, summary),
             filing=self._group.machine.archive.filing_of(summary.run_id),
         )
+        done, total = self._run_actors.replay_progress(summary.run_id)
+        view = evolve(view, replayed=done, replay_total=total)
         is_actor = summary.version == ACTOR_VERSION
         return actor_view(view, self._group.machine.actors) if is_actor else view
 
@@ -213,6 +215,8 @@ class RunQueries:
 
     async def export(self, summary: RunSummary, asked: ExportHistory) -> HistoryPart:
         """Return a page of a run's history, as the bytes of its stored rows."""
+        if summary.version == ACTOR_VERSION:
+            raise InvalidInput(f"{summary.workflow_id!r} is an actor: it has no history to replay")
         await self._flushed()
         self._check_kept(summary)
         newest = self._rows(_NEWEST_SQL, summary.run_id, REQUEST_NUMBER_MAX)[0].number

@@ -7,7 +7,7 @@ from flowactor.cluster.protocol.requests import EventView, RunView, StepView
 from flowactor.cluster.runs.message_views import message_fact
 from flowactor.codec import records
 from flowactor.codec.truncation import shortened
-from flowactor.identity import GroupId, NodeId, RunId, describe_key
+from flowactor.identity import GroupId, NodeId, RunId, describe_key, describe_version
 from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine import commands, events, history
 from flowactor.machine.actor_rows import subject_of
@@ -172,7 +172,7 @@ _NO_EVENT: _Fact = ("", "", b"")
 def _facts(record: history.HistoryRecord) -> Iterator[_Fact]:
     match record:
         case history.Opened():
-            yield "started", f"{record.workflow_type} v{record.version}", b""
+            yield "started", f"{record.workflow_type} {describe_version(record.version)}", b""
         case history.Arrived():
             yield _arrival(record.event)
         case Advance():
@@ -204,7 +204,7 @@ def _facts(record: history.HistoryRecord) -> Iterator[_Fact]:
 def _arrival(event: events.RunEvent) -> _Fact:
     match event:
         case events.RunStarted():
-            return "input", "", event.arguments
+            return "input", "continued as new" if event.position else "", event.arguments
         case events.SignalReceived():
             return "signal_received", event.name, event.arguments
         case events.UpdateReceived():
@@ -261,6 +261,8 @@ def _command(command: commands.Command) -> _Fact:
             return "promise_created", f"{command.key:.8} of {command.expects}", b""
         case commands.BeginMessage() | commands.EndMessage():
             return _actor_message(command)
+        case commands.ContinueAsNew():
+            return _NO_EVENT  # the row is deleted at once
         case commands.CompleteRun():
             return "completed", "", command.result
         case commands.FailRun():

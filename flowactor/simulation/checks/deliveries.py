@@ -87,7 +87,8 @@ def check_deliveries(
         if definition is not None and run.version != ACTOR_VERSION:  # for actors see I72
             rows = group.state.scan("history", (run.run_id,))
             history = [records.decode(row[-1]) for row in rows]
-            check_run(definition, run, acts, history, level_of(run.run_id))
+            if rows[-1][1] == len(rows):  # otherwise it has continued as new
+                check_run(definition, run, acts, history, level_of(run.run_id))
 
 
 def check_run(

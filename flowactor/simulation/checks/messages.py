@@ -15,7 +15,7 @@ from attrs import define
 
 from flowactor.identity import RunId, StepKey, describe_key
 from flowactor.machine import notices
-from flowactor.machine.commands import Send
+from flowactor.machine.commands import ContinueAsNew, EndMessage, Send
 from flowactor.machine.events import CancelRequested, MessageAnswered, ReplyReceived
 from flowactor.machine.message_kinds import (
     AwaitEnd,
@@ -40,6 +40,7 @@ class _Asked:
 
     send: Send
     refused: bool = False
+    is_awaited: bool = True
     answers: int = 0
     replies: int = 0
 
@@ -78,6 +79,9 @@ class MessagesChecker:
             elif isinstance(event, MessageAnswered | ReplyReceived):
                 self._consumed(fact.run_id, event)
         for send in fact.advance.commands:
+            if isinstance(send, ContinueAsNew | EndMessage):
+                for (run_id, _), asked in self._asked.items():
+                    asked.is_awaited &= run_id != fact.run_id
             if isinstance(send, Send):
                 if (fact.run_id, send.key) in self._asked:
                     raise _failed("I50", fact.run_id, send.key, "was sent twice")
@@ -133,7 +137,7 @@ class MessagesChecker:
                 said = f"child {name!r} outlives its parent, which should {policy.value} it"
                 raise CheckFailed("I51", said, [RunId(child)])
         for (run_id, key), asked in self._asked.items():
-            if run_id not in self._open:
+            if run_id not in self._open or not asked.is_awaited:
                 continue
             send = asked.send
             if (asked.refused or send.wanted is Wanted.ANY) and not asked.answers:

@@ -21,7 +21,14 @@ from flowactor.identity import (
 )
 from flowactor.machine import Applied, Machine, notices
 from flowactor.machine.advance import ENDS_TOO_EARLY
-from flowactor.machine.commands import ArmTimer, CancelStep, CancelTimer, EndMessage, ScheduleStep
+from flowactor.machine.commands import (
+    ArmTimer,
+    CancelStep,
+    CancelTimer,
+    ContinueAsNew,
+    EndMessage,
+    ScheduleStep,
+)
 from flowactor.machine.events import Reminder, StepCompleted, StepEnded, TimerFired
 from flowactor.machine.filing import Filing, Keep
 from flowactor.machine.operations import Advance, InboxRef
@@ -279,7 +286,6 @@ class RunsChecker:
                 self.runs[run_id].status = RunStatus.RUNNING
             case notices.ActorWoke(run_id=run_id, owner=owner):
                 self.runs[run_id].owner = NodeId(owner)
-                self._marks["idle actor woken"] += 1
             case notices.RunResumed(run_id=run_id):
                 self.runs[run_id].status = RunStatus.RUNNING
             case notices.StepsDue(run_id=run_id, steps=steps):
@@ -293,6 +299,7 @@ class RunsChecker:
                 | notices.ProgressRecorded()
                 | notices.SlotsLeft()
                 | notices.MoveWentOn()
+                | notices.ActorHandled()
                 | notices.MessageSent()
                 | notices.MessageHandled()
                 | notices.NodeAnnounced()
@@ -375,6 +382,9 @@ class RunsChecker:
             book.past.clear()
         self._consumed(fact, book, machine)
         self._asked_for(fact.run_id, advance, book)
+        if advance.commands and isinstance(advance.commands[-1], ContinueAsNew):
+            book.rounds += 1
+            self._replay(book)
         self._told(node, "advanced", (fact.run_id, book.position, len(advance.commands), index))
 
     def _consumed(self, fact: notices.Advanced, book: RunBook, machine: Machine) -> None:
@@ -409,7 +419,7 @@ class RunsChecker:
                     book.steps.discard(step)
                 case ArmTimer(timer=timer, due_ns=due_ns):
                     book.timers[timer] = due_ns
-                case EndMessage():
+                case EndMessage() | ContinueAsNew():
                     book.taken_back |= book.timers
                     book.timers, book.steps = {}, set()
                 case CancelTimer(timer=timer):

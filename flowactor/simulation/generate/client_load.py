@@ -12,7 +12,10 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, Final
 
+from attrs import evolve
+
 from flowactor.errors import InvalidInput
+from flowactor.identity import ACTOR_VERSION
 from flowactor.simulation.scenario import (
     Act,
     AskQuery,
@@ -55,7 +58,7 @@ def draw_acts(
         acts += _one_run(chance, definition, f"run-{number}", arguments, seconds, cancels=cancels)
     if chance.random() < 0.5:
         acts += _variables(chance, seconds)
-    return tuple(sorted(acts, key=lambda act: act.at))
+    return _addressed(definition, sorted(acts, key=lambda act: act.at))
 
 
 def draw_run(
@@ -78,7 +81,15 @@ def draw_run(
         made_up = made_up_arguments(handler.signature, chance)
         if made_up is not None:
             acts.append(Update(seconds / 4, "run-1", name, made_up))
-    return tuple(acts)
+    return _addressed(definition, acts)
+
+
+def _addressed(definition: WorkflowDefinition, acts: list[Act]) -> tuple[Act, ...]:
+    """For an actor type, the ids become keys. Actors are neither started nor ended."""
+    if definition.version != ACTOR_VERSION:
+        return tuple(acts)
+    calls = (act for act in acts if isinstance(act, Signal | Update | AskQuery))
+    return tuple(evolve(act, id=f"{definition.name}/{act.id}") for act in calls)
 
 
 def _one_run(

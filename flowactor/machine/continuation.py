@@ -1,0 +1,47 @@
+"""Continue-as-new: a run gets a new history, and keeps all that others know of it."""
+
+from flowactor.machine.commands import ContinueAsNew
+from flowactor.machine.events import (
+    CancelRequested,
+    RunEvent,
+    RunStarted,
+    SignalReceived,
+    UpdateReceived,
+)
+from flowactor.machine.history import Arrived
+from flowactor.machine.live_state import LiveState
+from flowactor.machine.state import RunState
+
+__all__ = ["continue_run"]
+
+_Message = SignalReceived | UpdateReceived
+
+
+def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None:
+    """Begin the history again with ``RunStarted``, followed by all that the code has not read."""
+    unread = _unread(live, run, command.unread)
+    for number in list(run.inbox):
+        live.take_from_inbox(run, number)
+    live.drop_waits(run)
+    live.promises.drop(run.run_id)
+    live.history.forget(run.run_id, range(live.history.first(run.run_id), run.history_length + 1))
+    for event in (RunStarted(command.arguments, live.level, run.position), *unread):
+        live.enqueue(run, event)
+
+
+def _unread(live: LiveState, run: RunState, consumed: int) -> list[RunEvent]:
+    """Code reads messages in order, so the unread ones are the last that arrived. A cancellation is
+    always unread, or it would have ended the run.
+    """
+    count = consumed + sum(isinstance(event, _Message) for event in run.inbox.values())
+    lacks_cancel, unread = run.cancel_requested, list[RunEvent]()
+    for fact in live.history.newest_first(run):
+        if not count and not lacks_cancel:
+            break
+        if isinstance(fact, Arrived) and isinstance(fact.event, CancelRequested):
+            lacks_cancel = False
+            unread.append(fact.event)
+        elif isinstance(fact, Arrived) and isinstance(fact.event, _Message) and count:
+            count -= 1
+            unread.append(fact.event)
+    return unread[::-1]

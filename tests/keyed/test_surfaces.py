@@ -1,0 +1,105 @@
+"""Actors in the sync client, on the command line, in the dashboard, metrics and simulations."""
+
+import re
+
+import httpx
+import pytest
+
+import flowactor as fa
+from flowactor.simulation.run import simulate
+from flowactor.simulation.scenario import Depth, Scenario, Signal
+from tests.cli.conftest import Commands
+from tests.keyed import shop
+from tests.keyed.shop import TEA, Cart
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    local = "127.0.0.1:0"
+    config = fa.NodeConfig(
+        data=tmp_path_factory.mktemp("node"), listen=local, bootstrap=True, web=local
+    )
+    with fa.sync.Node(shop.app, config) as running:
+        cart = running.client.get_actor(Cart, "ann")
+        cart.signal(Cart.note)
+        cart.update(Cart.add, TEA)
+        cart.update(Cart.later, "hello", 3600, "greeting")
+        yield running
+
+
+def test_the_commands_of_runs_take_actors(node, tmp_path):
+    """They are named TYPE/KEY."""
+    command = Commands(node.address)
+    assert command("update", "Counter/k", "add").stdout == "1\n"
+    assert command("update", "Counter/k", "__delete__").stdout == "true\n"
+    assert command.json("query", "Cart/ann", "total")["value"] == 3
+    assert command.json("skip", "Cart/ann") == {"id": "Cart/ann", "changed": False}
+    assert command.json("show", "Cart/ann")["variables"]["items"] == [{"name": "tea", "price": 3}]
+    assert "reminder note greeting" in command("show", "Cart/ann").stdout
+    assert re.search("Cart/ann +Cart actor", command("list", "--type", "Cart").stdout)
+    assert command.json("export", "--all", "--folder", str(tmp_path))["histories"] == 0
+
+
+def test_the_dashboard_and_the_metrics_show_them(node):
+    """The page does not offer to end one."""
+    page = httpx.get(f"http://{node.web_address}/run?id=Cart/ann", timeout=30).text
+    assert "reminder note greeting" in page
+    assert "Terminate" not in page
+    metrics = httpx.get(f"http://{node.web_address}/metrics", timeout=30).text
+    assert 'flowactor_actor_messages_total{type="Cart",outcome="completed"} 2' in metrics
+    assert 'flowactor_actor_messages_total{type="Cart",outcome="failed"} 1' in metrics
+
+
+def check_counted(world):
+    assert all(counter.count > 0 for counter in world.actors.values())
+    assert (bool(world.actors), dict(world.unfinished)) == (True, {})
+
+
+def test_simulate_sends_messages_to_actors(monkeypatch):
+    """Invariants get their objects."""
+    monkeypatch.setenv("PYTHONHASHSEED", "0")  # or the command would replace this process
+    app = ("tests.keyed.shop:app", "--workflow", "Counter")
+    check = ("--invariant", "tests.keyed.test_surfaces:check_counted")
+    result = Commands("")("simulate", *app, *check, "--seeds", "3", "--jobs", "1")
+    assert result.exit_code == 0, result.output
+
+
+SEEN = []
+
+
+@fa.actor
+class Ticker:
+    ticks: int = 0
+
+    @fa.signal
+    def tick(self) -> None:
+        self.ticks += 1
+        fa.remind(self.tick, after=30)
+
+    @fa.signal
+    def cheat(self) -> None:
+        SEEN.append(1)
+        self.ticks = len(SEEN)
+
+
+@pytest.mark.parametrize(("signal", "checker"), [("tick", None), ("cheat", "I70")])
+def test_the_simulator_ends_and_finds_hidden_state(signal, checker):
+    """An actor may remind itself for ever, but not keep state outside its attributes."""
+    scenario = Scenario(app=fa.App([Ticker]), nodes=1, acts=(Signal(1, "Ticker/k", signal),))
+    failure = simulate(scenario, Depth.CORE).failure
+    assert (failure and failure.checker) == checker
+
+
+@pytest.fixture
+def flowactor_app():
+    return shop.app
+
+
+async def test_the_plugin_skips_to_reminders(simulated_cluster):
+    """The actor is idle meanwhile."""
+    cart = simulated_cluster.client.get_actor(Cart, "ann")
+    await cart.update(Cart.later, "a week", 7 * 86_400)
+    await simulated_cluster.sleep(days=6)
+    assert await cart.query(Cart.noted) == []
+    await simulated_cluster.sleep(days=2)
+    assert await cart.query(Cart.noted) == ["a week"]
