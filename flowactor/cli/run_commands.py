@@ -14,8 +14,9 @@ from flowactor.client.family import read_tree
 from flowactor.client.search_terms import parse_span
 from flowactor.cluster.protocol.requests import Ended
 from flowactor.errors import InvalidInput
+from flowactor.identity import ACTOR_VERSION, actor_of
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.requests import RunControl
+from flowactor.machine.requests import DeleteRun, RunControl
 from flowactor.views import runs as run_views
 from flowactor.views.json_shapes import payload
 from flowactor.workflow import Retention
@@ -238,7 +239,11 @@ def control_command(control: type[RunControl]) -> click.Command:
     async def command(
         client: Client, output: Output, workflow_id: str, run_id: str, **given: str
     ) -> None:
-        changed = await client.get_handle(workflow_id, run_id).control(control, **given)
+        handle, (name, key) = client.get_handle(workflow_id, run_id), actor_of(workflow_id)
+        if control is DeleteRun and key and (await handle.describe()).version == ACTOR_VERSION:
+            changed = await client.get_actor(name, key).delete()
+        else:
+            changed = await handle.control(control, **given)
         if output.as_json:
             output.document({"id": workflow_id, "changed": changed})
         else:

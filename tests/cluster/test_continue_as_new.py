@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.testing import replay
+from flowactor.testing import assert_replays
 from flowactor.workflow import scheduler
 from tests.cluster.harness import OUTSIDE, cluster
 
@@ -98,7 +98,7 @@ async def test_only_the_history_starts_anew(autojump_clock, tmp_path, monkeypatc
         kinds = [event.kind for event in await run.history()]
         assert (kinds[:2], kinds.count("step_completed")) == (["started", "input"], 4)
         exported = await run.export()
-    replay(APP, [exported]).check()
+    assert_replays(APP, exported)
 
 
 @pytest.mark.parametrize("size", [1, 3])

@@ -31,7 +31,7 @@ def test_the_commands_of_runs_take_actors(node, tmp_path):
     """They are named TYPE/KEY."""
     command = Commands(node.address)
     assert command("update", "Counter/k", "add").stdout == "1\n"
-    assert command("update", "Counter/k", "__delete__").stdout == "true\n"
+    assert command.json("delete", "Counter/k")["changed"]
     assert command.json("query", "Cart/ann", "total")["value"] == 3
     assert command.json("skip", "Cart/ann") == {"id": "Cart/ann", "changed": False}
     assert command.json("show", "Cart/ann")["variables"]["items"] == [{"name": "tea", "price": 3}]

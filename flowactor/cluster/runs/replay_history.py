@@ -10,13 +10,16 @@ from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import CodeSource, InlineCode, Replay, UserCode, query_history
 from flowactor.errors import Unavailable
 from flowactor.identity import ACTOR_VERSION, RunId
-from flowactor.limits import REPLAY_PAGE_ROWS
+from flowactor.limits import PAGE_BYTES_MAX, REPLAY_PAGE_ROWS
 from flowactor.machine import RunState, RunSummary
 from flowactor.machine.actor_rows import StatePage
 from flowactor.machine.tables import history_length
 from flowactor.workflow import CallUserCode, RunInfo, WorkflowDefinition
 
 __all__ = ["HistoryPages", "query_by_replay", "replay_of", "source_of", "with_state"]
+
+_FIRST_ROWS: Final = 100
+"""All of most histories. Rows may have megabytes, and their size is not known before."""
 
 
 class HistoryPages:
@@ -41,13 +44,17 @@ class HistoryPages:
         if run is None:
             raise Unavailable(f"run {run_id} has moved to another group")
         self._last: Final = history_length(run)
+        self._count = min(_FIRST_ROWS, REPLAY_PAGE_ROWS)
         self._page = self._read(first)
         self.total: Final[int] = self._last - self._page[0][1] + 1 if self._page else 0
         self.done = 0
 
     def _read(self, first: int) -> list[tuple[Any, ...]]:
-        count = min(REPLAY_PAGE_ROWS, self._last - first + 1)
-        return self._group.state.page("history", (self._run_id,), first, count)
+        count = min(self._count, self._last - first + 1)
+        page = self._group.state.page("history", (self._run_id,), first, count)
+        fitting = PAGE_BYTES_MAX * len(page) // (1 + sum(len(row[-1]) for row in page))
+        self._count = max(1, min(fitting, REPLAY_PAGE_ROWS))  # if the next rows are like these
+        return page
 
     def __iter__(self) -> Iterator[bytes]:
         page, self._page = iter(self._page), []
