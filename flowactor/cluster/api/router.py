@@ -38,6 +38,7 @@ from flowactor.errors import (
     DeadlineExceeded,
     FlowactorError,
     NotFound,
+    Refused,
     SessionExpired,
     Unavailable,
 )
@@ -220,13 +221,17 @@ class Router:
 
         Raises:
             Unavailable: no such node can be reached, or the request was relayed too often.
+            Refused: all that can be reached are too old for the request.
         """
-        members = self._members(group)
+        members, too_old = self._members(group), None
         if request.hops < HOPS_MAX:
             for node in filter(self._peers.connected, members):
-                with trio.fail_after(request.timeout_ms / 1000):
-                    return await self._peers.relay(node, request)
-        raise Unavailable(
+                try:
+                    with trio.fail_after(request.timeout_ms / 1000):
+                        return await self._peers.relay(node, request)
+                except Refused as error:  # nothing was sent
+                    too_old = error
+        raise too_old or Unavailable(
             f"group {group} serves this request, but node {self._node} has no replica of it and"
             f" cannot reach its nodes {', '.join(map(str, members)) or '(none are known)'}"
         )
