@@ -14,7 +14,8 @@ from typing import Final, assert_never
 
 import attrs
 
-from flowactor.identity import StepKey, TimerKey, describe_key
+from flowactor.identity import ACTOR_VERSION, StepKey, TimerKey, describe_key
+from flowactor.machine.actor_traces import traced_commands
 from flowactor.machine.commands import (
     AnswerUpdate,
     ArmTimer,
@@ -84,8 +85,8 @@ def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes
     events = tuple([_consume(live, run, item) for item in advance.consumed])
     live.record(run, advance, 1 + len(events) + len(advance.commands), kept)
     live.notices.append(Advanced(run.run_id, run.position, advance, events))
-    row = run.history_length
-    for command in advance.commands:
+    row, is_actor = run.history_length, run.version == ACTOR_VERSION
+    for command in traced_commands(live, advance, events) if is_actor else advance.commands:
         _perform(live, run, command)
     return row
 

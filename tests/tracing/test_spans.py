@@ -162,6 +162,18 @@ async def test_steps_of_an_actor_are_in_the_trace_of_their_message(spans, tmp_pa
     assert senders == ["signal hurry", "start Delivery/run Delivery", "update send"]
 
 
+async def test_a_trace_goes_on_behind_an_actor(spans, tmp_path, autojump_clock):
+    """What two messages cause stays apart, also if the second waits for the first."""
+    async with cluster(tmp_path, APP, 1) as group:
+        for _ in range(2):
+            await group.client(1).get_actor(Depot, "west").signal(Depot.pass_on, 5.0)
+        await trio.sleep(30)
+    ships = Counter(path for path in spans.paths() if path.endswith("step ship"))
+    assert ships == {"signal pass_on/step ship": 2, "signal pass_on/run Delivery/step ship": 2}
+    traces = Counter(span.context.trace_id for span in spans.get_finished_spans())
+    assert list(traces.values()) == [4, 4]
+
+
 async def test_failures_are_marked(spans, tmp_path, autojump_clock):
     """A step that is out of time, its run, a terminated run and a refused request."""
     async with cluster(tmp_path, APP, 1) as group:

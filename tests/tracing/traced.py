@@ -78,6 +78,12 @@ class Depot:
         await ship()
 
     @fa.signal
+    async def pass_on(self, seconds: float) -> None:
+        await fa.get_actor(Depot, "south").signal(Depot.hurry)
+        await fa.sleep(seconds)
+        await fa.start_child(Delivery.run)
+
+    @fa.signal
     async def hurry(self) -> None:
         await ship()
 
