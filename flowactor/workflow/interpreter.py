@@ -5,9 +5,9 @@ or clocks, and never blocks.
 """
 
 import sys
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from itertools import islice
-from typing import Any, Final, assert_never
+from typing import Any, Final, TypeVar, assert_never
 
 from attrs import define, evolve
 
@@ -59,6 +59,8 @@ from flowactor.workflow.scheduler import Rest, RunInfo, Scheduler
 from flowactor.workflow.steps import AwaitedStep, StepCall
 
 __all__ = ["Activation", "ActiveRun", "Interpreter"]
+
+T = TypeVar("T")
 
 
 @fact
@@ -132,7 +134,7 @@ class Interpreter:
         self.unfinished = False
         self.live = False
         self._strict: Final = strict
-        self._call_user_code: Final = call_user_code
+        self._call_user_code = call_user_code
         self._events: list[RunEvent] = []
         self._unread = 0  # messages that came after continue_as_new
         # Coroutines and the scheduler refer to each other, but not to the interpreter. The
@@ -220,6 +222,16 @@ class Interpreter:
             unread_from,
             self._root.loop_turns,
         )
+
+    def in_one_call(self, function: Callable[[], T]) -> T:
+        """Call a function that activates this interpreter often. The driver then hides its event
+        loop once, and not for each activation.
+        """
+        call, self._call_user_code = self._call_user_code, call_directly
+        try:
+            return call(function)
+        finally:
+            self._call_user_code = call
 
     def _run_slice(self, work: "_Work") -> bool:
         """Go on with an activation. Returns False at its end."""

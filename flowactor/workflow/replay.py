@@ -1,6 +1,9 @@
 """Replays a history: how a standby catches up, and how new code is tested against old runs."""
 
 from collections.abc import Iterable, Iterator
+from functools import partial
+from itertools import islice
+from typing import Final
 
 from attrs import frozen
 
@@ -17,6 +20,10 @@ from flowactor.workflow.interpreter import Interpreter
 from flowactor.workflow.scheduler import RunInfo
 
 __all__ = ["Activated", "Divergence", "activations", "find_divergence", "replay"]
+
+_ALONE: Final = 256
+_BATCH: Final = 32
+"""After the first activations, so many are decoded together and replayed in one call."""
 
 
 @fact
@@ -89,7 +96,17 @@ def find_divergence(interpreter: Interpreter, history: Iterable[Activated]) -> D
     """Replay ``history``, oldest first, on a fresh interpreter. Stops at the first difference; the
     interpreter must then be closed.
     """
-    for position, activated in enumerate(history):
+    numbered = enumerate(history)
+    divergence = _follow(interpreter, islice(numbered, _ALONE))
+    while divergence is None and (batch := list(islice(numbered, _BATCH))):
+        divergence = interpreter.in_one_call(partial(_follow, interpreter, batch))
+    return divergence
+
+
+def _follow(
+    interpreter: Interpreter, numbered: Iterable[tuple[int, Activated]]
+) -> Divergence | None:
+    for position, activated in numbered:
         activation = interpreter.activate(
             activated.now_ns,
             activated.events,

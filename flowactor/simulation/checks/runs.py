@@ -217,8 +217,8 @@ class RunsChecker:
             self._check_voters(entry, machine)
         self._check_owners(outcome, machine)
         touched = {getattr(notice, "run_id", RunId("")) for notice in outcome.notices}
-        for run_id in sorted(touched & machine.actors.active.keys()):
-            if actor := self.runs[run_id].actor:
+        for run_id in sorted(touched & self.runs.keys()):
+            if (actor := self.runs[run_id].actor) and run_id in machine.runs:
                 check_state(actor, machine)
 
     def _lost(self, entry: Entry, owner: int, machine: Machine) -> None:
