@@ -163,6 +163,7 @@ async def run_case(node: fa.Node, order: dict[str, Any]) -> dict[str, Any]:
     async def commits() -> int:
         return sum(each.commit_index for each in (await node.client.status()).groups if each.group)
 
+    await trio.sleep(0.2)  # the last commits of the case before
     (call, _), before = CASES[order["case"]], await commits()
     answer = await timed_loop(order["load"], order["seconds"], lambda _: call(node))
     return answer | {"commits": await commits() - before}
