@@ -38,7 +38,7 @@ from flowactor.machine.replies import Done, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
-from flowactor.workflow import Span, actor_id
+from flowactor.workflow import Span, actor_id, definition_of
 from flowactor.workflow.filing import Retention, filing_of
 from flowactor.workflow.scopes import timeout_ns
 
@@ -215,17 +215,24 @@ class Client:
     def get_handle(
         self, id: str, run_id: str | None = None, *, result_type: type[R]
     ) -> WorkflowHandle[R]: ...
+    @overload
+    def get_handle(
+        self, id: str, run_id: str | None = None, *, workflow: Callable[..., Coroutine[Any, Any, R]]
+    ) -> WorkflowHandle[R]: ...
     def get_handle(
         self,
         id: str,  # noqa: A002 - the name in the public API
         run_id: str | None = None,
         *,
         result_type: Any = None,
+        workflow: Any = None,
     ) -> WorkflowHandle[Any]:
         """A handle for a run: the current one of the workflow id, or ``run_id``. Sends no request,
-        so a missing run is reported at the first use. Without ``result_type``, results are plain
-        values.
+        so a missing run is reported at the first use. Results are plain values, unless
+        ``result_type`` or ``workflow=ProcessOrder.run`` gives their type.
         """
+        if workflow is not None:
+            result_type = definition_of(workflow).run.returns
         return WorkflowHandle(self._sender, id, run_id or "", result_type or Any)
 
     def select(

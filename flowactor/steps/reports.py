@@ -108,8 +108,11 @@ class AttemptReports:
         return bool(self._values or self._details)
 
     def drop_details(self) -> None:
-        """No further attempt will need them."""
-        self._details = b""
+        """The body has its result, so details alone are not worth a report. Beside values they
+        stay: the result may yet be lost, and the next attempt would repeat these values.
+        """
+        if not self._values:
+            self._details = b""
 
     def take(self) -> tuple[bytes, tuple[tuple[str, bytes], ...]]:
         """The details and the values of the next report; both empty if none is due. Details never

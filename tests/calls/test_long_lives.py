@@ -5,7 +5,7 @@ import pytest
 import flowactor as fa
 from tests.calls.test_streams import read
 from tests.calls.together import after, together
-from tests.calls.workflows import count_to_ten, words
+from tests.calls.workflows import Account, count_to_ten, words
 
 
 @fa.workflow
@@ -35,7 +35,7 @@ class Parrot:
 
 @pytest.fixture
 def flowactor_app():
-    return fa.App([Rounds, Parrot])
+    return fa.App([Rounds, Account, Parrot])
 
 
 async def test_a_new_history_has_new_promises_and_the_same_stream(simulated_cluster):

@@ -97,3 +97,12 @@ async def test_mistakes_are_explained(simulated_cluster):
         await read(run)
     with pytest.raises(fa.ConfigurationError, match="heartbeat is 0"):
         fa.step(heartbeat=0)(flood.function)
+
+
+async def test_last_values_keep_their_heartbeat():
+    """If the result is lost after them, the next attempt does not send them again."""
+    attempt = reports.AttemptReports(lambda _: None, is_plain=False)
+    attempt.send("words", b"last")
+    attempt.heartbeat(b"done")
+    attempt.drop_details()
+    assert attempt.take() == (b"done", (("words", b"last"),))

@@ -1,5 +1,7 @@
 """Updates on one node and on three, with the pytest plugin and all checkers of the simulator."""
 
+from itertools import product
+
 import pytest
 
 import flowactor as fa
@@ -167,3 +169,16 @@ async def test_concurrent_callers_start_one_run(simulated_cluster, size):
         await via[0].update(Account.deposit, start=fa.call(Purchase.run))
     with pytest.raises(fa.InvalidInput, match=r"start=fa\.call"):
         await via[0].update(Account.deposit, start=Account.run)
+
+
+async def test_no_answer_waits_for_a_heartbeat_of_the_leader(simulated_cluster):
+    """Caller, owner and leader may be three nodes. The time is virtual."""
+    clients = [await simulated_cluster.client_of(node) for node in (1, 2, 3)]
+    slowest = {}
+    for owner, caller in product(range(3), repeat=2):
+        run = clients[caller].get_handle((await clients[owner].start(Account.run)).id)
+        for _ in range(3):
+            begun = simulated_cluster.now
+            await run.update(Account.large, 1)
+            slowest[owner, caller] = simulated_cluster.now - begun
+    assert max(slowest.values()) < 0.04, slowest

@@ -1,13 +1,15 @@
 """The interface between a group's actor and the state machine that its log drives."""
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Protocol, TypeVar, assert_never
+from typing import Any, Final, Protocol, TypeVar, assert_never
 
 from flowactor.codec.records import decode
 from flowactor.identity import NodeId, SessionId
 from flowactor.machine import InboxGrew, Machine, MoveWentOn, OwnerChanged, StepsDue
+from flowactor.machine.commands import AnswerUpdate, SendValue
 from flowactor.machine.entries import Batch, ClientOperation, decode_batch
 from flowactor.machine.messages.operations import Deliver, Settle
+from flowactor.machine.notices import Advanced, ProgressRecorded
 from flowactor.machine.operations import OpenSession
 from flowactor.placement import ManagementMachine
 from flowactor.placement.notices import MovesChanged
@@ -85,6 +87,9 @@ def apply_entry(machine: StateMachine, entry: Entry) -> ApplyResult | None:
             assert_never(entry.kind)
 
 
+_AWAITED: Final = frozenset({AnswerUpdate, SendValue})
+
+
 def nodes_with_work(
     machine: StateMachine, notices: Sequence[Any], leader: NodeId
 ) -> Iterator[NodeId]:
@@ -101,13 +106,19 @@ def nodes_with_work(
 
 
 def _owners(machine: Machine, notices: Sequence[Any]) -> Iterator[NodeId]:
-    """The owners of affected runs. For a slot migration, all voters: any may have to fetch rows."""
+    """The owners of affected runs. For a slot migration, all voters: any may have to fetch rows.
+    The same for answers of updates and values of streams: a client may wait at any of them.
+    """
     for notice in notices:
         kind = type(notice)
         if kind is InboxGrew or kind is StepsDue or kind is OwnerChanged:
             if run := machine.runs.get(notice.run_id):
                 yield run.owner
-        elif kind is MoveWentOn:
+        elif (
+            kind is MoveWentOn
+            or (kind is ProgressRecorded and notice.values)
+            or (kind is Advanced and not _AWAITED.isdisjoint(map(type, notice.advance.commands)))
+        ):
             yield from machine.voters
 
 
