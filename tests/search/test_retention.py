@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.limits import SWEEP_ROWS, SWEEP_RUNS
+from flowactor.limits import LEVEL, SWEEP_ROWS, SWEEP_RUNS
 from flowactor.machine.tables import TABLES
 from tests.cluster.harness import cluster
 from tests.search.workflows import Pallet, Parcel, app, forgetful
@@ -63,6 +63,27 @@ async def test_retention_is_fixed_at_the_start(tmp_path, autojump_clock):
             await c.client(1).get_handle(name).signal(Parcel.send)
         await trio.sleep(8)
         assert await ids(c.client(1)) == ["after", "before"]
+
+
+async def test_nothing_is_filed_while_a_node_is_old(tmp_path, autojump_clock):
+    """The retention of the app begins with the last upgrade."""
+    async with cluster(tmp_path, forgetful, level=3) as c:
+        for number in (1, 2, 3):
+            if number == 3:
+                await c.client(1).execute(Parcel.run, id="early")
+                with pytest.raises(fa.Refused, match="upgrade all nodes"):
+                    await c.client(1).start(Parcel.run, attributes={"a": 1})
+                with pytest.raises(fa.Refused, match="upgrade all nodes"):
+                    await c.client(1).get_handle("early").delete()
+                assert not c.node(1).group.machine.archive.declared
+            await c.stop(number)
+            c.members[number].level = LEVEL
+            await c.start(number)
+            await c.settle()
+        await c.until(lambda: len(c.node(1).group.machine.archive.declared) == 3)
+        await c.client(1).execute(Parcel.run, id="late")
+        await trio.sleep(7)
+        assert await ids(c.client(1)) == ["early"]
 
 
 async def test_a_deleted_run_leaves_no_row(tmp_path, autojump_clock):
