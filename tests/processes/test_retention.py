@@ -3,9 +3,9 @@
 import signal
 
 import pytest
-import trio
 
 import flowactor as fa
+from tests.processes.cluster import moment
 from tests.search.workflows import Parcel
 
 pytestmark = pytest.mark.long
@@ -22,14 +22,14 @@ async def test_deletion_goes_on_after_all_nodes_are_killed(new_cluster):
             brief = fa.Retention(completed=1) if number % 2 else None
             await client.execute(Parcel.run, attributes={"a": 1}, retention=brief)
         with cluster.awaiting("the first deletion"):
-            while await client.select().count() == 62:  # noqa: ASYNC110
-                await trio.sleep(0.01)
+            while await client.select().count() == 62:
+                await moment(0.01)
     cluster.end(signal.SIGKILL)
     cluster.start()
     async with cluster.clients() as clients:
         with cluster.awaiting("the last deletion"):
-            while await clients[0].select().count() > 2:  # noqa: ASYNC110
-                await trio.sleep(0.1)
+            while await clients[0].select().count() > 2:
+                await moment(0.1)
         for client in clients:
             assert [run.workflow_id async for run in client.search("a=1")] == ["kept"]
             assert [run.workflow_id async for run in client.search("stage=packed")] == ["open"]
