@@ -94,7 +94,7 @@ class Machine:
     clock_ns: int = 0
     level: int = 1
     state: bytes = b""
-    outbox = SimpleNamespace(unanswered=0)
+    outbox = SimpleNamespace(unanswered=0, undelivered=tuple)
     archive = SimpleNamespace(filing_of=lambda _: None)
 
     def find(self, workflow_id, run_id):
