@@ -36,10 +36,14 @@ class Moment:
 
     async def wait(self) -> None:
         """Wait for it in Trio or asyncio."""
+        await self.expect().wait()
+
+    def expect(self) -> Reply[None]:
+        """Return a reply that is set in this event loop, before all who ask later are told."""
         here = current_loop()
         reply = here.reply()
         self.then(lambda: _wake(here, reply))
-        await reply.wait()
+        return reply
 
     def wait_blocking(self, seconds: float | None = None) -> bool:
         """Wait for it in a thread without an event loop. Returns False if the time is up."""

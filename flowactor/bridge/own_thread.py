@@ -178,9 +178,10 @@ async def _from_trio(
 ) -> AsyncIterator[T]:
     thread = OwnThread(manager, name)
     await _opened(thread)
+    ended = thread.ended.expect()  # before any call of the block can be refused
 
     async def follow() -> None:
-        await thread.ended.wait()
+        await ended.wait()
         thread.check()
 
     async with trio.open_nursery() as nursery:
