@@ -12,6 +12,7 @@ from trio._core._run import SystemClock
 
 from flowactor.actors import Promise
 from flowactor.bridge.crossing import Crossing
+from flowactor.wakeups import waker
 
 __all__ = [
     "AsyncioLoop",
@@ -75,7 +76,8 @@ class TrioLoop(EventLoop, trio.abc.Instrument):
     def __init__(self) -> None:
         super().__init__()
         self._full: Final[dict[Crossing, None]] = {}
-        self.inbox.open(trio.lowlevel.current_trio_token().run_sync_soon)
+        token = trio.lowlevel.current_trio_token()  # simulations may open no socket
+        self.inbox.open(token.run_sync_soon if has_mock_clock() else waker())
         trio.lowlevel.add_instrument(self)
 
     @property

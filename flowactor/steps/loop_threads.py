@@ -18,6 +18,7 @@ from flowactor.errors import Unavailable
 from flowactor.steps.block_watch import BlockWatch, WatchedAsyncio, WatchedLoop, WatchedTrio
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of, perform
+from flowactor.wakeups import waker
 from flowactor.workflow import Lifespan, Resources, encode_failure, step_context
 from flowactor.workflow.tracebacks import stopped_at
 
@@ -160,7 +161,7 @@ class TrioThread(LoopThread):
         self._ending = trio.Event()
         resources = self._open_resources()
         async with resources as self._resources.value, trio.open_nursery() as self._bodies:
-            self._take_jobs(trio.lowlevel.current_trio_token().run_sync_soon)
+            self._take_jobs(waker())
             await self._ending.wait()
 
     def begin(self, job: Job) -> None:

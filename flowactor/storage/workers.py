@@ -9,6 +9,8 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from flowactor.wakeups import waker
+
 __all__ = ["InlineWorker", "ThreadWorker"]
 
 SWITCH_SECONDS_MAX: Final = 0.0005
@@ -35,7 +37,7 @@ class ThreadWorker:
     """
 
     def __init__(self, name: str) -> None:
-        self._token: Final = trio.lowlevel.current_trio_token()
+        self._wake: Final = waker()
         self._jobs: Final[SimpleQueue[_Job | None]] = SimpleQueue()
         self._outcomes: Final[deque[tuple[Callable[[Any], None], Any]]] = deque()
         self._started = self._closed = False
@@ -68,7 +70,7 @@ class ThreadWorker:
             job, done = item
             self._outcomes.append((done, _outcome(job)))
             try:
-                self._token.run_sync_soon(self._deliver, idempotent=True)
+                self._wake(self._deliver)
             except trio.RunFinishedError:
                 # The event loop has ended, but the remaining jobs must still run.
                 self._outcomes.clear()

@@ -50,6 +50,7 @@ from flowactor.errors import FlowactorError, QueryFailed, Unavailable
 from flowactor.limits import NANOSECONDS
 from flowactor.observability.events import Observer
 from flowactor.ports import Clock
+from flowactor.wakeups import waker
 
 __all__ = ["CodeThreads", "OpenCode", "open_code"]
 
@@ -89,7 +90,7 @@ class CodeThreads(trio.abc.Instrument):
         self._collected: Final[list[_Work]] = []
         self._ready: Final[deque[_Work]] = deque()
         self.back: Final = Crossing()
-        self.back.open(trio.lowlevel.current_trio_token().run_sync_soon)
+        self.back.open(waker())
         self._is_closed = False
         self._active = _Worker(self._serve)
         self._watch: Final = CodeWatch(clock, limits, observer, self._displace)
