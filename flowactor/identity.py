@@ -8,6 +8,7 @@ from flowactor.limits import SLOTS
 
 __all__ = [
     "ACTOR_VERSION",
+    "BUILT_IN_TYPES",
     "ClusterId",
     "GroupId",
     "NodeId",
@@ -60,6 +61,10 @@ def slot_of(name: str) -> Slot:
 
 ACTOR_VERSION: Final = 0
 """The version of every keyed actor. Those of workflows count from 1."""
+
+
+BUILT_IN_TYPES: Final = {"flowactor.Bulk": 1}
+"""The types that every node of level 4 has without announcing them, with their versions."""
 
 
 def actor_of(workflow_id: str) -> tuple[str, str]:

@@ -305,6 +305,9 @@ LINK_QUEUE_BYTES_MAX: Final = 32 * 1024 * 1024
 """Messages that wait for one peer. Beyond it the oldest are dropped; Raft sends them again."""
 LINK_CONNECTIONS_MAX: Final = 1000
 """Inbound connections of one node."""
+FORK_BYTES_MAX: Final = OPERATION_BYTES_MAX - PAYLOAD_BYTES_MAX - 64 * 1024
+"""The history that a fork keeps. It is one operation, together with the input of the run."""
+
 SESSION_REPLIES_MAX: Final = 4096
 """Concurrent requests of one session whose replies are kept for retries."""
 INBOX_ITEMS_MAX: Final = 10_000

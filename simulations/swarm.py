@@ -52,6 +52,7 @@ from simulations.continuing import draw_tallies
 from simulations.families import with_families
 from simulations.filings import with_filings
 from simulations.keyed import draw_accounts
+from simulations.repairs import with_repairs
 from simulations.workflows import app
 from simulations.workloads import INVARIANTS, WORKLOADS, registers, workload
 
@@ -66,6 +67,8 @@ FAMILIES_SHARE = 0.35
 """Share of runs that also have workloads of ``simulations.families``."""
 FILINGS_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.filings``."""
+REPAIRS_SHARE = 0.25
+"""Share of runs that also have workloads of ``simulations.repairs``."""
 IDLE_SHARE = 0.2
 """Share of runs in which all work is done early, so that faults hit quiet groups."""
 IDLE_RUN_SECONDS = 20.0
@@ -125,6 +128,8 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
             *keyed.choice((draw_accounts, draw_accounts, draw_tallies))(keyed, scenario.seconds),
         )
         scenario = evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
+    if Random(f"has repairs {seed}").random() < REPAIRS_SHARE:
+        scenario = with_repairs(scenario, depth)
     has_families = Random(f"has families {seed}").random() < FAMILIES_SHARE
     return with_families(scenario, depth) if has_families else scenario
 

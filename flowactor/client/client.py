@@ -15,6 +15,7 @@ from flowactor.client.handle import WorkflowHandle
 from flowactor.client.request_sender import RequestSender, expect
 from flowactor.client.search_terms import parse_terms
 from flowactor.client.selection import Selection
+from flowactor.client.start_policy import IfClosed, IfRunning, start_policy
 from flowactor.client.streams import EventStream
 from flowactor.client.system import SystemEntropy, wall_time
 from flowactor.client.version_uses import VersionUse, version_uses
@@ -83,6 +84,9 @@ class Client:
         timeout: Span | None = None,
         attributes: Mapping[str, Attribute] | None = None,
         retention: Retention | None = None,
+        if_running: IfRunning | None = None,
+        if_closed: IfClosed | None = None,
+        delay: Span | None = None,
     ) -> WorkflowHandle[R]: ...
     @overload
     async def start(
@@ -95,6 +99,9 @@ class Client:
         timeout: Span | None = None,
         attributes: Mapping[str, Attribute] | None = None,
         retention: Retention | None = None,
+        if_running: IfRunning | None = None,
+        if_closed: IfClosed | None = None,
+        delay: Span | None = None,
     ) -> WorkflowHandle[Any]: ...
     async def start(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
         self,
@@ -106,6 +113,9 @@ class Client:
         timeout: Span | None = None,
         attributes: Mapping[str, Attribute] | None = None,
         retention: Retention | None = None,
+        if_running: IfRunning | None = None,
+        if_closed: IfClosed | None = None,
+        delay: Span | None = None,
     ) -> WorkflowHandle[Any]:
         """Start a workflow, given as ``ProcessOrder.run``, as a class, or by the name of its type.
 
@@ -113,6 +123,11 @@ class Client:
         random one is used. ``version`` 0 means the version of the given class, or for a name the
         newest registered one. A run that has not ended after ``timeout`` seconds is ended as timed
         out. ``select`` finds it by its ``attributes``. ``retention`` replaces that of the app.
+
+        If the id has a run of this type, ``if_running`` or ``if_closed`` says what to do, whatever
+        its input: ``"attach"`` returns it, ``"refuse"`` raises, ``"replace"`` starts a new run and
+        terminates an open one, ``"retry"`` replaces it unless it has completed. With ``delay`` the
+        run exists at once; its code and its time-out begin so many seconds later.
 
         Raises:
             InvalidInput: an argument has the wrong type; the message contains its path.
@@ -130,6 +145,7 @@ class Client:
             origin=NodeId(0),
             timeout_ns=timeout_ns(timeout),
             filing=filing_of(attributes, retention),
+            policy=start_policy(if_running, if_closed, delay),
         )
         started = expect(await self._sender.change(body), Started)
         return WorkflowHandle(self._sender, started.workflow_id, started.run_id, call.result_type)
@@ -144,6 +160,9 @@ class Client:
         timeout: Span | None = None,
         attributes: Mapping[str, Attribute] | None = None,
         retention: Retention | None = None,
+        if_running: IfRunning | None = None,
+        if_closed: IfClosed | None = None,
+        delay: Span | None = None,
     ) -> Started:
         """Like ``start``, with the arguments as JSON: an array, or a single value for one argument.
         The node converts them to the workflow's types.
@@ -157,6 +176,7 @@ class Client:
             arguments=arguments_json,
             timeout_ns=timeout_ns(timeout),
             filing=filing_of(attributes, retention),
+            policy=start_policy(if_running, if_closed, delay),
         )
         return expect(await self._sender.change(body), Started)
 
@@ -171,6 +191,9 @@ class Client:
         timeout: Span | None = None,
         attributes: Mapping[str, Attribute] | None = None,
         retention: Retention | None = None,
+        if_running: IfRunning | None = None,
+        if_closed: IfClosed | None = None,
+        delay: Span | None = None,
     ) -> R: ...
     @overload
     async def execute(
@@ -183,6 +206,9 @@ class Client:
         timeout: Span | None = None,
         attributes: Mapping[str, Attribute] | None = None,
         retention: Retention | None = None,
+        if_running: IfRunning | None = None,
+        if_closed: IfClosed | None = None,
+        delay: Span | None = None,
     ) -> Any: ...
     async def execute(  # type: ignore[misc]  # as for start
         self,
@@ -194,6 +220,9 @@ class Client:
         timeout: Span | None = None,
         attributes: Mapping[str, Attribute] | None = None,
         retention: Retention | None = None,
+        if_running: IfRunning | None = None,
+        if_closed: IfClosed | None = None,
+        delay: Span | None = None,
     ) -> Any:
         """Start a workflow and wait for its result. Raises the errors of ``start`` and
         ``result``.
@@ -206,6 +235,9 @@ class Client:
             timeout=timeout,
             attributes=attributes,
             retention=retention,
+            if_running=if_running,
+            if_closed=if_closed,
+            delay=delay,
         )
         return await handle.result()
 

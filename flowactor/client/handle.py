@@ -5,6 +5,7 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 
 from flowactor.client import typed_calls, updates
 from flowactor.client.exports import ExportedHistory
+from flowactor.client.forks import Before, check_forkable, fork_request, step_name
 from flowactor.client.request_sender import RequestSender, expect
 from flowactor.client.request_spans import request_span
 from flowactor.client.results import outcome, wait_for_end
@@ -33,10 +34,11 @@ from flowactor.errors import (
     MalformedDataError,
 )
 from flowactor.identity import RunId
-from flowactor.machine.replies import Done
+from flowactor.machine.replies import Done, Started
 from flowactor.machine.requests import (
     CancelRun,
     DeleteRun,
+    PauseRun,
     ResumeRun,
     RetryRun,
     RunControl,
@@ -104,7 +106,7 @@ class WorkflowHandle(Generic[R]):
         self, signal: Callable[..., Any] | str, /, *args: Any, start: Call | None = None
     ) -> None:
         """Send a signal, given as ``ProcessOrder.add_note`` or by name. Returns when it is
-        recorded. If the workflow id has no run, ``start`` starts one in the same operation.
+        recorded. If the workflow id has no open run, ``start`` starts one in the same operation.
 
         Raises:
             InvalidInput: an argument has the wrong type; the message contains its path.
@@ -113,7 +115,9 @@ class WorkflowHandle(Generic[R]):
         """
         call = typed_calls.handler_call(HandlerKind.SIGNAL, signal, args)
         first = typed_calls.start_of(start, self.id, self._sender.entropy)
-        await self._sender.change(SignalRun(self.id, self.run_id, call.name, call.arguments, first))
+        await self._sender.change(
+            SignalRun(self.id, "" if first else self.run_id, call.name, call.arguments, first)
+        )
 
     @overload
     async def update(
@@ -157,7 +161,7 @@ class WorkflowHandle(Generic[R]):
         """Call an update, given as ``ProcessOrder.add_item`` or by name, and wait for its result.
 
         Calls with the same ``id`` take effect once and get the same answer, also after the run has
-        ended. If the workflow id has no run, ``start`` starts one in the same operation.
+        ended. If the workflow id has no open run, ``start`` starts one in the same operation.
 
         Raises:
             UpdateFailed: the validator or the handler raised the ``__cause__``, or the run ended
@@ -171,7 +175,9 @@ class WorkflowHandle(Generic[R]):
             updates.update_id(id, entropy),
             typed_calls.start_of(start, self.id, entropy),
         )
-        body = UpdateRun(self.id, self.run_id, chosen, call.name, call.arguments, first)
+        body = UpdateRun(
+            self.id, "" if first else self.run_id, chosen, call.name, call.arguments, first
+        )
         with request_span(body, self._sender.entropy) as trace:
             answer = await self._sender.run(updates.send_update, body, span_seconds(timeout), trace)
             return updates.value_of(answer, call.result_type)
@@ -249,9 +255,39 @@ class WorkflowHandle(Generic[R]):
         """
         await self.control(DeleteRun)
 
+    async def pause(self, note: str = "") -> bool:
+        """Hold the run until ``resume``: none of its code runs, and no step begins. Steps under way
+        end. Their outcomes, timers and messages wait. Returns False if it was paused before.
+        """
+        return await self.control(PauseRun, reason=note)
+
+    async def fork(
+        self,
+        before: Before = None,
+        *,
+        id: str | None = None,  # noqa: A002 - the name in the public API
+        version: int = 0,
+    ) -> "WorkflowHandle[R]":
+        """Start a run that keeps the results before the last call of a step; without one, before
+        the failure. It takes over the workflow id of a closed run, unless ``id`` gives another.
+        ``version`` 0 is that of this run.
+
+        Raises:
+            AlreadyExists: the id has an open run, or has passed to another run.
+            NotFound: the run has not called that step.
+            DeterminismViolation: the code disagrees with what the fork would keep.
+        """
+        step, view = step_name(before), await self.describe()
+        check_forkable(view)
+        origin = await WorkflowHandle[R](self._sender, self.id, view.run_id, Any).export()
+        name, run_id = view.workflow_id if id is None else id, self._sender.entropy.token_hex(16)
+        body = fork_request(origin, step, name, RunId(run_id), version, view.filing)
+        started = expect(await self._sender.change(body), Started)
+        return WorkflowHandle(self._sender, name, started.run_id, self._result_type)
+
     async def resume(self) -> bool:
-        """Continue a parked run after the cause has been fixed. Returns False if there was nothing
-        to resume.
+        """Continue a paused run, or a parked one after the cause has been fixed. Returns False if
+        there was nothing to resume.
         """
         return await self.control(ResumeRun)
 

@@ -46,7 +46,15 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep, RunState, StepState
 from flowactor.machine.traces import child_trace
 
-__all__ = ["ENDS_TOO_EARLY", "apply_advance", "commit_advance", "leaves_signals", "level_of"]
+__all__ = [
+    "ENDS_TOO_EARLY",
+    "apply_advance",
+    "commit_advance",
+    "is_overtaken",
+    "leaves_signals",
+    "level_of",
+    "perform_command",
+]
 
 ENDS_TOO_EARLY: Final = "it ends the run while unseen signals are waiting"
 
@@ -61,7 +69,7 @@ def apply_advance(live: LiveState, advance: Advance, kept: bytes | None) -> int:
     if run is None:
         live.refuse(advance.run_id, "Advance", "the run is not open")
         return 0
-    if stale := _stale(run, advance):
+    if stale := "the run is held" if live.hold_of(run.run_id) else _stale(run, advance):
         live.refuse(advance.run_id, "Advance", stale)
         return 0
     if leaves_signals(run, advance) and not live.may_leave_signals:
@@ -69,7 +77,7 @@ def apply_advance(live: LiveState, advance: Advance, kept: bytes | None) -> int:
         live.refuse(advance.run_id, "Advance", ENDS_TOO_EARLY)
         return 0
     if reason := _unavailable(run, advance) or _impossible(run, advance):
-        live.refuse(advance.run_id, "Advance", reason, stale=False)
+        live.refuse(advance.run_id, "Advance", reason, stale=is_overtaken(run, advance))
         return 0
     return commit_advance(live, run, advance, kept)
 
@@ -87,7 +95,7 @@ def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes
     live.notices.append(Advanced(run.run_id, run.position, advance, events))
     row, is_actor = run.history_length, run.version == ACTOR_VERSION
     for command in traced_commands(live, advance, events) if is_actor else advance.commands:
-        _perform(live, run, command)
+        perform_command(live, run, command)
     return row
 
 
@@ -97,6 +105,12 @@ def leaves_signals(run: RunState, advance: Advance) -> bool:
         return False
     consumed = {item.number for item in advance.consumed if isinstance(item, InboxRef)}
     return not waiting_signals(run).keys() <= consumed
+
+
+def is_overtaken(run: RunState, advance: Advance) -> bool:
+    """True if the advance brings a result that a pause has moved to the inbox meanwhile."""
+    kept = {event.step for event in run.inbox.values() if isinstance(event, StepCompleted)}
+    return any(isinstance(item, StepCompleted) and item.step in kept for item in advance.consumed)
 
 
 def level_of(advance: Advance) -> int:
@@ -178,12 +192,14 @@ def _consume(live: LiveState, run: RunState, item: Consumed) -> RunEvent:
     return item
 
 
-def _perform(live: LiveState, run: RunState, command: Command) -> None:
+def perform_command(live: LiveState, run: RunState, command: Command) -> None:
+    """Carry out a command that is known to be possible."""
     match command:
         case ScheduleStep():
             live.begin_attempt(run, PendingStep(command, 1, StepState.RUNNING, live.clock_ns))
         case Send():
-            live.outbox.send(run, _with_trace(live, run, command))
+            send = _of_fork(command) if live.lineage.is_open_fork(run.run_id) else command
+            live.outbox.send(run, _with_trace(live, run, send))
         case SetAttributes(changes):
             live.archive.set_attributes(run, changes)
         case SetVariable(name, value):
@@ -214,6 +230,15 @@ def _perform(live: LiveState, run: RunState, command: Command) -> None:
             live.close_run(run, RunStatus.CANCELLED, reason=reason)
         case _:
             assert_never(command)
+
+
+def _of_fork(send: Send) -> Send:
+    """A fork may find the children of its origin, or replace them. So the run ids in its handles
+    mean nothing, and its messages go to the current run of a workflow id.
+    """
+    if isinstance(send.message, StartChild):
+        return attrs.evolve(send, message=attrs.evolve(send.message, of_fork=True))
+    return attrs.evolve(send, run_id="")
 
 
 def _with_trace(live: LiveState, run: RunState, send: Send) -> Send:

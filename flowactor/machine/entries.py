@@ -23,6 +23,7 @@ from flowactor.machine.operations import (
     AnnounceNode,
     DrainNode,
     FailAttempt,
+    KeepResult,
     OpenSession,
     ParkRun,
     ReassignRuns,
@@ -59,6 +60,7 @@ OtherOperation = (
     | ClientOperation
     | FailAttempt
     | ReportProgress
+    | KeepResult
     | ParkRun
     | AnnounceNode
     | ReassignRuns

@@ -11,8 +11,10 @@ from flowactor.machine.replies import Done, Rejected, RunStatus
 __all__ = [
     "CancelRequested",
     "Failure",
+    "Forked",
     "Frame",
     "MessageAnswered",
+    "Origin",
     "Outcome",
     "PromiseSettled",
     "Reminder",
@@ -29,6 +31,28 @@ __all__ = [
 ]
 
 
+@record(735)
+@frozen
+class Origin:
+    """What the code of a fork sees in place of its own. The ids count until ``Forked``."""
+
+    workflow_id: str
+    run_id: RunId
+    started_ns: int
+    seed: RunId
+
+
+@record(736)
+@frozen
+class Forked:
+    """What came before is kept from the origin. From here on the code sees these ids."""
+
+    workflow_id: str
+    run_id: RunId
+    origin_id: str
+    origin_run_id: RunId
+
+
 @record(10)
 @fact
 class RunStarted:
@@ -42,6 +66,7 @@ class RunStarted:
     arguments: bytes
     level: int = since(2, default=1)
     position: int = since(4, default=0)
+    origin: Origin | None = since(4, default=None)  # a field
 
 
 @record(11)
@@ -158,6 +183,7 @@ RunEvent = (
     MessageAnswered
     | ReplyReceived
     | RunStarted
+    | Forked
     | StepCompleted
     | StepEnded
     | TimerFired

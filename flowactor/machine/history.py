@@ -25,11 +25,13 @@ __all__ = [
     "AttemptFailed",
     "AttemptStarted",
     "Closed",
+    "Held",
     "HistoryRecord",
     "Journal",
     "Opened",
     "OwnerAssigned",
     "Parked",
+    "Released",
     "Resumed",
 ]
 
@@ -97,16 +99,34 @@ class Resumed:
     pass
 
 
+@record(732)
+@frozen
+class Held:
+    """The run was paused; with ``until_ns``, its start is delayed. Since level 4."""
+
+    note: str
+    until_ns: int = 0
+
+
+@record(733)
+@frozen
+class Released:
+    """The pause or the delay has ended. Since level 4."""
+
+    of_delay: bool = False
+
+
 @record(78)
 @fact
 class Closed:
     """The last row of a closed run. ``unread`` names the signals that its code never received,
-    because the run was ended from outside.
+    because the run was ended from outside. One that ``never_began`` was cancelled in its delay.
     """
 
     status: RunStatus
     reason: str
     unread: tuple[str, ...] = records.since(2, default=())
+    never_began: bool = records.since(4, default=False)
 
 
 HistoryRecord = (
@@ -118,6 +138,8 @@ HistoryRecord = (
     | OwnerAssigned
     | Parked
     | Resumed
+    | Held
+    | Released
     | Closed
 )
 
@@ -130,6 +152,8 @@ KINDS: dict[type[HistoryRecord], str] = {
     OwnerAssigned: "owner_assigned",
     Parked: "parked",
     Resumed: "resumed",
+    Held: "held",
+    Released: "released",
     Closed: "closed",
 }
 """The value of the column ``kind`` for each type of row."""

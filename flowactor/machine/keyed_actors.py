@@ -208,7 +208,12 @@ class KeyedActors:
 
     def _may_idle(self, run: RunState) -> bool:
         """If not, the activation that ends its last message lets it rest again."""
-        return not run.inbox
+        return not run.inbox and not self._live.hold_of(run.run_id)
+
+    def resumed(self, run: RunState) -> None:
+        """Let an actor rest after its pause, in case that no message follows."""
+        if state := self.active.get(run.run_id):
+            self._put(run, state, rests=state.current is None)
 
     def _idle(self, run: RunState) -> None:
         del self.active[run.run_id]

@@ -30,6 +30,7 @@ __all__ = [
     "MESSAGES",
     "MISUSE_IS_EXPLAINED",
     "MOVES_AFTER_A_SPLIT",
+    "REPAIR",
     "SETS_IN_ORDER",
     "SIGNALS_BEFORE_THE_END",
     "SUSPECTS",
@@ -96,6 +97,9 @@ FILINGS: Final = 4
 """Runs have attributes and a retention, and closed ones can be deleted."""
 KEYED_ACTORS: Final = 4
 """From this level on, the first message to the id of a keyed actor creates it."""
+
+REPAIR: Final = 4
+"""From this level on, runs can be paused, delayed and forked, and workflow ids used again."""
 
 SETS_IN_ORDER: Final = 3
 """In runs that start at this level or a later one, workflow code iterates over sets in a fixed

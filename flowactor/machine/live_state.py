@@ -16,6 +16,7 @@ from flowactor.machine.events import Failure, RunEvent, SignalReceived, TimerFir
 from flowactor.machine.history import Arrived, Closed, HistoryRecord, Journal, Opened
 from flowactor.machine.history_rows import HistoryRows
 from flowactor.machine.level import SIGNALS_BEFORE_THE_END, Level
+from flowactor.machine.lineage import Lineage
 from flowactor.machine.messages.lanes import Lanes
 from flowactor.machine.messages.outbox import Outbox
 from flowactor.machine.messages.rows import ChainedRows
@@ -32,12 +33,20 @@ from flowactor.machine.notices import (
 from flowactor.machine.promises import Promises
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.row_overlay import RowOverlay
+from flowactor.machine.run_changes import RunChanges
 from flowactor.machine.run_records import RunRecords
 from flowactor.machine.slots import Slots, SlotState
-from flowactor.machine.state import PendingStep, RegisteredNode, RunState, RunSummary, StepState
+from flowactor.machine.state import (
+    Hold,
+    PendingStep,
+    RegisteredNode,
+    RunState,
+    RunSummary,
+    StepState,
+)
 from flowactor.machine.step_progress import StepProgress
 from flowactor.machine.streams import Streams
-from flowactor.machine.timers import DueKind, DueQueue
+from flowactor.machine.timers import DueKind, DueQueue, due_items
 from flowactor.machine.updates import Updates
 from flowactor.ports import RowWrite
 
@@ -76,6 +85,8 @@ class LiveState:
         self.streams = Streams(self.records)
         self.progress = StepProgress(self.records, self.streams)
         self.archive = Archive(rows, chained, self.records.stored["filings"], slots)
+        self.lineage = Lineage(chained, self.records)
+        self._holds = self.records.resident["holds"]
         self.notices: list[Notice] = []
         self._grew: dict[RunId, None] = {}
         self._steps_due: dict[RunId, list[StepKey]] = {}
@@ -85,12 +96,7 @@ class LiveState:
         self._opened: set[RunId] = set()
         self._changed_runs: dict[RunId, None] = {}
         self._changed_nodes: dict[NodeId, None] = {}
-        self._changed_inbox: dict[tuple[RunId, int], bool] = {}
-        self._changed_steps: dict[tuple[RunId, StepKey], bool] = {}
-        self._changed_timers: dict[tuple[RunId, TimerKey], bool] = {}
-        self._changed_variables: dict[tuple[RunId, str], None] = {}
-        self._changed_ends: dict[RunId, None] = {}
-        self._changed_suspicion: dict[RunId, None] = {}
+        self._changes = RunChanges()
         self.updates.on_answer = self.outbox.update_answered
         self._load()
 
@@ -143,19 +149,29 @@ class LiveState:
 
     def _schedule_due(self, run: RunState) -> None:
         """Queue everything that will fall due for the run."""
-        if run.deadline_ns:
-            self.due.add((run.deadline_ns, run.run_id, DueKind.RUN_TIMEOUT, ()))
-        for key, due_ns in run.timers.items():
-            self.due.add((due_ns, run.run_id, DueKind.TIMER, key))
+        for item in due_items(run, self.hold_of(run.run_id)):
+            self.due.add(item)
         if run.status is RunStatus.RUNNING:
             self.schedule_retries(run)
 
     def _unschedule_due(self, run: RunState) -> None:
-        if run.deadline_ns:
-            self.due.discard((run.deadline_ns, run.run_id, DueKind.RUN_TIMEOUT, ()))
-        for key, due_ns in run.timers.items():
-            self.due.discard((due_ns, run.run_id, DueKind.TIMER, key))
+        for item in due_items(run, self.hold_of(run.run_id)):
+            self.due.discard(item)
         self.unschedule_retries(run)
+
+    def hold_of(self, run_id: RunId) -> Hold | None:
+        """The pause or delay of an open run."""
+        held = self._holds.by_run.get(run_id)
+        return None if held is None else next(iter(held.values()))
+
+    def set_hold(self, run: RunState, hold: Hold | None) -> None:
+        """The name of its row tells a search whether the run is paused."""
+        self._unschedule_due(run)
+        for name in list(self._holds.of(run.run_id)):
+            self._holds.delete(run.run_id, name)
+        if hold is not None:
+            self._holds.put(run.run_id, "pause" if hold.paused else "delay", hold)
+        self._schedule_due(run)
 
     # -- finding ----------------------------------------------------------------------------------
 
@@ -251,13 +267,13 @@ class LiveState:
         unread: tuple[str, ...] = ()
         if self._level.number >= SIGNALS_BEFORE_THE_END:
             unread = tuple(event.name for event in waiting_signals(run).values())
-        self.record(run, Closed(status, reason, unread), 1 + len(unread))
+        never_began = status is RunStatus.CANCELLED and not run.position
+        self.record(run, Closed(status, reason, unread, never_began), 1 + len(unread))
         self.count_refused_end(run, 0)
         self.suspect(run, 0)
         if run.owner:
             self.nodes[run.owner].owned -= 1
-        if run.deadline_ns:
-            self.due.discard((run.deadline_ns, run.run_id, DueKind.RUN_TIMEOUT, ()))
+        self._unschedule_due(run)
         for number in list(run.inbox):
             self.take_from_inbox(run, number)
         self.drop_waits(run)
@@ -364,7 +380,7 @@ class LiveState:
     def enqueue(self, run: RunState, event: RunEvent) -> None:
         """Add an event to the inbox."""
         run.inbox_last += 1
-        self._changed_inbox[run.run_id, run.inbox_last] = False
+        self._changes.inbox[run.run_id, run.inbox_last] = False
         run.inbox[run.inbox_last] = event
         self.record(run, Arrived(run.inbox_last, event))
         self._grew[run.run_id] = None
@@ -383,22 +399,22 @@ class LiveState:
         """Set the number of refused ends since the run's last activation."""
         if run.refused_ends != count:
             run.refused_ends = count
-            self._changed_ends[run.run_id] = None
+            self._changes.ends[run.run_id] = None
 
     def suspect(self, run: RunState, suspicion: int) -> None:
         """Set how strongly the run is suspected to kill processes."""
         if run.suspicion != suspicion:
             run.suspicion = suspicion
-            self._changed_suspicion[run.run_id] = None
+            self._changes.suspicion[run.run_id] = None
 
     def take_from_inbox(self, run: RunState, number: int) -> RunEvent:
-        self._changed_inbox.setdefault((run.run_id, number), True)
+        self._changes.inbox.setdefault((run.run_id, number), True)
         return run.inbox.pop(number)
 
     def put_step(self, run: RunState, step: PendingStep) -> None:
         """Add a step, or mark it as changed."""
         key = step.command.step
-        self._changed_steps.setdefault((run.run_id, key), key in run.steps)
+        self._changes.steps.setdefault((run.run_id, key), key in run.steps)
         run.steps[key] = step
 
     def begin_attempt(self, run: RunState, step: PendingStep) -> None:
@@ -416,7 +432,7 @@ class LiveState:
         """Remove a step, if it exists."""
         if step := run.steps.pop(key, None):
             self.progress.drop(run.run_id, key)
-            self._changed_steps.setdefault((run.run_id, key), True)
+            self._changes.steps.setdefault((run.run_id, key), True)
             if step.due_ns:
                 self.due.discard((step.due_ns, run.run_id, DueKind.RETRY, key))
 
@@ -425,7 +441,7 @@ class LiveState:
         could run them.
         """
         for key, step in run.steps.items():
-            if step.state is StepState.BACKING_OFF:
+            if step.state is StepState.BACKING_OFF and not self.hold_of(run.run_id):
                 self.due.add((step.due_ns, run.run_id, DueKind.RETRY, key))
 
     def unschedule_retries(self, run: RunState) -> None:
@@ -438,7 +454,7 @@ class LiveState:
 
     def arm(self, run: RunState, key: TimerKey, due_ns: int) -> None:
         due_ns = min(due_ns, INTEGER_MAX)
-        self._changed_timers.setdefault((run.run_id, key), False)
+        self._changes.timers.setdefault((run.run_id, key), False)
         run.timers[key] = due_ns
         self.due.add((due_ns, run.run_id, DueKind.TIMER, key))
 
@@ -446,7 +462,7 @@ class LiveState:
         """Cancel a timer, if it is armed."""
         due_ns = run.timers.pop(key, None)
         if due_ns is not None:
-            self._changed_timers.setdefault((run.run_id, key), True)
+            self._changes.timers.setdefault((run.run_id, key), True)
             self.due.discard((due_ns, run.run_id, DueKind.TIMER, key))
 
     def fire_timer(self, run: RunState, key: TimerKey, due_ns: int) -> None:
@@ -455,7 +471,7 @@ class LiveState:
 
     def set_variable(self, run: RunState, name: str, value: bytes) -> None:
         run.variables[name] = value
-        self._changed_variables[run.run_id, name] = None
+        self._changes.variables[run.run_id, name] = None
 
     # -- reporting --------------------------------------------------------------------------------
 
@@ -483,29 +499,7 @@ class LiveState:
             yield RowWrite("nodes", (node_id,), tables.node_values(self.nodes[node_id]))
         for run_id in self._changed_runs:
             yield from self._run_writes(run_id)
-        for (run_id, number), existed in self._changed_inbox.items():
-            event = self._any_run(run_id).inbox.get(number)
-            values = None if event is None else tables.event_values(event)
-            yield from _write("inbox", (run_id, number), values, existed)
-        for (run_id, step_key), existed in self._changed_steps.items():
-            step = self._any_run(run_id).steps.get(step_key)
-            if step is None and not existed:
-                continue  # most steps end before they get a row
-            values = None if step is None else tables.step_values(step)
-            yield from _write("steps", (run_id, tables.pack_key(step_key)), values, existed)
-        for (run_id, timer_key), existed in self._changed_timers.items():
-            due_ns = self._any_run(run_id).timers.get(timer_key)
-            values = None if due_ns is None else (due_ns,)
-            yield from _write("timers", (run_id, tables.pack_key(timer_key)), values, existed)
-        for run_id in self._changed_ends:
-            count = self._any_run(run_id).refused_ends
-            yield RowWrite("refused_ends", (run_id,), (count,) if count else None)
-        for run_id in self._changed_suspicion:
-            suspicion = self._any_run(run_id).suspicion
-            yield RowWrite("suspicion", (run_id,), (suspicion,) if suspicion else None)
-        for run_id, name in self._changed_variables:
-            value = self._any_run(run_id).variables[name]
-            yield RowWrite("run_variables", (run_id, name), (value,))
+        yield from self._changes.take_writes(self._any_run)
         yield from self.records.take_writes()
         self._forget()
 
@@ -526,17 +520,12 @@ class LiveState:
     def _forget(self) -> None:
         """Remove closed runs from memory, after their rows were taken."""
         for run in self._closed.values():
-            del self._by_workflow[run.workflow_id]
+            if self._by_workflow.get(run.workflow_id) == run.run_id:
+                del self._by_workflow[run.workflow_id]
         self._closed.clear()
         self._opened.clear()
         self._changed_nodes.clear()
         self._changed_runs.clear()
-        self._changed_inbox.clear()
-        self._changed_steps.clear()
-        self._changed_timers.clear()
-        self._changed_variables.clear()
-        self._changed_ends.clear()
-        self._changed_suspicion.clear()
 
     def digestible(self) -> list[Any]:
         """Plain values that are equal exactly if the open runs and the nodes are equal."""
@@ -568,11 +557,3 @@ def waiting_signals(run: RunState) -> dict[int, SignalReceived]:
         for number, event in sorted(run.inbox.items())
         if isinstance(event, SignalReceived)
     }
-
-
-def _write(
-    table: str, key: tuple[Any, ...], values: tuple[Any, ...] | None, existed: bool
-) -> Iterator[RowWrite]:
-    """Write the row, or delete it if it exists."""
-    if values is not None or existed:
-        yield RowWrite(table, key, values)

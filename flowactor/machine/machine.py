@@ -16,6 +16,7 @@ from flowactor.machine.deletion import Deletion
 from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
 from flowactor.machine.filing import DeclareRetention
 from flowactor.machine.history import Journal
+from flowactor.machine.holds import end_delay, keep_result
 from flowactor.machine.keyed_actors import KeyedActors
 from flowactor.machine.level import Level, RaiseLevel
 from flowactor.machine.live_state import LiveState
@@ -36,6 +37,7 @@ from flowactor.machine.operations import (
     AnnounceNode,
     DrainNode,
     FailAttempt,
+    KeepResult,
     OpenSession,
     ParkRun,
     ReassignRuns,
@@ -128,6 +130,9 @@ class Machine:
         self.streams = self._live.streams
         self.progress = self._live.progress
         """What runs and their steps exchange with the outside world, read-only."""
+        self.lineage = self._live.lineage
+        """The origins and successors of runs, read-only."""
+        self.hold_of = self._live.hold_of
         self.nodes: Mapping[NodeId, RegisteredNode] = MappingProxyType(self._live.nodes)
         """The announcement of each node, read-only."""
         self.outbox = self._live.outbox
@@ -184,7 +189,9 @@ class Machine:
     def _fire(self, due: DueItem) -> None:
         due_ns, run_id, kind, key = due
         run = self._live.open[run_id]
-        if not key:
+        if kind is DueKind.DELAY:
+            end_delay(self._live, run)
+        elif not key:
             self._live.time_out(run)
         elif kind is DueKind.TIMER:
             self._live.fire_timer(run, key, due_ns)
@@ -197,6 +204,8 @@ class Machine:
                 self._apply_client_operation(operation)
             case FailAttempt():
                 fail_attempt(self._live, operation)
+            case KeepResult():
+                keep_result(self._live, operation)
             case OpenSession(session):
                 reply = self._sessions.open(operation, self._clock_ns)
                 self._replies.append((session, 0, reply))

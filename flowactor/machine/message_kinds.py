@@ -64,7 +64,9 @@ class Wanted(enum.Enum):
 @record(505)
 @frozen
 class StartChild:
-    """Start a run, as ``StartRun`` does. Its outcome is the reply. The machine adds ``trace``."""
+    """Start a run, as ``StartRun`` does. Its outcome is the reply. The machine adds ``trace`` and
+    ``of_fork``.
+    """
 
     workflow_type: str
     version: int
@@ -74,6 +76,7 @@ class StartChild:
     on_end: str = ""
     trace: str = ""
     filing: Filing | None = None
+    of_fork: bool = False
 
 
 @record(506)

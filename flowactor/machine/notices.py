@@ -8,9 +8,10 @@ state.
 from attrs import frozen
 
 from flowactor.facts import fact
-from flowactor.identity import NodeId, RunId, SessionId, Slot, StepKey
+from flowactor.identity import NodeId, RunId, SessionId, Slot, StepKey, TimerKey
 from flowactor.machine.commands import Send
 from flowactor.machine.events import RunEvent
+from flowactor.machine.fork_plan import ForkPlan
 from flowactor.machine.messages.operations import Delivered, Lane
 from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
@@ -21,6 +22,7 @@ __all__ = [
     "ActorWoke",
     "Advanced",
     "Applied",
+    "HoldChanged",
     "InboxGrew",
     "MessageHandled",
     "MessageSent",
@@ -33,6 +35,7 @@ __all__ = [
     "RunArrived",
     "RunClosed",
     "RunDeleted",
+    "RunForked",
     "RunLeft",
     "RunOpened",
     "RunParked",
@@ -107,6 +110,23 @@ class RunParked:
 @frozen
 class RunResumed:
     run_id: RunId
+
+
+@frozen
+class HoldChanged:
+    """A pause or a delay has begun or ended."""
+
+    run_id: RunId
+    is_held: bool
+
+
+@frozen
+class RunForked:
+    """The run that was just opened has its history, and these timers with their due times."""
+
+    run_id: RunId
+    plan: ForkPlan
+    timers: tuple[tuple[TimerKey, int], ...]
 
 
 @fact
@@ -237,6 +257,8 @@ Notice = (
     | OwnerChanged
     | RunParked
     | RunResumed
+    | HoldChanged
+    | RunForked
     | RunClosed
     | RunDeleted
     | RunLeft

@@ -20,6 +20,7 @@ __all__ = [
     "DrainNode",
     "FailAttempt",
     "InboxRef",
+    "KeepResult",
     "OpenSession",
     "ParkRun",
     "ReassignRuns",
@@ -73,6 +74,16 @@ class Advance:
     commands: tuple[Command, ...]
     last_turn: int | None = since(2, default=None)
     loop_turns: int = since(2, default=0)
+
+
+@record(734)
+@frozen
+class KeepResult:
+    """An attempt has returned while its run is paused, and has no activation. Since level 4."""
+
+    run_id: RunId
+    epoch: int
+    result: StepCompleted
 
 
 @record(53)

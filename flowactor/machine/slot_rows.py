@@ -32,6 +32,7 @@ _Values = tuple[Any, ...] | None
 
 _RUN: Final = 0
 _VARIABLE: Final = 1
+_PAST_RUN: Final = 2
 _BY_SLOT: Final = tuple(enumerate((*message_tables.BY_SLOT, REMINDERS, EXPIRIES), 10))
 """Other tables whose keys begin with the slot, each with its kind."""
 _HEAD_FIRST: Final = 0
@@ -86,19 +87,24 @@ def _walk(
         if (slot,) < after[:1]:
             continue
         for _, workflow_id, run_id in rows.scan("workflows", (slot,)):
-            name = (slot, _RUN, workflow_id)
-            if name >= after[:3]:
-                begun = after[3:] if name == after[:3] else ()
-                for part, tail, table, key, values in _run(
-                    rows, slot, workflow_id, run_id, begun, head
-                ):
-                    if (part, tail) > begun:
-                        yield (*name, part, tail), table, key, values
+            yield from _run_after(rows, (slot, _RUN, workflow_id), run_id, after, head)
         for _, variable, *held in rows.scan("variables", (slot,)):
             place = (slot, _VARIABLE, variable, 0, 0)
             if place > after:
                 yield place, "variables", (slot, variable), tuple(held)
+        for _, run_id, *_ in rows.scan("past_runs", (slot,)):
+            yield from _run_after(rows, (slot, _PAST_RUN, run_id), run_id, after, head)
         yield from _others(rows, slot, after)
+
+
+def _run_after(
+    rows: RowReader, name: Place, run_id: RunId, after: Place, head: int
+) -> Iterator[tuple[Place, str, _Key, _Values]]:
+    if name >= after[:3]:
+        begun = after[3:] if name == after[:3] else ()
+        for part, tail, table, key, values in _run(rows, name, run_id, begun, head):
+            if (part, tail) > begun:
+                yield (*name, part, tail), table, key, values
 
 
 def _others(
@@ -114,12 +120,14 @@ def _others(
 
 
 def _run(
-    rows: RowReader, slot: Slot, workflow_id: str, run_id: RunId, begun: _Key, head: int
+    rows: RowReader, name: Place, run_id: RunId, begun: _Key, head: int
 ) -> Iterator[tuple[float, Any, str, _Key, _Values]]:
     """The rows of one run as (part, tail, table, key, values). Contains at least all rows from
     ``begun`` on.
     """
-    names = (("runs", (run_id,)), ("open_runs", (slot, run_id)), ("workflows", (slot, workflow_id)))
+    slot, kind, listed_as = name
+    listing = "workflows" if kind == _RUN else "past_runs"
+    names = (("runs", (run_id,)), ("open_runs", (slot, run_id)), (listing, (slot, listed_as)))
     heads = ((head, number, table, key, None) for number, (table, key) in enumerate(names))
     if head == _HEAD_FIRST:
         yield from heads

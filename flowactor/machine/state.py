@@ -8,13 +8,15 @@ import enum
 
 from attrs import Factory, define, field, frozen
 
+from flowactor.codec.records import record
 from flowactor.facts import fact
-from flowactor.identity import NodeId, RunId, Slot, StepKey, TimerKey, slot_of
+from flowactor.identity import BUILT_IN_TYPES, NodeId, RunId, Slot, StepKey, TimerKey, slot_of
 from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.events import Failure, RunEvent
 from flowactor.machine.replies import RunStatus
 
 __all__ = [
+    "Hold",
     "Parking",
     "PendingStep",
     "RegisteredNode",
@@ -44,6 +46,19 @@ class Parking(enum.Enum):
     """Its workflow code killed processes, so no node runs it, not even to answer queries. Continues
     only after ``ResumeRun``. Since level 2.
     """
+
+
+@record(731)
+@frozen
+class Hold:
+    """Why a run waits: it is paused, or its start is delayed until ``until_ns``. If it
+    ``has_new_owner``, its steps begin again when the hold ends.
+    """
+
+    paused: bool = False
+    note: str = ""
+    until_ns: int = 0
+    has_new_owner: bool = False
 
 
 @define
@@ -175,7 +190,8 @@ class RegisteredNode:
     owned: int = 0
 
     def has(self, workflow_type: str, version: int) -> bool:
-        return (workflow_type, version) in self.workflows
+        is_announced = (workflow_type, version) in self.workflows
+        return is_announced or BUILT_IN_TYPES.get(workflow_type) == version
 
 
 @frozen

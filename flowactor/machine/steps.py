@@ -12,6 +12,8 @@ earlier attempts are ignored.
 
 from typing import Final
 
+from attrs import evolve
+
 from flowactor.codec import records
 from flowactor.identity import StepKey, describe_key
 from flowactor.limits import NANOSECONDS, RETRY_WAIT_SECONDS_MAX
@@ -87,7 +89,8 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
         step.state = StepState.BACKING_OFF
         step.due_ns = due_ns
         live.put_step(run, step)
-        live.due.add((due_ns, run.run_id, DueKind.RETRY, key))
+        if not live.hold_of(run.run_id):
+            live.due.add((due_ns, run.run_id, DueKind.RETRY, key))
         live.record(run, AttemptFailed(key, step.attempt, failure, due_ns))
 
 
@@ -125,8 +128,11 @@ def retry_at_once(live: LiveState, run: RunState, key: StepKey) -> None:
 
 def restart_steps(live: LiveState, run: RunState) -> None:
     """Start new attempts for the steps that the previous owner may have run. Steps that are backing
-    off keep their attempt and their time.
+    off keep their attempt and their time. In a run that is held, this waits for the release.
     """
+    if hold := live.hold_of(run.run_id):
+        live.set_hold(run, evolve(hold, has_new_owner=True))
+        return
     for key, step in sorted(run.steps.items()):
         if step.state is StepState.RUNNING and not live.starts_in_this_entry(run, key):
             _next_attempt(live, run, step)

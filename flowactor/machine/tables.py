@@ -78,7 +78,7 @@ RUN_COLUMNS: Final = (
     ("slot", "INTEGER"),
 )
 
-RESIDENT_RECORDS: Final = ("updates", "promises", "step_progress")
+RESIDENT_RECORDS: Final = ("updates", "promises", "step_progress", "holds", "open_forks")
 STORED_RECORDS: Final = (
     "actors",
     "actor_answers",
@@ -87,6 +87,7 @@ STORED_RECORDS: Final = (
     "streams",
     "stream_values",
     "filings",
+    "origins",
 )
 """The tables of ``run_records``."""
 
@@ -143,6 +144,11 @@ TABLES: Final[tuple[Table, ...]] = (
         (("value", "BLOB"), ("version", "INTEGER")),
     ),
     Table("workflows", (("slot", "INTEGER"), ("workflow_id", "TEXT")), (("run_id", "TEXT"),)),
+    Table(
+        "past_runs",
+        (("slot", "INTEGER"), ("run_id", "TEXT")),
+        (("workflow_id", "TEXT"), ("successor", "TEXT")),
+    ),
     Table("open_runs", (("slot", "INTEGER"), ("run_id", "TEXT")), (("workflow_id", "TEXT"),)),
     Table(
         "runs",

@@ -1,11 +1,13 @@
 """The queue of timers, retries and time-outs, ordered by (due, run, kind, key)."""
 
 import enum
+from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 
 from flowactor.identity import RunId, StepKey
+from flowactor.machine.state import Hold, RunState
 
-__all__ = ["DueItem", "DueKind", "DueQueue", "earliest"]
+__all__ = ["DueItem", "DueKind", "DueQueue", "due_items", "earliest"]
 
 
 class DueKind(enum.IntEnum):
@@ -14,11 +16,22 @@ class DueKind(enum.IntEnum):
     RUN_TIMEOUT = 0
     TIMER = 1
     RETRY = 2
+    DELAY = 3
     IDLE = 9  # keyed actors have a queue of their own
 
 
 DueItem = tuple[int, RunId, DueKind, StepKey | tuple[()]]
 """(due_ns, run, kind, key of the timer or step; empty for a run time-out)."""
+
+
+def due_items(run: RunState, hold: Hold | None) -> Iterator[DueItem]:
+    """What falls due for a run even while it is parked or held: all but its retries."""
+    if run.deadline_ns:
+        yield run.deadline_ns, run.run_id, DueKind.RUN_TIMEOUT, ()
+    if hold is not None and hold.until_ns:
+        yield hold.until_ns, run.run_id, DueKind.DELAY, ()
+    for key, due_ns in run.timers.items():
+        yield due_ns, run.run_id, DueKind.TIMER, key
 
 
 class DueQueue:

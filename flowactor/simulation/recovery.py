@@ -252,6 +252,9 @@ class Recovery:
             for run_id, run in sorted(leading.machine.runs.items()):
                 if run.status is RunStatus.PARKED and run.run_id in self._checkers.killers:
                     continue
+                hold = leading.machine.hold_of(run_id)
+                if hold and (hold.paused or hold.until_ns - due_ns > NEAR_NS):
+                    continue
                 if level_awaited(run.reason) > leading.machine.level:
                     continue
                 actor = leading.machine.actors.active.get(run_id)
@@ -347,13 +350,16 @@ class Recovery:
         books = self._checkers.runs.books
         books.messages.check_idle(books.workflows)
         deleted = {key: b.info.workflow_id for key, b in books.runs.items() if b.is_deleted}
-        gone = set(deleted.values())
+        # Clients do not learn which run of such an id has got their request.
+        ids = ((book.info.workflow_id, run_id) for run_id, book in books.runs.items())
+        gone = {name for name, run_id in ids if books.workflows.get(name) != run_id}
         for ours in replicas.values():
             for replica in list(ours.values())[:1]:  # the other replicas have equal states
                 runs = replica.machine.runs.values()
                 held = {run.workflow_id for run in runs if level_awaited(run.reason)}
+                held |= {run.workflow_id for run in runs if replica.machine.hold_of(run.run_id)}
                 for run in runs:
-                    if run.workflow_id not in held:  # by a node that was never upgraded
+                    if run.workflow_id not in held:  # by a pause, or a node that was never upgraded
                         self._checkers.runs.check_awaited(run)
                 check_filings(replica, deleted)
                 check_answers([c for c in self._clients.calls if c.act.id not in gone], replica)
@@ -397,7 +403,7 @@ class Recovery:
         sound = self._cluster.sound
         for replicas in self._cluster.replicas().values():
             for node in [node for node in replicas if node in sound][:1]:
-                for run_id in self._checkers.runs.runs:
+                for run_id in self._checkers.runs.books.workflows.values():
                     run = replicas[node].machine.find("", run_id)
                     if run is not None:
                         _tell_streams(world, replicas[node], run)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from attrs import frozen
 
+from flowactor.client.start_policy import IfClosed, IfRunning
 from flowactor.errors import ConfigurationError
 from flowactor.limits import LEVEL, MESSAGES_AT_ONCE_MAX
 from flowactor.simulation.changes import Change, Join, check_changes
@@ -36,9 +37,12 @@ __all__ = [
     "Cancel",
     "CompareAndSet",
     "Depth",
+    "Fork",
     "Invariant",
+    "Pause",
     "Read",
     "Resolve",
+    "Resume",
     "Scenario",
     "Signal",
     "Start",
@@ -76,6 +80,9 @@ class Start:
     arguments: tuple[Any, ...] = ()
     version: int = 0
     client: int = 1
+    if_running: IfRunning | None = None
+    if_closed: IfClosed | None = None
+    delay: float | None = None
 
 
 @frozen
@@ -143,6 +150,35 @@ class Terminate:
 
 
 @frozen
+class Pause:
+    """Pause a run."""
+
+    at: float
+    id: str
+    client: int = 1
+
+
+@frozen
+class Resume:
+    """Resume a paused or parked run."""
+
+    at: float
+    id: str
+    client: int = 1
+
+
+@frozen
+class Fork:
+    """Fork a run before a step, or before its failure. An open run needs a ``new_id``."""
+
+    at: float
+    id: str
+    before: str | None = None
+    new_id: str | None = None
+    client: int = 1
+
+
+@frozen
 class Write:
     """Set a stand-alone variable. The value None deletes it."""
 
@@ -172,7 +208,19 @@ class Read:
 
 
 Act = (
-    Start | Signal | Update | Resolve | AskQuery | Cancel | Terminate | Write | CompareAndSet | Read
+    Start
+    | Signal
+    | Update
+    | Resolve
+    | AskQuery
+    | Cancel
+    | Terminate
+    | Pause
+    | Resume
+    | Fork
+    | Write
+    | CompareAndSet
+    | Read
 )
 
 Invariant = Callable[["World"], None]

@@ -16,8 +16,11 @@ from flowactor.simulation.scenario import (
     AskQuery,
     Cancel,
     CompareAndSet,
+    Fork,
+    Pause,
     Read,
     Resolve,
+    Resume,
     Signal,
     Start,
     Terminate,
@@ -64,6 +67,8 @@ def word_of_act(act: Act) -> str:
             return f"cancel {workflow_id}"
         case Terminate(id=workflow_id):
             return f"terminate {workflow_id}"
+        case Pause() | Resume() | Fork():
+            return f"{type(act).__name__.lower()} {act.id}"
         case Write(name=name, value=value):
             return f"write {name} {value}"
         case CompareAndSet(name=name, value=value):

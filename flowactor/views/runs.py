@@ -38,6 +38,7 @@ _RENAMED: Final[Mapping[str, str]] = {
 _PENDING: Final = (
     "replayed",
     "replay_total",
+    "repair",
     "variables",
     "large",
     "steps",
@@ -87,6 +88,8 @@ def failure_line(value: Failure) -> str:
 def run(view: RunView) -> Json:
     """A run as an entry of a list."""
     document = shape(view, _RENAMED, without=(*_PENDING, "filing"))
+    if view.paused:
+        document["paused"] = True
     if view.filing is None:
         return document
     attributes = {
@@ -117,6 +120,7 @@ def run_in_full(
         "replay": {"done": view.replayed, "total": view.replay_total}
         if view.replay_total
         else None,
+        **shape(view.repair, {"note": "pause_note"}),
         "failure": failure(ended_with),
     }
 

@@ -1,9 +1,10 @@
 """The registry of workflow types and versions that a node can run."""
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Final
 
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
+from flowactor.identity import BUILT_IN_TYPES
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
 from flowactor.workflow.filing import Retention, keep_of
 from flowactor.workflow.resources import Lifespan
@@ -11,7 +12,18 @@ from flowactor.workflow.set_order import order_sets
 from flowactor.workflow.step_calls import LoopKind
 from flowactor.workflow.steps import Step, checked_loop
 
-__all__ = ["App"]
+__all__ = ["App", "built_in"]
+
+
+_BUILT_IN: Final[dict[tuple[str, int], WorkflowDefinition]] = {}
+
+
+def built_in(cls: type) -> None:
+    """Let every app find a workflow or actor of flowactor's own."""
+    definition = definition_of(cls)
+    assert BUILT_IN_TYPES[definition.name] == definition.version, "the machine must know it"
+    definition.resolve()
+    _BUILT_IN[definition.name, definition.version] = definition
 
 
 class App:
@@ -92,7 +104,8 @@ class App:
 
     def find(self, workflow_type: str, version: int) -> WorkflowDefinition | None:
         """The definition, or None if it is not registered."""
-        return self._definitions.get((workflow_type, version))
+        key = (workflow_type, version)
+        return self._definitions.get(key) or _BUILT_IN.get(key)
 
     def get(self, workflow_type: str, version: int = 0) -> WorkflowDefinition:
         """The definition; version 0 means the highest registered version.

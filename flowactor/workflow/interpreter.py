@@ -29,6 +29,7 @@ from flowactor.machine.commands import (
 from flowactor.machine.events import (
     CancelRequested,
     Failure,
+    Forked,
     MessageAnswered,
     PromiseSettled,
     Reminder,
@@ -411,6 +412,8 @@ class Interpreter:
                 settle_promise(scheduler, event)
             case RunStarted():
                 self._start(event)
+            case Forked(workflow_id, run_id):
+                scheduler.info = evolve(scheduler.info, workflow_id=workflow_id, run_id=run_id)
             case Reminder():
                 raise AssertionError("only keyed actors have reminders")
             case CancelRequested():
@@ -426,6 +429,10 @@ class Interpreter:
     def _start(self, event: RunStarted) -> None:
         assert self._instance is None, "a run starts once"
         self._scheduler.level, self._scheduler.era = event.level, event.position
+        if origin := event.origin:
+            code = (self.info.workflow_type, self.info.version)
+            info = RunInfo(origin.workflow_id, origin.run_id, *code, origin.started_ns)
+            self._scheduler.info, self._scheduler.seed = info, origin.seed
         try:
             args, kwargs = self.definition.run.decode(event.arguments)
             self._instance = self.definition.cls()

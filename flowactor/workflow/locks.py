@@ -23,7 +23,7 @@ class _Guard(ABC):
     """
 
     def __init__(self, name: str) -> None:
-        self._run: Final = current(name).info.run_id
+        self._run: Final = current(name).seed
         self._waiting: Final[dict[_Turn, None]] = {}
 
     @abstractmethod
@@ -48,7 +48,7 @@ class _Guard(ABC):
 
     def _scheduler(self, what: str) -> Scheduler:
         scheduler = current(what)
-        if scheduler.info.run_id != self._run:
+        if scheduler.seed != self._run:
             raise WorkflowMisuse(
                 f"{what}: it belongs to another run; create one in __init__ or run"
             )

@@ -112,6 +112,8 @@ class Mail:
         if sent.answer is None:
             sent.answer = event.answer if isinstance(event, MessageAnswered) else Done()
             self._pass_room_on()
+        elif isinstance(event, MessageAnswered) and isinstance(event.answer, Rejected):
+            sent.answer = event.answer  # a fork has sent it again
         if isinstance(event, ReplyReceived):
             sent.reply = event
         if sent.reply is not None or not sent.has_reply or isinstance(sent.answer, Rejected):

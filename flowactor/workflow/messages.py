@@ -103,6 +103,7 @@ async def reply_to(sent: Sent) -> ReplyReceived:
     await answer_to(sent)
     while sent.reply is None:
         await _news_of(sent)
+        await answer_to(sent)
     return sent.reply
 
 

@@ -138,6 +138,7 @@ class Scheduler:
         "promises",
         "recorded",
         "root",
+        "seed",
         "steps",
         "task",
         "variables",
@@ -145,6 +146,7 @@ class Scheduler:
 
     def __init__(self, info: RunInfo) -> None:
         self.info = info
+        self.seed = info.run_id  # a fork has that of its origin
         self.now_ns = info.started_ns
         self.commands: list[Command] = []
         self.level = 1
@@ -181,7 +183,7 @@ class Scheduler:
     def random(self) -> random.Random:
         """The run's generator, seeded with its id. Created on first use because it is large."""
         if self._random is None:
-            self._random = random.Random(self.info.run_id + (f"/{self.era}" if self.era else ""))
+            self._random = random.Random(self.seed + (f"/{self.era}" if self.era else ""))
         return self._random
 
     @property

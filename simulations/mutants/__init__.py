@@ -11,6 +11,7 @@ from simulations.mutants import (
     hot_path,
     keyed,
     messages,
+    repairs,
     replication,
     runs,
     storage,
@@ -48,6 +49,7 @@ MUTANTS: Final = tuple(
         hot_path,
         keyed,
         messages,
+        repairs,
     )
     for mutant in _mutants_of(module)
 )
@@ -69,6 +71,8 @@ CONTROLS: Final = (
     _control("moving-calls", calls.MOVING_CALLS, 4),
     _control("accounts", keyed.ACCOUNTS, 20),
     _control("moving-accounts", keyed.MOVING_ACCOUNTS, 4),
+    _control("repairs", repairs.REPAIRS, 20),
+    _control("moving-repairs", repairs.MOVING_REPAIRS, 4),
     _control("changing-cluster", CHANGING_CLUSTER, 8),
     _control("failing-disks", FAILING_DISKS, 12),
 )
@@ -141,6 +145,9 @@ RULES: Final = (
     "deleted_after_retention",
     "actor_is_linearizable",
     "idle_actor_loses_nothing",
+    "held_run_stands_still",
+    "fork_keeps_results",
+    "one_open_run_per_id",
     "slot_hand_off",
     "two_joiners",
     "voter_is_its_disk",

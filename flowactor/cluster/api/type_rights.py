@@ -25,10 +25,12 @@ from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.errors import Forbidden, NotFound
 from flowactor.identity import SessionId, actor_of
+from flowactor.machine.commands import Send
 from flowactor.machine.keyed_actors import NO_ACTOR_TYPE
+from flowactor.machine.message_kinds import StartChild
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
-from flowactor.machine.requests import StartRun
+from flowactor.machine.requests import ForkRun, StartRun
 from flowactor.security import Account
 
 __all__ = ["TypeRights"]
@@ -62,6 +64,8 @@ class TypeRights:
                 return await join_pages(body, parts, self._serve)
             case ListRuns() | StartRun() | StartJson():
                 self._check(request, body.workflow_type)
+            case ForkRun():
+                self._check_fork(request, body)
             case FollowEvents():
                 return await self._events(request)
             case _ if hasattr(body, "workflow_id") and hasattr(body, "run_id"):
@@ -77,6 +81,19 @@ class TypeRights:
         for name in workflow_types:
             self._account.check(request.body.needs, self._what, name)
 
+    def _check_fork(self, request: Request, fork: ForkRun) -> None:
+        """Its history comes from the client, who so has a say in the messages that it repeats."""
+        self._check(request, fork.start.workflow_type)
+        again = dict(fork.plan.again)
+        for send in fork.plan.commands:
+            if isinstance(send, Send) and send.key in again:
+                if not isinstance(send.message, StartChild):
+                    raise Forbidden(
+                        f"the fork would repeat a message to {send.target!r}, which needs a right"
+                        " to all workflow types"
+                    )
+                self._check(request, send.message.workflow_type)
+
     async def _about_a_run(self, request: Request, body: Any) -> Answer:
         found = await self._describe(request, body.workflow_id, body.run_id)
         is_new = isinstance(found, Rejected) and found.code == NotFound.__name__
@@ -90,6 +107,8 @@ class TypeRights:
         if not isinstance(found, RunView):
             return found
         self._check(request, found.workflow_type)
+        if start:
+            return await self._serve(request)
         # The id may belong to another run by the time the request is applied.
         return await self._serve(evolve(request, body=evolve(body, run_id=found.run_id)))
 

@@ -33,6 +33,7 @@ from flowactor.machine.migration_operations import CopyProgress
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Done, Rejected, RunStatus, Started, Written
 from flowactor.machine.requests import ClientRequest
+from flowactor.machine.start_policy import StartPolicy
 from flowactor.machine.traces import TRACES
 from flowactor.placement.operations import ManagementBody
 from flowactor.placement.replies import Admitted, Created
@@ -93,11 +94,12 @@ class StartJson:
     arguments: str
     timeout_ns: int = 0
     filing: Filing | None = since(4, default=None)  # noqa: RUF009  # a field
+    policy: StartPolicy | None = since(4, default=None)  # noqa: RUF009  # a field
 
     @property
     def level(self) -> int:
         """The lowest level of a node that can answer."""
-        return 1 if self.filing is None else FILINGS
+        return 1 if self.filing is None and self.policy is None else FILINGS
 
 
 @record(201)

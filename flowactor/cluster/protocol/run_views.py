@@ -6,6 +6,7 @@ from flowactor.cluster.protocol.calls import (
     CallsView,
 )
 from flowactor.cluster.protocol.family import FamilyView
+from flowactor.cluster.protocol.repair import RepairView
 from flowactor.cluster.protocol.selection import VersionCount
 from flowactor.codec.records import record, since
 from flowactor.identity import NodeId, RunId
@@ -62,6 +63,7 @@ class RunView:
     large: tuple[tuple[str, int], ...] = ()
     calls: CallsView = since(4, default=CallsView())  # noqa: RUF009  # a field
     family: FamilyView = since(4, default=FamilyView())  # noqa: RUF009  # a field
+    repair: RepairView = since(4, default=RepairView())  # noqa: RUF009  # a field
     filing: Filing | None = since(4, default=None)  # noqa: RUF009  # a field
     replayed: int = since(4, default=0)
     replay_total: int = since(4, default=0)
@@ -75,6 +77,11 @@ class RunView:
     def expires_ns(self) -> int:
         """When its retention ends; 0 while it is open, or if it is kept for ever."""
         return self.filing.expires_ns if self.filing else 0
+
+    @property
+    def paused(self) -> bool:
+        """A pause is a flag beside the status."""
+        return self.repair.paused
 
 
 @record(234)

@@ -13,6 +13,7 @@ import attrs
 
 from flowactor.cluster.protocol.calls import CallsView
 from flowactor.cluster.protocol.family import FamilyView
+from flowactor.cluster.protocol.repair import RepairView
 from flowactor.cluster.protocol.requests import (
     Answer,
     Body,
@@ -42,7 +43,7 @@ from flowactor.errors import (
     Refused,
     by_code,
 )
-from flowactor.identity import ACTOR_VERSION, NodeId
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
 from flowactor.limits import (
     NAME_BYTES_MAX,
     OPERATION_BYTES_MAX,
@@ -51,7 +52,7 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.events import Failure
-from flowactor.machine.filing import check_filing
+from flowactor.machine.filing import Filing, check_filing
 from flowactor.machine.keyed_actors import NOT_STARTED
 from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Rejected
@@ -63,6 +64,7 @@ __all__ = [
     "Serve",
     "check_level",
     "check_limits",
+    "check_startable",
     "checked_payload",
     "checked_query",
     "checked_signal",
@@ -179,6 +181,16 @@ def _utf8_bytes(name: str, text: str) -> int:
         raise InvalidInput(f"{name} cannot be encoded as UTF-8: {error}") from None
 
 
+def check_startable(definition: WorkflowDefinition, filing: Filing | None) -> None:
+    """Raise ``InvalidInput`` unless clients may start runs of this type."""
+    if definition.version == ACTOR_VERSION:
+        raise InvalidInput(NOT_STARTED.format(definition.name))
+    if definition.name in BUILT_IN_TYPES:
+        raise InvalidInput(f"{definition.name} is a part of flowactor, which starts it by itself")
+    if filing is not None:
+        check_filing(filing)
+
+
 def checked_start(
     body: StartRun | StartJson, definition: WorkflowDefinition, origin: NodeId
 ) -> StartRun:
@@ -187,10 +199,7 @@ def checked_start(
     Raises:
         InvalidInput: the arguments do not match ``run``; the message has the path of the field.
     """
-    if definition.version == ACTOR_VERSION:
-        raise InvalidInput(NOT_STARTED.format(definition.name))
-    if body.filing is not None:
-        check_filing(body.filing)
+    check_startable(definition, body.filing)
     return StartRun(
         body.workflow_id,
         body.run_id,
@@ -200,6 +209,7 @@ def checked_start(
         origin,
         body.timeout_ns,
         filing=body.filing,
+        policy=body.policy,
     )
 
 
@@ -249,14 +259,14 @@ def readable_at(level: int, serve: Serve) -> Serve:
                 answer,
                 calls=CallsView(),
                 family=FamilyView(),
+                repair=RepairView(),
                 filing=None,
                 replayed=0,
                 replay_total=0,
             )
         elif isinstance(answer, RunPage):
-            answer = RunPage(
-                tuple(attrs.evolve(run, filing=None) for run in answer.runs), answer.total
-            )
+            runs = (attrs.evolve(run, repair=RepairView(), filing=None) for run in answer.runs)
+            answer = attrs.evolve(answer, runs=tuple(runs))
         elif isinstance(answer, ClusterView):
             groups = (attrs.evolve(each, undelivered=0, waited_ms=0) for each in answer.groups)
             answer = attrs.evolve(answer, groups=tuple(groups))

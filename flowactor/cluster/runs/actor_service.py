@@ -136,5 +136,6 @@ class ActorService:
         """The run of an actor that is ready for its next message."""
         machine = self._group.machine
         run = machine.find(actor_id, "")
-        actor = machine.actors.active.get(run.run_id) if run and run.owner else None
+        is_working = run and run.owner and not machine.hold_of(run.run_id)
+        actor = machine.actors.active.get(run.run_id) if run and is_working else None
         return machine.runs[run.run_id] if run and actor and not actor.current else None

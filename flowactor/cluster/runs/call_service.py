@@ -43,7 +43,7 @@ from flowactor.limits import LONG_HISTORY_EVENTS, PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import Failure
 from flowactor.machine.level import UPDATES
-from flowactor.machine.replies import Done, Rejected, RunStatus
+from flowactor.machine.replies import Done, Rejected, RunStatus, Started
 from flowactor.machine.requests import ClientRequest, SettlePromise, SignalRun, UpdateRun
 from flowactor.machine.requests.update import same_update
 from flowactor.machine.state import RunSummary
@@ -134,14 +134,16 @@ class CallService:
                 f"workflow id {run.workflow_id!r} belongs to a run of another type"
                 f" ({run.workflow_type} v{run.version}, {run.status.value})"
             )
-        if run is not None and isinstance(body, UpdateRun):
-            return await self._update(request, body)
-        version = (run or start).version or self._parts.newest_version(start.workflow_type)
+        version = start.version or self._parts.newest_version(start.workflow_type)
         definition = self._app.find(start.workflow_type, version)
         if definition is None:
             return await self._parts.relay(request, start.workflow_type, version, NodeId(0))
         check = partial(validation.checked_start, start, definition, self._node)
-        start = None if run else await self._parts.checked(definition.run, check)
+        start = await self._parts.checked(definition.run, check)
+        if run is not None and run.status.is_open:
+            if isinstance(body, UpdateRun):
+                return await self._update(request, evolve(body, start=start))
+            definition = self._app.find(run.workflow_type, run.version) or definition
         if isinstance(body, SignalRun):
             await self.payload(body.arguments, definition.signal_named(body.name).signature)
             return await self._parts.change(request, evolve(body, start=start))
@@ -152,7 +154,8 @@ class CallService:
         run = await self._parts.locate(body.workflow_id, body.run_id, request)
         if known := self._group.machine.updates.find(run.run_id, body.id):
             return await self._outcome(request, body, same_update(body.id, body.name, known))
-        if not run.status.is_open:
+        start = body.start if isinstance(body, UpdateRun) else None
+        if not run.status.is_open and start is None:
             raise AlreadyClosed(
                 f"run {run.workflow_id} is {run.status.value} and accepts no updates"
             )
@@ -166,7 +169,8 @@ class CallService:
             return await self._relay(request, run)
         handler = definition.update_named(body.name)
         arguments = await self.payload(body.arguments, handler.signature)
-        update = UpdateRun(run.workflow_id, run.run_id, body.id, body.name, arguments)
+        run_id = "" if start else run.run_id  # the run may end first
+        update = UpdateRun(run.workflow_id, run_id, body.id, body.name, arguments, start)
         if handler.validators and (refusal := await self._refusal(request, run, update)):
             text = f"update {body.name} was refused: {summary(refusal)}"
             return Rejected(UpdateFailed.__name__, text, cause=refusal)
@@ -180,9 +184,10 @@ class CallService:
         """
         check = records.encode(CheckUpdate(update.name, update.arguments))
         ask = partial(self._run_actors.query, run.run_id, PRECHECK, check)
+        is_held = self._group.machine.hold_of(run.run_id)  # its state is behind its inbox
         refusal: Failure | None = None
         try:
-            if run.status is RunStatus.RUNNING and await ask():
+            if run.status is RunStatus.RUNNING and not is_held and await ask():
                 await self._parts.barrier(request)
                 refusal = records.decode(encoded) if (encoded := await ask()) else None
         except NotFound:
@@ -199,7 +204,9 @@ class CallService:
     async def _outcome(
         self, request: Request, body: UpdateRun | UpdateRunJson, reply: Answer
     ) -> Answer:
-        if not isinstance(reply, Done):
+        if isinstance(reply, Started):
+            body = evolve(body, run_id=reply.run_id)
+        elif not isinstance(reply, Done):
             return reply
         left = trio.current_effective_deadline() - trio.current_time()
         try:

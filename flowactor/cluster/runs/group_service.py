@@ -19,6 +19,7 @@ from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.runs.actor_service import ActorService
 from flowactor.cluster.runs.call_service import CallRequest, CallService, ServiceParts
 from flowactor.cluster.runs.owner_leases import OwnerLeases
+from flowactor.cluster.runs.repair_service import RepairService
 from flowactor.cluster.runs.replay_history import HistoryPages, source_of
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_queries import RunQueries
@@ -55,6 +56,7 @@ from flowactor.machine.replies import (
 from flowactor.machine.requests import (
     ClientRequest,
     CompareAndSetVariable,
+    ForkRun,
     RunControl,
     SignalRun,
     StartRun,
@@ -205,6 +207,7 @@ class GroupService:
             leases.announced,
         )
         self._calls: Final = CallService(node, app, group, run_actors, parts)
+        self._repairs: Final = RepairService(node, app, group, code, parts)
         self._actors: Final = ActorService(app, group, run_actors.waiters, code, self._calls, parts)
 
     async def answer(self, request: Request) -> Answer:
@@ -240,6 +243,8 @@ class GroupService:
                 return reply if isinstance(reply, Rejected) else requests.SessionOpened(opened_ns)
             case StartRun() | requests.StartJson():
                 return await self._start(request, body)
+            case ForkRun():
+                return await self._repairs.answer(request, body)
             case SignalRun() | requests.SignalJson():
                 return await self._signal(request, body)
             case WriteVariable() | CompareAndSetVariable():
@@ -479,9 +484,12 @@ class GroupService:
         return run
 
     async def _locate(self, workflow_id: str, run_id: str, request: Request) -> RunSummary:
-        """Like ``_find``, but if this node has no such run, wait for a barrier and try again."""
+        """Like ``_find``, but after a barrier if this node may not know the right run yet. A
+        workflow id may have passed to another one, which the log finds by itself for a signal.
+        """
         run = self.group.machine.find(workflow_id, run_id)
-        if run is not None and (run_id or run.status.is_open):  # else the id may have a new run
+        is_signal = isinstance(request.body, SignalRun | requests.SignalJson)
+        if run and (run_id or run.version == ACTOR_VERSION or (is_signal and run.status.is_open)):
             self._check_here(run.workflow_id)
             return run
         await self._barrier(request)

@@ -47,12 +47,12 @@ from flowactor.limits import (
     OPERATION_BYTES_MAX,
     RESEND_SECONDS,
 )
-from flowactor.machine.advance import Terminal, leaves_signals, level_of
+from flowactor.machine.advance import Terminal, is_overtaken, leaves_signals, level_of
 from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage, FailRun
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.level import ENDLESS_LOOPS_FAIL, awaits_level
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
-from flowactor.machine.operations import Advance, FailAttempt, ParkRun
+from flowactor.machine.operations import Advance, FailAttempt, KeepResult, ParkRun
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import Parking, RunState, StepState
 from flowactor.observability.events import Observer, RunDiverged
@@ -208,11 +208,15 @@ class RunActor:
         if code.activating or self._results or self._proposals or code.continues or self._queries:
             return False
         run = self._group.machine.runs.get(self.run_id)
-        if run is None or run.inbox or self.mailbox.waiting:
+        if run is None or self.mailbox.waiting or self.diverged or self._has_left:
             return False
-        if self.diverged or self._has_left:
-            return False
-        return all(step.state is not StepState.RUNNING for step in run.steps.values())
+        return (not run.inbox or self._is_held) and all(
+            step.state is not StepState.RUNNING for step in run.steps.values()
+        )
+
+    @property
+    def _is_held(self) -> bool:
+        return self._group.machine.hold_of(self.run_id) is not None
 
     def cancel_steps(self) -> None:
         """Cancel all step bodies. Their outcomes no longer count."""
@@ -241,8 +245,11 @@ class RunActor:
             return False
         if self._advance_refused:
             self._advance_refused = False
-            if self._proposed is not None and leaves_signals(run, self._proposed):
-                self._discard_code()  # activate again: the run must not end without these
+            ahead = self._proposed
+            if ahead is not None and (leaves_signals(run, ahead) or is_overtaken(run, ahead)):
+                self._discard_code()  # activate again, with what is in the inbox now
+        if self._is_held and (self._proposed or self._code.activating):
+            self._discard_code()
         self._catch_up(run)
         self._perform(run, tasks)
         self.after_turn(self)
@@ -359,6 +366,9 @@ class RunActor:
         if not owning:
             return
         self._steps.propose(run, self._group.machine.progress)
+        if self._is_held:
+            self._keep_results(run)
+            return
         if not self._code.is_open:
             self._give_up(run)
             return
@@ -470,11 +480,14 @@ class RunActor:
 
     # -- steps ------------------------------------------------------------------------------------
 
-    def _start_steps(self, run: RunState, tasks: Tasks) -> None:
+    def _stop_dropped(self, run: RunState) -> None:
         for step in [step for step in self._bodies if step not in run.steps]:
             _, scope = self._bodies.pop(step)
             if step not in self._results:  # otherwise its body has ended
                 scope.cancel()
+
+    def _start_steps(self, run: RunState, tasks: Tasks) -> None:
+        self._stop_dropped(run)
         # Steps that the code has cancelled in an activation that is not committed yet.
         ahead = self._proposed.commands if self._proposed is not None else ()
         if ahead and any(isinstance(command, _ENDS) for command in ahead):
@@ -529,7 +542,19 @@ class RunActor:
         if run is None or pending is None or not self._is_owner(run):
             return None
         as_begun = (pending.attempt, pending.state) == (begun[0], StepState.RUNNING)
+        if self._is_held and self._bodies.get(step) == begun:
+            del self._bodies[step]  # the end of the pause begins it
         return (run, pending) if as_begun and self._bodies.get(step) == begun else None
+
+    def _keep_results(self, run: RunState) -> None:
+        """Record the results of steps without an activation."""
+        self._stop_dropped(run)
+        self._settle_failures(run)
+        for step, result in list(self._results.items()):
+            if step not in run.steps:
+                del self._results[step]
+            elif (key := (step, result.attempt)) not in self._proposals:
+                self._proposals.add(key, encode(KeepResult(self.run_id, run.epoch, result)))
 
     def _settle_failures(self, run: RunState) -> None:
         """Drop proposals of failed attempts that the machine has applied."""
@@ -548,17 +573,17 @@ class RunActor:
 
     def _answer_queries(self, run: RunState | None) -> None:
         """Answer the queries that are ready: no activation is ahead of the log, and the inbox at
-        the time of the query is consumed. If the run is not running, nothing consumes the inbox,
+        the time of the query is consumed. If the run is parked or held, nothing consumes the inbox,
         and they are answered at once.
         """
         if not self._queries or self._proposed is not None or self._code.activating is not None:
             return
         waiting: list[QueryRequest] = []
         for query in self._queries:
-            if run is not None and run.owner and query.must_wait(run):
+            if run is not None and run.owner and not self._is_held and query.must_wait(run):
                 waiting.append(query)
-                continue
-            self._answer(query)
+            else:
+                self._answer(query)
         self._queries[:] = waiting
 
     def _answer(self, query: QueryRequest) -> None:

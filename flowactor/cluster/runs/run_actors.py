@@ -153,6 +153,8 @@ class RunActors:
                     self._advanced(notice)
                 case notices.StepsDue():
                     self._tell(notice.run_id, notice)
+                case notices.HoldChanged() | notices.RunForked():
+                    self._tell(notice.run_id, notices.StepsDue(notice.run_id, ()))
                 case notices.VariableChanged():
                     self._variables.changed(notice.name)
                 case notices.SlotsLeft():
@@ -296,7 +298,7 @@ class RunActors:
         its code.
         """
         run = self._group.machine.runs.get(run_id)
-        if run is None or run.owner != self._node:
+        if run is None or run.owner != self._node or self._group.machine.hold_of(run_id):
             return False
         if (keyed := self._group.machine.actors.active.get(run_id)) and keyed.current:
             return True

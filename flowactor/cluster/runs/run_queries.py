@@ -33,6 +33,7 @@ from flowactor.cluster.runs.actor_views import actor_view
 from flowactor.cluster.runs.call_views import calls_view
 from flowactor.cluster.runs.listing import check_selection, select_runs
 from flowactor.cluster.runs.message_views import family_view
+from flowactor.cluster.runs.repair_views import with_hold, with_lineage
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.views import (
     HistoryRow,
@@ -97,7 +98,7 @@ class RunQueries:
         live = self._group.machine.runs.get(summary.run_id)
         view = run_view(summary, live, self._run_actors.diverged(summary.run_id))
         view = evolve(
-            view,
+            with_lineage(self._group.machine, view),
             calls=calls_view(self._group.machine, summary),
             family=family_view(self._group.machine.outbox, summary),
             filing=self._group.machine.archive.filing_of(summary.run_id),
@@ -160,7 +161,7 @@ class RunQueries:
         found = await promise.wait()
         if isinstance(found, BaseException):
             raise found
-        return found
+        return evolve(found, runs=tuple(with_hold(self._group.machine, run) for run in found.runs))
 
     def _with_steps(self, runs: tuple[RunView, ...]) -> tuple[RunView, ...]:
         live = self._group.machine.runs

@@ -190,13 +190,17 @@ def _facts(record: history.HistoryRecord) -> Iterator[_Fact]:
             yield "parked", record.reason, b""
         case history.Resumed():
             yield "resumed", "", b""
+        case history.Held():
+            yield "delayed" if record.until_ns else "paused", record.note, b""
+        case history.Released():
+            yield "delay_ended" if record.of_delay else "unpaused", "", b""
         case history.Closed():
             # All other endings are commands in the run's last activation.
             yield from (("signal_unread", name, b"") for name in record.unread)
             by_itself = (RunStatus.COMPLETED, RunStatus.FAILED, RunStatus.CANCELLED)
             yield (
                 _NO_EVENT
-                if record.status in by_itself
+                if record.status in by_itself and not record.never_began
                 else (record.status.value, record.reason, b"")
             )
 
@@ -205,6 +209,8 @@ def _arrival(event: events.RunEvent) -> _Fact:
     match event:
         case events.RunStarted():
             return "input", "continued as new" if event.position else "", event.arguments
+        case events.Forked():
+            return "forked", f"from {event.origin_id}, run {event.origin_run_id}", b""
         case events.SignalReceived():
             return "signal_received", event.name, event.arguments
         case events.UpdateReceived():

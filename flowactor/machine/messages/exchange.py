@@ -115,7 +115,7 @@ class Exchange:
 
     def _tell_sender(self, lane: Lane, send: Send, answer: Done | Rejected) -> None:
         is_refused = isinstance(answer, Rejected)
-        if is_refused and isinstance(send.message, StartChild):
+        if isinstance(send.message, StartChild) and answer != Done():
             parent = (slot_of(lane.sender), lane.run_id)
             self._outbox.relations.remove_child(parent, RunId(send.run_id), existed=False)
         if send.wanted is Wanted.ANY or (is_refused and send.wanted is Wanted.REFUSAL):

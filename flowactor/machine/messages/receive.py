@@ -24,9 +24,12 @@ from flowactor.machine.message_kinds import (
     id_of_message,
 )
 from flowactor.machine.messages.outbox import outcome_of
-from flowactor.machine.replies import Done, Ending, Rejected, Reply
+from flowactor.machine.replies import Done, Ending, Rejected, Reply, RunStatus
 from flowactor.machine.requests import CancelRun, SignalRun, StartRun, TerminateRun, UpdateRun
+from flowactor.machine.requests.start import input_digest
 from flowactor.machine.requests.state import MachineState
+from flowactor.machine.start_policy import IfTaken, StartPolicy
+from flowactor.machine.state import RunState, RunSummary
 
 __all__ = ["receive"]
 
@@ -75,6 +78,11 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
 
 def _start(state: MachineState, parent: Address, send: Send, start: StartChild) -> Reply:
     other = state.live.find(send.target, "")
+    if other is not None and start.of_fork and other.workflow_type == start.workflow_type:
+        if not other.status.is_open and other.status is not RunStatus.COMPLETED:
+            other = None
+        elif other.input_digest == input_digest(start.arguments, state.live.level):
+            return _attach(state, parent, send, other)
     if other is not None:
         return Rejected(
             "AlreadyExists",
@@ -92,11 +100,20 @@ def _start(state: MachineState, parent: Address, send: Send, start: StartChild) 
         start.timeout_ns,
         trace=start.trace,
         filing=start.filing,
+        policy=StartPolicy(if_closed=IfTaken.REPLACE) if start.of_fork else None,
     ).apply(state)
     if not isinstance(reply, Rejected):
         parent = evolve(parent, on_end=start.on_end) if start.on_end else parent
         state.live.outbox.relations.set_parent((slot_of(send.target), run_id), parent)
     return reply
+
+
+def _attach(state: MachineState, fork: Address, send: Send, child: RunState | RunSummary) -> Reply:
+    """Give a fork the outcome of a child that its origin has started."""
+    if isinstance(child, RunState) and child.cancel_requested:  # replaced once it has ended
+        return Rejected("Overloaded", f"the earlier run of {send.target!r} is still cleaning up")
+    _watch(state, fork, evolve(send, run_id=child.run_id))
+    return Done(changed=False)
 
 
 def _origin(state: MachineState, parent: Address) -> NodeId:

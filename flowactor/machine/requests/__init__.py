@@ -8,12 +8,14 @@ from flowactor.machine.requests.control import (
     CONTROLS,
     CancelRun,
     DeleteRun,
+    PauseRun,
     ResumeRun,
     RetryRun,
     RunControl,
     SkipMessage,
     TerminateRun,
 )
+from flowactor.machine.requests.fork import ForkRun
 from flowactor.machine.requests.promise import SettlePromise
 from flowactor.machine.requests.signal import SignalRun
 from flowactor.machine.requests.start import StartRun
@@ -26,6 +28,8 @@ __all__ = [
     "ClientRequest",
     "CompareAndSetVariable",
     "DeleteRun",
+    "ForkRun",
+    "PauseRun",
     "ResumeRun",
     "RetryRun",
     "RunControl",
@@ -41,6 +45,7 @@ __all__ = [
 ClientRequest = (
     StartRun
     | SignalRun
+    | ForkRun
     | UpdateRun
     | SettlePromise
     | RunControl

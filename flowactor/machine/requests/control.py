@@ -11,9 +11,10 @@ from attrs import frozen
 
 from flowactor.codec.records import record
 from flowactor.identity import ACTOR_VERSION
+from flowactor.machine import holds
 from flowactor.machine.events import CancelRequested
 from flowactor.machine.keyed_actors import NEVER_ENDS
-from flowactor.machine.level import FILINGS, KEYED_ACTORS
+from flowactor.machine.level import FILINGS, KEYED_ACTORS, REPAIR
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.state import RunState, StepState
@@ -24,6 +25,7 @@ __all__ = [
     "CONTROLS",
     "CancelRun",
     "DeleteRun",
+    "PauseRun",
     "ResumeRun",
     "RetryRun",
     "RunControl",
@@ -83,6 +85,9 @@ class CancelRun(_Control):
         """Add the cancellation to the inbox, unless it was requested before."""
         if run.cancel_requested:
             return False
+        if (hold := state.live.hold_of(run.run_id)) and hold.until_ns:  # it has nothing to clean up
+            state.live.close_run(run, RunStatus.CANCELLED, reason=self.reason)
+            return True
         run.cancel_requested = True
         state.live.enqueue(run, CancelRequested(self.reason))
         return True
@@ -105,10 +110,27 @@ class TerminateRun(_Control):
         return True
 
 
+@record(737)
+@frozen
+class PauseRun(_Control):
+    """Hold a run where it is until it is resumed. Steps under way end; messages wait."""
+
+    command = "pause"
+    done = "paused"
+    otherwise = "paused already"
+    level = REPAIR
+
+    reason: str
+
+    def change(self, run: RunState, state: MachineState) -> bool:
+        """Hold the run."""
+        return holds.pause(state.live, run, self.reason)
+
+
 @record(45)
 @frozen
 class ResumeRun(_Control):
-    """Continue a parked run after the cause has been fixed."""
+    """Continue a paused run, or a parked one after the cause has been fixed."""
 
     command = "resume"
     done = "resumed"
@@ -118,8 +140,11 @@ class ResumeRun(_Control):
     )
 
     def change(self, run: RunState, state: MachineState) -> bool:
-        """Assign an owner."""
-        return state.ownership.resume(run)
+        """End the pause, and assign an owner."""
+        was_paused = holds.unpause(state.live, run)
+        if was_paused:
+            state.actors.resumed(run)
+        return state.ownership.resume(run) or was_paused
 
 
 @record(48)
@@ -134,6 +159,8 @@ class RetryRun(_Control):
 
     def change(self, run: RunState, state: MachineState) -> bool:
         """End the back-off of every step. A parked run has no node that could run them."""
+        if state.live.hold_of(run.run_id):
+            return holds.end_delay(state.live, run)
         waiting = [key for key, step in run.steps.items() if step.state is StepState.BACKING_OFF]
         if run.status is not RunStatus.RUNNING:
             return False
@@ -187,7 +214,7 @@ class DeleteRun(_Control):
         return False
 
 
-RunControl = DeleteRun | CancelRun | TerminateRun | ResumeRun | RetryRun | SkipMessage
+RunControl = DeleteRun | CancelRun | TerminateRun | PauseRun | ResumeRun | RetryRun | SkipMessage
 CONTROLS: Final[tuple[type[RunControl], ...]] = get_args(RunControl)
 
 _named = {control.__name__ for control in CONTROLS}

@@ -18,7 +18,7 @@ __all__ = ["SignalRun"]
 @frozen
 class SignalRun:
     """Send a signal to a run. An empty ``run_id`` means the current run of the workflow id, as in
-    all requests about runs. ``start`` is applied first, if the workflow id has no run.
+    all requests about runs. ``start`` is applied first, if the workflow id has no open run.
     """
 
     needs = Role.OPERATOR

@@ -1,24 +1,39 @@
 """Start a run."""
 
 from hashlib import blake2b
+from typing import Final
+
+from attrs import evolve
 
 from flowactor.codec.payload_forms import first_form
 from flowactor.codec.records import record, since
 from flowactor.facts import fact
-from flowactor.identity import ACTOR_VERSION, NodeId, RunId
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId, RunId
+from flowactor.machine import holds
 from flowactor.machine.events import RunStarted
 from flowactor.machine.filing import Filing
 from flowactor.machine.keyed_actors import NOT_STARTED
-from flowactor.machine.level import EXACT_VALUES, FILINGS, KEYED_ACTORS
+from flowactor.machine.level import EXACT_VALUES, FILINGS, KEYED_ACTORS, REPAIR
 from flowactor.machine.live_state import INTEGER_MAX
 from flowactor.machine.notices import RunParked
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.replies import Rejected, Reply, RunStatus, Started
 from flowactor.machine.requests.state import MachineState
+from flowactor.machine.start_policy import IfTaken, StartPolicy
 from flowactor.machine.state import Parking, RunState, RunSummary
 from flowactor.security import Role
 
-__all__ = ["StartRun"]
+__all__ = ["StartRun", "input_digest"]
+
+
+_DEFAULT: Final = StartPolicy()
+_UNLESS_OPEN: Final = StartPolicy(IfTaken.ATTACH, IfTaken.REPLACE)
+
+
+def input_digest(arguments: bytes, level: int) -> bytes:
+    """Inputs of both forms are compared by the first one, which ignores the order of a dict."""
+    compared = first_form(arguments) if level >= EXACT_VALUES else arguments
+    return blake2b(compared, digest_size=16).digest()
 
 
 @record(41)
@@ -43,27 +58,61 @@ class StartRun:
     timeout_ns: int = 0
     trace: str = since(4, default="")
     filing: Filing | None = since(4, default=None)  # a field
+    policy: StartPolicy | None = since(REPAIR, default=None)  # a field
 
     @property
     def level(self) -> int:
         """The lowest level of a node that can answer."""
-        return 1 if self.filing is None else FILINGS
+        return 1 if self.filing is None and self.policy is None else FILINGS
 
     def apply(self, state: MachineState) -> Reply:
-        """Open the run. Idempotent by workflow id: a repeated start with the same type and input
-        returns the existing run.
+        """Open the run. Without a policy it is idempotent by workflow id: a repeated start with the
+        same type and input returns the existing run.
         """
-        if not self.workflow_id or not self.run_id or self.timeout_ns < 0:
+        live, policy = state.live, self.policy or _DEFAULT
+        existing = None if self._is_malformed else live.find(self.workflow_id, "")
+        if existing is not None and (reply := self._instead(state, existing)):
+            return reply
+        run = self.open(state, existing)
+        if isinstance(run, Rejected):
+            return run
+        live.enqueue(run, RunStarted(self.arguments, live.level))
+        if policy.delay_ns:
+            holds.delay(live, run, min(live.clock_ns + policy.delay_ns, INTEGER_MAX))
+        return Started(self.workflow_id, self.run_id, run.version, created=True)
+
+    @property
+    def _is_malformed(self) -> bool:
+        spans = (self.timeout_ns, (self.policy or _DEFAULT).delay_ns)
+        return not self.workflow_id or not self.run_id or min(spans) < 0
+
+    def repeated(self, state: MachineState) -> Started | None:
+        """The reply, if this very start was applied before. It must not replace its own run."""
+        run = state.live.find(self.workflow_id, self.run_id) if self.run_id else None
+        if run is None:
+            return None
+        return Started(run.workflow_id, run.run_id, run.version, created=False)
+
+    def _instead(self, state: MachineState, existing: RunState | RunSummary) -> Reply | None:
+        """The reply, unless the existing run is replaced. One of another type never is."""
+        choice = (self.policy or _DEFAULT).choice(existing.status)
+        if choice is IfTaken.BY_INPUT or existing.workflow_type != self.workflow_type:
+            return _same_or_conflict(existing, self, input_digest(self.arguments, state.live.level))
+        if choice is IfTaken.ATTACH:
+            return Started(existing.workflow_id, existing.run_id, existing.version, created=False)
+        if choice is IfTaken.REFUSE:
+            text = f"workflow id {self.workflow_id!r} has a run ({existing.status.value})"
+            return self.repeated(state) or Rejected("AlreadyExists", text)
+        return self.repeated(state)
+
+    def open(
+        self, state: MachineState, replaced: RunState | RunSummary | None
+    ) -> RunState | Rejected:
+        """Open the run with an empty inbox. It takes the workflow id from ``replaced``."""
+        if self._is_malformed:
             return Rejected(
                 "InvalidInput", "a start needs a workflow id, a run id, no negative time-out"
             )
-        # Runs of both forms are compared by the first one, which ignores the order of a dict.
-        is_exact = state.live.level >= EXACT_VALUES
-        arguments = first_form(self.arguments) if is_exact else self.arguments
-        digest = blake2b(arguments, digest_size=16).digest()
-        existing = state.live.find(self.workflow_id, "")
-        if existing is not None:
-            return _same_or_conflict(existing, self, digest)
         if state.live.find("", self.run_id) is not None or self.run_id in state.deletion.remains:
             return Rejected("AlreadyExists", f"run id {self.run_id!r} is taken")
         version = self._choose_version(state.ownership)
@@ -75,20 +124,23 @@ class StartRun:
             return Rejected(
                 "InvalidInput", f"{self.workflow_id!r} is the id of a keyed actor: choose another"
             )
-        self._open(state, version, digest)
-        return Started(self.workflow_id, self.run_id, version, created=True)
+        if isinstance(replaced, RunState):
+            reason = f"replaced by run {self.run_id}"
+            state.live.close_run(replaced, RunStatus.TERMINATED, reason=reason)
+        if replaced is not None:
+            state.live.lineage.replaced(self.workflow_id, replaced.run_id, self.run_id)
+        return self._open(state, version, input_digest(self.arguments, state.live.level))
 
     def apply_if_new(self, state: MachineState) -> Rejected | None:
-        """Open the run unless its workflow id has one of this type, with any input."""
-        existing = state.live.find(self.workflow_id, "")
-        if existing is not None and existing.workflow_type == self.workflow_type:
-            return None
-        reply = self.apply(state)
+        """Open the run unless its workflow id has an open one of this type, with any input."""
+        reply = evolve(self, policy=_UNLESS_OPEN).apply(state)
         return reply if isinstance(reply, Rejected) else None
 
     def _choose_version(self, ownership: Ownership) -> int | Rejected:
         """The exact version to run, or the reason why there is none."""
         name = self.workflow_type
+        if name in BUILT_IN_TYPES:
+            return BUILT_IN_TYPES[name]
         registered = ownership.registered()
         versions = [version for known, version in registered if known == name]
         if not versions:
@@ -105,7 +157,7 @@ class StartRun:
             )
         return version
 
-    def _open(self, state: MachineState, version: int, digest: bytes) -> None:
+    def _open(self, state: MachineState, version: int, digest: bytes) -> RunState:
         live, ownership = state.live, state.ownership
         name = self.workflow_type
         owner = ownership.choose(name, version, self.origin)
@@ -121,16 +173,17 @@ class StartRun:
             trace=self.trace,
         )
         if self.timeout_ns:
-            run.deadline_ns = min(live.clock_ns + self.timeout_ns, INTEGER_MAX)
+            begins_ns = live.clock_ns + (self.policy or _DEFAULT).delay_ns
+            run.deadline_ns = min(begins_ns + self.timeout_ns, INTEGER_MAX)
         if owner == NodeId(0):
             run.status = RunStatus.PARKED
             run.parking = Parking.NO_NODE
             run.reason = ownership.no_node_reason(name, version)
         live.open_run(run)
         live.archive.opened(run, self.filing, live.nodes.values())
-        live.enqueue(run, RunStarted(self.arguments, live.level))
         if run.status is RunStatus.PARKED:
             live.notices.append(RunParked(run.run_id, run.workflow_id, run.reason))
+        return run
 
 
 def _same_or_conflict(existing: RunState | RunSummary, operation: StartRun, digest: bytes) -> Reply:

@@ -7,7 +7,7 @@ from flowactor.limits import INBOX_ITEMS_MAX, UPDATES_PENDING_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import Failure, UpdateReceived
 from flowactor.machine.level import UPDATES
-from flowactor.machine.replies import Done, Rejected, Reply
+from flowactor.machine.replies import Done, Rejected, Reply, Started
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.updates import PendingUpdate
@@ -23,7 +23,7 @@ class UpdateRun:
 
     Attributes:
         id: unique among the updates of the run.
-        start: applied first, if the workflow id has no run.
+        start: applied first, if the workflow id has no open run. The reply then names the run.
         refusal: the validator has refused the update, but an earlier attempt of the client may
             still be on its way. This becomes the answer, so that such an attempt has no effect.
     """
@@ -43,12 +43,12 @@ class UpdateRun:
 
     def apply(self, state: MachineState) -> Reply:
         """Add the update to the run's inbox, unless its id is known."""
-        if self.start is not None and (rejected := self.start.apply_if_new(state)):
-            return rejected
         live = state.live
         found = live.find(self.workflow_id, self.run_id)
         if found is not None and (known := live.updates.find(found.run_id, self.id)):
             return same_update(self.id, self.name, known)
+        if self.start is not None and (rejected := self.start.apply_if_new(state)):
+            return rejected
         run = state.receiver(self.workflow_id, self.run_id, self.id)
         if isinstance(run, Rejected):
             return run
@@ -64,6 +64,10 @@ class UpdateRun:
             live.enqueue(run, UpdateReceived(self.id, self.name, self.arguments, self.trace))
         else:
             live.updates.answer(run, AnswerUpdate(self.id, failure=self.refusal, refused=True))
+        if self.start is not None:
+            return Started(
+                run.workflow_id, run.run_id, run.version, run.run_id == self.start.run_id
+            )
         return Done()
 
 

@@ -252,7 +252,9 @@ class Checkers:
 
     def _check_is_due(self, machine: int, run_id: RunId, step: str, attempt: int) -> None:
         states = [each.state for each in self.replicas_on(machine).values()]
-        known = [state.runs.get(run_id) for state in states if isinstance(state, Machine)]
+        machines = [state for state in states if isinstance(state, Machine)]
+        self.runs.books.repairs.step_started(machines, run_id, step)
+        known = [state.runs.get(run_id) for state in machines]
         check_is_due(NodeId(self.node_of(machine)), known, run_id, step, attempt)
 
     def recovered(self, machine: int, group: GroupId, applied: int, last: int) -> None:

@@ -26,6 +26,7 @@ from flowactor.machine.message_kinds import (
     StartChild,
     Wanted,
     describe_message,
+    id_of_message,
 )
 from flowactor.machine.messages.operations import Lane
 from flowactor.machine.replies import Rejected
@@ -54,6 +55,7 @@ class MessagesChecker:
         self._children: Final[dict[str, tuple[RunId, str, ParentClose]]] = {}
         self._open: Final[set[str]] = set()
         self._cancelled: Final[set[str]] = set()
+        self._held: Final[set[str]] = set()
 
     def look(self, notice: notices.Notice) -> None:
         """Check the next notice."""
@@ -65,12 +67,32 @@ class MessagesChecker:
                 self._check_policy(lane, send)
             case notices.MessageHandled():
                 self._handled(notice)
+            case notices.RunForked():
+                self._forked(notice)
+            case notices.HoldChanged(run_id, is_held):
+                (self._held.add if is_held else self._held.discard)(run_id)
             case notices.RunOpened(run_id):
                 self._open.add(run_id)
             case notices.RunClosed(run_id):
                 self._open.discard(run_id)
             case _:
                 pass
+
+    def _forked(self, fork: notices.RunForked) -> None:
+        """A message that a fork sends again is answered again."""
+        run_id, again = fork.run_id, dict(fork.plan.again)
+        for send in fork.plan.commands:
+            if isinstance(send, Send):
+                self._asked[run_id, send.key] = _Asked(send)
+                if send.key in again and isinstance(send.message, StartChild):
+                    child = (run_id, send.target, send.message.on_parent_close)
+                    self._children[id_of_message(run_id, send.key)] = child
+        for event in (event for kept in fork.plan.kept for event in kept.events):
+            if isinstance(event, MessageAnswered | ReplyReceived):
+                self._consumed(run_id, event)
+        for event in fork.plan.events:
+            if isinstance(event, MessageAnswered) and event.key in again:
+                self._asked[run_id, event.key].answers -= 1
 
     def _advanced(self, fact: notices.Advanced) -> None:
         for event in fact.events:
@@ -131,13 +153,13 @@ class MessagesChecker:
                 said = f"message {waiting[0]} from {lane.sender!r} to {lane.target!r} is lost"
                 raise CheckFailed("I52", said, [lane.run_id])
         for child, (parent, name, policy) in self._children.items():
-            is_told = policy is ParentClose.CANCEL and child in self._cancelled
+            is_told = policy is ParentClose.CANCEL and child in self._cancelled | self._held
             outlives = child in self._open and parent not in self._open
             if outlives and not is_told and policy is not ParentClose.ABANDON:
                 said = f"child {name!r} outlives its parent, which should {policy.value} it"
                 raise CheckFailed("I51", said, [RunId(child)])
         for (run_id, key), asked in self._asked.items():
-            if run_id not in self._open or not asked.is_awaited:
+            if run_id not in self._open or run_id in self._held or not asked.is_awaited:
                 continue
             send = asked.send
             if (asked.refused or send.wanted is Wanted.ANY) and not asked.answers:

@@ -38,6 +38,7 @@ from flowactor.raft import Configuration, Entry, EntryKind
 from flowactor.simulation.checks.actors import ActorBook, check_activation, check_state
 from flowactor.simulation.checks.clients import RepliedOnce
 from flowactor.simulation.checks.messages import MessagesChecker
+from flowactor.simulation.checks.repairs import RepairsChecker, check_succession
 from flowactor.simulation.checks.steps import StepsChecker
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed
@@ -122,6 +123,7 @@ class RunBooks:
     workflows: dict[str, RunId] = Factory(dict)
     steps: StepsChecker = Factory(StepsChecker)
     replied: set[tuple[SessionId, int]] = Factory(set)
+    repairs: RepairsChecker = Factory(RepairsChecker)
     once: RepliedOnce = Factory(RepliedOnce)
     messages: MessagesChecker = Factory(MessagesChecker)
 
@@ -206,6 +208,7 @@ class RunsChecker:
                     self._lost(entry, self.runs[run_id].owner, machine)
                 case _:
                     pass
+            self.books.repairs.look(notice)
             self._look(node, index, notice, machine)
             self.books.messages.look(notice)
         if machine.outbox.unanswered:
@@ -286,6 +289,10 @@ class RunsChecker:
                 self.runs[run_id].status = RunStatus.RUNNING
             case notices.ActorWoke(run_id=run_id, owner=owner):
                 self.runs[run_id].owner = NodeId(owner)
+            case notices.HoldChanged(is_held=is_held):
+                self._marks["run paused or delayed"] += is_held
+            case notices.RunForked():
+                self._forked(notice)
             case notices.RunResumed(run_id=run_id):
                 self.runs[run_id].status = RunStatus.RUNNING
             case notices.StepsDue(run_id=run_id, steps=steps):
@@ -313,8 +320,9 @@ class RunsChecker:
         assert run is not None, "an opened run exists"
         if run_id in self.runs:
             raise CheckFailed("I19", f"run {run_id} was opened twice")
-        if self.books.workflows.setdefault(run.workflow_id, run_id) != run_id:
-            raise CheckFailed("I19", f"workflow {run.workflow_id} has a second run {run_id}")
+        if earlier := self.books.workflows.get(run.workflow_id):
+            check_succession(machine, run.workflow_id, earlier, run_id)
+        self.books.workflows[run.workflow_id] = run_id
         info = RunInfo(run.workflow_id, run_id, run.workflow_type, run.version, run.started_ns)
         # More notices about it may follow in this entry.
         definition = self._app.find(run.workflow_type, run.version)
@@ -334,6 +342,22 @@ class RunsChecker:
         if self.books.workflows.get(notice.workflow_id) == notice.run_id:
             del self.books.workflows[notice.workflow_id]
         self._marks["run deleted"] += 1
+
+    def _forked(self, fork: notices.RunForked) -> None:
+        """Begin the record of a fork with what it has kept."""
+        book, plan = self.runs[fork.run_id], fork.plan
+        self._marks["run forked"] += 1
+        for kept in plan.kept:
+            book.past.append(Activated(kept.now_ns, kept.events, kept.commands, kept.last_turn))
+            self._asked_for(fork.run_id, Advance(fork.run_id, 0, 0, 0, (), kept.commands), book)
+        book.position = plan.position + len(plan.kept)
+        book.timers = dict(fork.timers)
+        for event in plan.events:
+            if isinstance(event, StepCompleted | StepEnded):
+                book.steps.discard(event.step)
+                self.books.steps.kept(fork.run_id, event)
+            elif isinstance(event, TimerFired):
+                book.taken_back[event.timer] = event.due_ns
 
     def _left(self, run_id: RunId, epoch: int, machine: Machine) -> None:
         """The run's slot was frozen. It has no owner until it arrives in some group."""

@@ -63,6 +63,15 @@ class StepsChecker:
         """The body of an attempt has ended."""
         self._book(run_id, step).attempts[attempt] = outcome
 
+    def kept(self, run_id: RunId, event: StepCompleted | StepEnded) -> None:
+        """A fork has this outcome from an attempt of its origin."""
+        ended = (
+            (event.attempts, "failed")
+            if isinstance(event, StepEnded)
+            else (event.attempt, "completed")
+        )
+        self.finished(run_id, describe_key(event.step), *ended)
+
     def describe(self, run_id: RunId, key: StepKey) -> str:
         """The step's name, and how its last attempt ended."""
         name = describe_key(key)

@@ -39,7 +39,7 @@ from flowactor.simulation.checks.answers import (
 )
 from flowactor.simulation.checks.clients import Deleted, Held, Mismatched, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
-from flowactor.simulation.core import calls
+from flowactor.simulation.core import calls, repairs
 from flowactor.simulation.core.cluster import CoreCluster
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.core.node_process import NodeProcess
@@ -167,7 +167,11 @@ class CoreClient:
         changes = not isinstance(act, scenario.Read | scenario.AskQuery)
         self._sequences += changes
         self._requests += 1
-        run_id = self._chance.randbytes(8).hex() if isinstance(act, scenario.Start) else ""
+        run_id = (
+            self._chance.randbytes(8).hex()
+            if isinstance(act, scenario.Start | scenario.Fork)
+            else ""
+        )
         request = _Request(
             self._requests,
             act,
@@ -339,7 +343,15 @@ class CoreClient:
                 definition = self._app.get(act.workflow, act.version)
                 arguments = definition.run.encode_json(list(act.arguments))
                 name, version = definition.name, definition.version
-                return StartRun(act.id, RunId(request.run_id), name, version, arguments, life.node)
+                return StartRun(
+                    act.id,
+                    RunId(request.run_id),
+                    name,
+                    version,
+                    arguments,
+                    life.node,
+                    policy=repairs.policy_of(life, act),
+                )
             case scenario.Signal():
                 signature = self._definition(life, act.id).signal_named(act.name).signature
                 return SignalRun(act.id, "", act.name, signature.encode_json(list(act.arguments)))
@@ -349,6 +361,8 @@ class CoreClient:
             case scenario.Resolve():
                 assert request.settle is not None, "its value is checked first"
                 return request.settle
+            case scenario.Pause() | scenario.Resume() | scenario.Fork():
+                return repairs.request_of(life, act, RunId(request.run_id))
             case scenario.Cancel():
                 return CancelRun(act.id, "", "asked by the simulation")
             case scenario.Terminate():

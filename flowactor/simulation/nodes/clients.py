@@ -28,8 +28,11 @@ from flowactor.simulation.scenario import (
     AskQuery,
     Cancel,
     CompareAndSet,
+    Fork,
+    Pause,
     Read,
     Resolve,
+    Resume,
     Signal,
     Start,
     Terminate,
@@ -52,7 +55,7 @@ VARIABLE_SECONDS: Final = 5.0
 """Time limit for a call on a variable. After that its outcome is recorded as unknown."""
 RETRY_SECONDS: Final = 0.1
 
-_RunAct = Start | Signal | Update | Resolve | AskQuery | Cancel | Terminate
+_RunAct = Start | Signal | Update | Resolve | AskQuery | Cancel | Terminate | Pause | Resume | Fork
 _Known = Held | Wrote | Deleted | Mismatched
 
 
@@ -281,7 +284,13 @@ class _Client:
             case Start():
                 arguments = json.dumps(list(act.arguments))
                 started = await self._client.start_json(
-                    act.workflow, arguments, id=act.id, version=act.version
+                    act.workflow,
+                    arguments,
+                    id=act.id,
+                    version=act.version,
+                    if_running=act.if_running,
+                    if_closed=act.if_closed,
+                    delay=act.delay,
                 )
                 self._all.started[act.id] = started.run_id
                 return f"started {started.run_id}"
@@ -306,6 +315,12 @@ class _Client:
                 await handle.cancel("asked by the simulation")
                 self._all.accepted.append(act)
                 return "done"
+            case Pause():
+                return str(await handle.pause())
+            case Resume():
+                return str(await handle.resume())
+            case Fork():
+                return f"started {(await handle.fork(act.before, id=act.new_id)).run_id}"
             case Terminate():
                 await handle.terminate("asked by the simulation")
                 return "done"

@@ -1,0 +1,105 @@
+"""Finds the place in a history at which a fork leaves it."""
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from flowactor.errors import InvalidInput, NotFound
+from flowactor.identity import StepKey, describe_key
+from flowactor.machine import events
+from flowactor.machine.commands import CreatePromise, FailRun, ScheduleStep, Send
+from flowactor.machine.events import Failure, RunEvent
+from flowactor.machine.replies import RunStatus
+from flowactor.workflow import Activated, members_of
+
+__all__ = ["ForkPoint", "fork_point"]
+
+
+class ForkPoint(NamedTuple):
+    """Where a fork begins.
+
+    Attributes:
+        position: how many activations it keeps.
+        repeats: its code gets all events of the next activation, failures and time-outs included.
+        redo: a step that runs again whatever its outcome was.
+    """
+
+    position: int
+    repeats: bool = False
+    redo: StepKey | None = None
+
+
+def fork_point(history: Sequence[Activated], status: str, before: str) -> ForkPoint:
+    """The point before the last call of a step; without one, before what has ended the run.
+
+    Raises:
+        NotFound: the run has not called that step.
+        InvalidInput: the run has completed, and no step is given.
+    """
+    calls = {
+        command.step: (position, command)
+        for position, activated in enumerate(history)
+        for command in activated.commands
+        if isinstance(command, ScheduleStep)
+    }
+    if before:
+        step = _last_call([command for _, command in calls.values()], before)
+        position = calls[step][0]
+        return _before_step(history, step, position, min(position + 1, len(history) - 1))
+    if status == RunStatus.COMPLETED.value:
+        raise InvalidInput("the run has completed: name the step before which to fork it")
+    if status == RunStatus.CANCELLED.value:
+        for position, activated in enumerate(history):
+            if any(isinstance(event, events.CancelRequested) for event in activated.events):
+                return ForkPoint(position)
+    end = history[-1].commands[-1] if history and history[-1].commands else None
+    if not isinstance(end, FailRun):
+        return ForkPoint(len(history))
+    position, cause = _cause(history, end.failure)
+    if isinstance(cause, events.StepEnded):
+        return _before_step(history, cause.step, calls[cause.step][0], position)
+    return ForkPoint(position)
+
+
+def _last_call(calls: Sequence[ScheduleStep], name: str) -> StepKey:
+    """``name`` is that of a step, or the key of one call. ``charge#0`` is the first."""
+    for call in reversed(calls):
+        key = describe_key(call.step)
+        if name in (call.name, call.step[1], key, f"{key}#0"):
+            return call.step
+    known = ", ".join(dict.fromkeys(call.name for call in calls)) or "none"
+    raise NotFound(f"the run has not called step {name!r}; it has called: {known:.500}")
+
+
+def _before_step(history: Sequence[Activated], step: StepKey, called: int, last: int) -> ForkPoint:
+    """Before the call, so that mended code may call something else. But if other branches have
+    acted between there and ``last``, that must not happen twice: the call stays, and runs again.
+    """
+    commands = (command for activated in history[called:last] for command in activated.commands)
+    effects = sum(isinstance(command, ScheduleStep | Send | CreatePromise) for command in commands)
+    return ForkPoint(last, redo=step) if effects > 1 else ForkPoint(called, repeats=True)
+
+
+def _cause(history: Sequence[Activated], end: Failure) -> tuple[int, RunEvent | None]:
+    """The event that brought the error with which the run has failed, and its activation. Of equal
+    errors the code has handled all but the last. Of different ones the first counts.
+    """
+    errors = set(_errors_in(end))
+    latest: dict[tuple[str, str], tuple[int, RunEvent | None]] = {}
+    for position, activated in enumerate(history):
+        for event in activated.events:
+            failure = _failure_of(event)
+            if failure is not None and (error := (failure.error_type, failure.message)) in errors:
+                latest[error] = (position, event)
+    return min(latest.values(), key=lambda found: found[0], default=(len(history) - 1, None))
+
+
+def _errors_in(failure: Failure) -> Iterator[tuple[str, str]]:
+    yield failure.error_type, failure.message
+    for inner in filter(None, (failure.cause, *members_of(failure))):
+        yield from _errors_in(inner)
+
+
+def _failure_of(event: RunEvent) -> Failure | None:
+    if isinstance(event, events.ReplyReceived):
+        return event.outcome.failure
+    return event.failure if isinstance(event, events.StepEnded | events.PromiseSettled) else None

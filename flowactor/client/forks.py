@@ -1,0 +1,275 @@
+"""Plans a fork from the history of its origin.
+
+The fork keeps the activations before its point. Whatever the code waits for there gets its later
+outcome if that was a success, and begins again otherwise.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.client.exports import ExportedHistory
+from flowactor.client.fork_point import ForkPoint, fork_point
+from flowactor.cluster.protocol.requests import RunView
+from flowactor.codec.records import encode
+from flowactor.errors import InvalidInput
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, TimerKey, describe_key
+from flowactor.limits import FORK_BYTES_MAX
+from flowactor.machine import commands, events
+from flowactor.machine.events import RunEvent
+from flowactor.machine.filing import Filing
+from flowactor.machine.fork_plan import ForkedFrom, ForkPlan, KeptActivation
+from flowactor.machine.history import Arrived, Held, Opened
+from flowactor.machine.message_kinds import (
+    AwaitEnd,
+    SendCancel,
+    SendTerminate,
+    SendUpdate,
+    StartChild,
+    Wanted,
+    id_of_message,
+)
+from flowactor.machine.operations import Advance, InboxRef
+from flowactor.machine.replies import Done, RunStatus
+from flowactor.machine.requests import ForkRun, StartRun
+from flowactor.workflow import Activated, Step
+from flowactor.workflow.replay import activations
+from flowactor.workflow.run_updates import refusals_in
+
+__all__ = ["Before", "check_forkable", "fork_request", "step_name"]
+
+Before = Step[..., Any] | StepKey | str | None
+"""A step, its name, or the key of one call."""
+
+_HAS_REPLY: Final = (StartChild, SendUpdate, AwaitEnd)
+
+
+def step_name(before: object) -> str:
+    """The option ``before`` as text; empty for None.
+
+    Raises:
+        InvalidInput: it is no step.
+    """
+    match before:
+        case None:
+            return ""
+        case str() if before:
+            return before
+        case Step():
+            return before.name
+        case (tuple() as scope, str() as name, int() as occurrence):
+            return f"{describe_key((scope, name, 0))}#{occurrence}"
+        case _:
+            raise InvalidInput(f"before is {before!r:.80}, it must be a step, or the name of one")
+
+
+def check_forkable(run: RunView) -> None:
+    """Raise ``InvalidInput`` for a keyed actor."""
+    if run.version == ACTOR_VERSION:
+        raise InvalidInput(f"{run.workflow_id!r} is a keyed actor, which cannot be forked")
+
+
+def fork_request(
+    origin: ExportedHistory,
+    before: str,
+    workflow_id: str,
+    run_id: RunId,
+    version: int,
+    filing: Filing | None = None,
+) -> ForkRun:
+    """The request for a fork with these ids. ``version`` 0 is that of the origin.
+
+    Raises:
+        InvalidInput, NotFound: the run cannot be forked, or not there.
+    """
+    info = origin.info
+    forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
+    plan = _plan(origin, before, forked)
+    if (size := len(encode(plan))) > FORK_BYTES_MAX:
+        raise InvalidInput(
+            f"the fork would keep {size} bytes of history, {FORK_BYTES_MAX} are allowed: fork"
+            " before an earlier step"
+        )
+    first = plan.events[0]
+    assert isinstance(first, events.RunStarted), "every history begins so"
+    code = (info.workflow_type, version or info.version)
+    start = StartRun(workflow_id, run_id, *code, first.arguments, NodeId(0), _timeout_ns(origin))
+    return ForkRun(evolve(start, filing=filing and evolve(filing, expires_ns=0)), plan)
+
+
+def _timeout_ns(origin: ExportedHistory) -> int:
+    opened = origin.rows[0]
+    assert isinstance(opened, Opened), "every history begins so"
+    delays = [row.until_ns for row in origin.rows if isinstance(row, Held)]
+    return max(0, opened.deadline_ns - max([origin.started_ns, *delays]))
+
+
+def _plan(origin: ExportedHistory, before: str, forked: events.Forked) -> ForkPlan:
+    history = list(activations(origin.rows))
+    point = fork_point(history, origin.status, before)
+    kept, later = history[: point.position], history[point.position :]
+    waits = _Waits(origin.run_id)
+    for activated in kept:
+        waits.follow(activated)
+    inbox = list(waits.take_over(later, _unread(origin), point))
+    inbox += waits.answers()
+    if kept:
+        first, *rest = kept[0].events
+        kept[0] = evolve(kept[0], events=(_as_origin(first, origin, None), *rest))
+        inbox.insert(0, forked)
+    else:
+        inbox[:1] = _as_origin(inbox[0], origin, forked), forked
+    return ForkPlan(
+        ForkedFrom(forked.origin_id, forked.origin_run_id),
+        tuple(KeptActivation(one.now_ns, one.events, one.commands, one.last_turn) for one in kept),
+        tuple(inbox),
+        tuple(waits.deadlines.items()),
+        tuple((key, waits.update_ids.get(key, "")) for key in waits.sends),
+    )
+
+
+def _as_origin(first: RunEvent, origin: ExportedHistory, own: events.Forked | None) -> RunEvent:
+    """The first event of the fork. Without kept activations, it has its ``own`` ids at once."""
+    assert isinstance(first, events.RunStarted), "every history begins so"
+    info = origin.info
+    seen = first.origin or events.Origin(
+        info.workflow_id, info.run_id, info.started_ns, info.run_id
+    )
+    if own is not None:
+        seen = evolve(seen, workflow_id=own.workflow_id, run_id=own.run_id)
+    return evolve(first, origin=seen)
+
+
+def _unread(origin: ExportedHistory) -> list[RunEvent]:
+    """The events that no activation has consumed."""
+    inbox = {row.number: row.event for row in origin.rows if isinstance(row, Arrived)}
+    for row in origin.rows:
+        for item in row.consumed if isinstance(row, Advance) else ():
+            if isinstance(item, InboxRef):
+                del inbox[item.number]
+    return list(inbox.values())
+
+
+class _Waits:
+    """What the code waits for.
+
+    Attributes:
+        deadlines: the timers of cancel scopes, with their spans.
+        sends: messages without their answer or reply.
+        update_ids: those of the updates among them. One that has failed gets a new id.
+    """
+
+    def __init__(self, run_id: RunId) -> None:
+        self.deadlines: Final[dict[TimerKey, int]] = {}
+        self.sends: Final[dict[StepKey, commands.Send]] = {}
+        self.update_ids: Final[dict[StepKey, str]] = {}
+        self._steps: Final[set[StepKey]] = set()
+        self._promises: Final[set[str]] = set()
+        self._given_up: Final[set[StepKey]] = set()
+        self._refused: Final[set[StepKey]] = set()
+        self._sender = run_id
+
+    def follow(self, activated: Activated) -> None:
+        """Pass a kept activation."""
+        for event in activated.events:
+            self._receive(event)
+        for command in activated.commands:
+            match command:
+                case commands.ScheduleStep():
+                    self._steps.add(command.step)
+                case commands.CancelStep():
+                    self._steps.discard(command.step)
+                case commands.ArmTimer(timer=(_, "deadline", _)):
+                    self.deadlines[command.timer] = command.due_ns - activated.now_ns
+                case commands.CancelTimer():
+                    self.deadlines.pop(command.timer, None)
+                case commands.CreatePromise():
+                    self._promises.add(command.key)
+                case commands.Send():
+                    self._sent(command)
+                case _:
+                    pass
+
+    def _sent(self, send: commands.Send) -> None:
+        if isinstance(send.message, SendUpdate):
+            self.update_ids[send.key] = send.message.id or id_of_message(self._sender, send.key)
+        if send.wanted is not Wanted.NONE:
+            self.sends[send.key] = send
+        if isinstance(send.message, SendCancel | SendTerminate):
+            for key, start in self.sends.items():  # a child that the code has ended stays so
+                if isinstance(start.message, StartChild) and start.target == send.target:
+                    self._given_up.add(key)
+
+    def _receive(self, event: RunEvent) -> None:
+        match event:
+            case events.StepCompleted() | events.StepEnded():
+                self._steps.discard(event.step)
+            case events.TimerFired():
+                self.deadlines.pop(event.timer, None)
+            case events.ReplyReceived():
+                self.sends.pop(event.key, None)
+            case events.MessageAnswered() if event.key in self.sends:
+                has_reply = isinstance(self.sends[event.key].message, _HAS_REPLY)
+                if not has_reply or not isinstance(event.answer, Done):
+                    del self.sends[event.key]
+            case events.RunStarted(origin=events.Origin(run_id=run_id)) | events.Forked(_, run_id):
+                self._sender = run_id
+            case _:
+                pass
+
+    def take_over(
+        self, later: Sequence[Activated], unread: Sequence[RunEvent], point: ForkPoint
+    ) -> Iterator[RunEvent]:
+        """The events behind the point that the fork gets, too."""
+        succeeded = {
+            command.id
+            for activated in later
+            for command in activated.commands
+            if isinstance(command, commands.AnswerUpdate) and command.failure is None
+        }
+        repeated = len(later[0].events) if point.repeats else 0
+        refused = refusals_in(later[0].commands) if point.repeats else {}
+        if point.redo is not None:
+            self._steps.discard(point.redo)
+        for at, event in enumerate([*(each for one in later for each in one.events), *unread]):
+            if isinstance(event, events.UpdateReceived):
+                is_kept = event.id in succeeded or (at < repeated and event.id not in refused)
+            else:
+                is_kept = at < repeated or self._stands(event)
+            if is_kept and not isinstance(event, events.Forked):
+                self._receive(event)
+                yield event
+            elif isinstance(event, events.ReplyReceived):
+                self.update_ids.pop(event.key, None)
+
+    def _stands(self, event: RunEvent) -> bool:
+        """True for news from outside, and for the success of something that the code waits for."""
+        match event:
+            case events.StepCompleted():
+                return event.step in self._steps
+            case events.PromiseSettled():
+                return event.key in self._promises and event.failure is None
+            case events.ReplyReceived():
+                has_completed = event.outcome.status is RunStatus.COMPLETED
+                return event.key in self.sends and (has_completed or event.key in self._given_up)
+            case events.MessageAnswered():
+                if not isinstance(event.answer, Done):
+                    self._refused.add(event.key)
+                return event.key in self.sends and isinstance(event.answer, Done)
+            case _:
+                return isinstance(event, events.SignalReceived | events.RunStarted)
+
+    def answers(self) -> Iterator[RunEvent]:
+        """Answer the messages that must not be sent again. The origin delivers its own, even after
+        its end.
+        """
+        for key, send in list(self.sends.items()):
+            if key in self._given_up:
+                outcome = events.Outcome(RunStatus.CANCELLED, reason="before its parent was forked")
+                yield events.ReplyReceived(key, send.target, RunId(send.run_id), outcome)
+            elif key not in self._refused and not isinstance(send.message, _HAS_REPLY):
+                yield events.MessageAnswered(key, send.target, Done())
+            else:
+                continue
+            del self.sends[key]

@@ -1,0 +1,26 @@
+"""What clients see of pauses, delays and forks."""
+
+from attrs import frozen
+
+from flowactor.codec.records import record
+from flowactor.machine.fork_plan import ForkedFrom
+
+__all__ = ["RepairView"]
+
+
+@record(745)
+@frozen
+class RepairView:
+    """A part of ``RunView``. A list of runs does not have the last two fields.
+
+    Attributes:
+        note: why it is paused.
+        delayed_until_ns: when it begins; 0 if it has begun.
+        replaced_by: the run that has taken over its workflow id.
+    """
+
+    paused: bool = False
+    note: str = ""
+    delayed_until_ns: int = 0
+    forked_from: ForkedFrom | None = None
+    replaced_by: str = ""

@@ -1,0 +1,65 @@
+"""What a fork takes over from its origin. Since level 4."""
+
+from attrs import frozen
+
+from flowactor.codec.records import record
+from flowactor.identity import RunId, StepKey, TimerKey
+from flowactor.machine.commands import Command
+from flowactor.machine.events import RunEvent, RunStarted
+
+__all__ = ["ForkPlan", "ForkedFrom", "KeptActivation"]
+
+
+@record(740)
+@frozen
+class ForkedFrom:
+    """The origin of a fork."""
+
+    workflow_id: str
+    run_id: RunId
+
+
+@record(741)
+@frozen
+class KeptActivation:
+    """An activation of the origin that becomes one of the fork, without its effects."""
+
+    now_ns: int
+    events: tuple[RunEvent, ...]
+    commands: tuple[Command, ...]
+    last_turn: int | None = None
+
+
+@record(742)
+@frozen
+class ForkPlan:
+    """The beginning of a fork. Steps that have no outcome in it begin with their first attempt.
+
+    Attributes:
+        kept: its history.
+        inbox: what its code gets next.
+        deadlines: timers that begin again, each with its span in nanoseconds.
+        again: the keys of kept messages that are sent again; for an update, with its id.
+    """
+
+    origin: ForkedFrom
+    kept: tuple[KeptActivation, ...]
+    inbox: tuple[RunEvent, ...]
+    deadlines: tuple[tuple[TimerKey, int], ...] = ()
+    again: tuple[tuple[StepKey, str], ...] = ()
+
+    @property
+    def events(self) -> list[RunEvent]:
+        """All events, in order."""
+        return [*(event for kept in self.kept for event in kept.events), *self.inbox]
+
+    @property
+    def commands(self) -> list[Command]:
+        """All commands, in order."""
+        return [command for kept in self.kept for command in kept.commands]
+
+    @property
+    def position(self) -> int:
+        """That of its first activation: 0, unless the origin has continued as new."""
+        first = self.events[0]
+        return first.position if isinstance(first, RunStarted) else 0

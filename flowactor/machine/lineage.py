@@ -1,0 +1,42 @@
+"""Which run came from which: forks, and the earlier runs of a workflow id. Since level 4."""
+
+from typing import Final
+
+from flowactor.identity import RunId, slot_of
+from flowactor.machine.fork_plan import ForkedFrom
+from flowactor.machine.messages.rows import ChainedRows
+from flowactor.machine.run_records import RunRecords
+
+__all__ = ["Lineage"]
+
+
+class Lineage:
+    """The table ``workflows`` names the current run of an id, and ``past_runs`` all others."""
+
+    def __init__(self, rows: ChainedRows, records: RunRecords) -> None:
+        self._rows: Final = rows
+        self._origins: Final = records.stored["origins"]
+        self._open_forks: Final = records.resident["open_forks"]
+
+    def replaced(self, workflow_id: str, run_id: RunId, by: RunId) -> None:
+        """Note that another run takes over the workflow id of a closed one."""
+        self._rows.put("past_runs", (slot_of(workflow_id), run_id), (workflow_id, by))
+
+    def successor_of(self, workflow_id: str, run_id: RunId) -> str:
+        """The run that has taken over the workflow id; empty if there is none."""
+        values = self._rows.get("past_runs", (slot_of(workflow_id), run_id))
+        return "" if values is None else str(values[1])
+
+    def forked(self, run_id: RunId, origin: ForkedFrom) -> None:
+        """Note the origin of a new fork."""
+        self._origins.put(run_id, "", origin)
+        self._open_forks.put(run_id, "", origin)
+
+    def origin_of(self, run_id: RunId) -> ForkedFrom | None:
+        """The origin of an open or closed run, if it is a fork."""
+        origin: ForkedFrom | None = self._origins.get(run_id, "")
+        return origin
+
+    def is_open_fork(self, run_id: RunId) -> bool:
+        """Reads no row, as every message of every run asks this."""
+        return run_id in self._open_forks.by_run

@@ -1,0 +1,143 @@
+"""Fork a run: start one that has a history already. ``client.forks`` decides what is in it."""
+
+from attrs import evolve, frozen
+
+from flowactor.codec.records import record
+from flowactor.identity import RunId
+from flowactor.machine import events
+from flowactor.machine.advance import Terminal, perform_command
+from flowactor.machine.commands import BeginMessage, ContinueAsNew, EndMessage, Send
+from flowactor.machine.fork_plan import ForkPlan, KeptActivation
+from flowactor.machine.level import REPAIR
+from flowactor.machine.live_state import INTEGER_MAX, LiveState
+from flowactor.machine.message_kinds import SendUpdate, StartChild, id_of_message
+from flowactor.machine.notices import RunForked
+from flowactor.machine.operations import Advance, InboxRef
+from flowactor.machine.replies import Rejected, Reply, Started
+from flowactor.machine.requests.start import StartRun
+from flowactor.machine.requests.state import MachineState
+from flowactor.machine.state import RunState, RunSummary
+from flowactor.machine.updates import PendingUpdate
+from flowactor.security import Role
+
+__all__ = ["ForkRun", "arrive"]
+
+
+@record(743)
+@frozen
+class ForkRun:
+    """Start a fork. Its workflow id is new, or that of its origin, which must have ended."""
+
+    needs = Role.OPERATOR
+    level = REPAIR
+    command = "fork"
+    span = "fork {0.start.workflow_type}"
+
+    start: StartRun
+    plan: ForkPlan
+
+    @property
+    def workflow_id(self) -> str:
+        return self.start.workflow_id
+
+    @property
+    def run_id(self) -> RunId:
+        return self.start.run_id
+
+    def malformed(self) -> Rejected | None:
+        """The refusal of a plan that no interpreter could follow."""
+        given = self.plan.events
+        starts = [at for at, event in enumerate(given) if isinstance(event, events.RunStarted)]
+        if (
+            starts == [0]
+            and 0 <= self.plan.position < INTEGER_MAX // 2
+            and all(kept.events for kept in self.plan.kept[:1])
+            and not any(isinstance(event, events.Reminder) for event in given)
+            and not any(
+                isinstance(command, Terminal | ContinueAsNew | BeginMessage | EndMessage)
+                for command in self.plan.commands
+            )
+        ):
+            return None
+        return Rejected("InvalidInput", "a fork needs the history of a run, from its start on")
+
+    def apply(self, state: MachineState) -> Reply:
+        """Open the run, and give it its history."""
+        live, plan = state.live, self.plan
+        current = live.find(self.workflow_id, "")
+        if earlier := self.malformed() or self.start.repeated(state) or self._conflict(current):
+            return earlier
+        run = self.start.open(state, current)
+        if isinstance(run, Rejected):
+            return run
+        live.lineage.forked(run.run_id, plan.origin)
+        run.position = plan.position
+        for kept in plan.kept:
+            _copy(live, run, kept)
+        for event in plan.inbox:
+            arrive(live, run, event)
+        for timer, span_ns in plan.deadlines:
+            live.disarm(run, timer)
+            live.arm(run, timer, live.clock_ns + max(span_ns, 0))
+        live.notices.append(RunForked(run.run_id, plan, tuple(run.timers.items())))
+        again = dict(plan.again)
+        for command in plan.commands:
+            if isinstance(command, Send) and command.key in again:
+                perform_command(live, run, _again(run, command, again.pop(command.key)))
+        return Started(run.workflow_id, run.run_id, run.version, created=True)
+
+    def _conflict(self, current: RunState | RunSummary | None) -> Rejected | None:
+        if current is None:
+            return None
+        origin = (self.plan.origin.run_id, self.start.workflow_type)
+        if (current.run_id, current.workflow_type) != origin:
+            why = (
+                f"belongs to another run ({current.run_id}, {current.status.value}): fork that one"
+            )
+        elif current.status.is_open:
+            why = "has an open run: terminate it first"
+        else:
+            return None
+        text = f"workflow id {self.workflow_id!r} {why}, or give the fork another id"
+        return Rejected("AlreadyExists", text)
+
+
+def _copy(live: LiveState, run: RunState, kept: KeptActivation) -> None:
+    consumed = []
+    for event in kept.events:
+        arrive(live, run, event)
+        live.take_from_inbox(run, run.inbox_last)
+        consumed.append(InboxRef(run.inbox_last))
+    place = (run.run_id, run.epoch, run.position)
+    advance = Advance(*place, kept.now_ns, tuple(consumed), kept.commands, kept.last_turn)
+    live.record(run, advance, 1 + len(consumed) + len(kept.commands))
+    run.position += 1
+    for command in kept.commands:
+        if not isinstance(command, Send):
+            perform_command(live, run, command)
+
+
+def arrive(live: LiveState, run: RunState, event: events.RunEvent) -> None:
+    """Add an event to the inbox, and change the run as the rule that made the event did."""
+    match event:
+        case events.StepCompleted() | events.StepEnded():
+            live.drop_step(run, event.step)
+        case events.TimerFired():
+            live.disarm(run, event.timer)
+        case events.UpdateReceived():
+            live.updates.accept(run.run_id, event.id, PendingUpdate(event.name, live.clock_ns))
+        case events.PromiseSettled() if event.key in live.promises.open(run.run_id):
+            live.promises.settle(run.run_id, event.key)
+        case events.CancelRequested():
+            run.cancel_requested = True
+        case _:
+            pass
+    live.enqueue(run, event)
+
+
+def _again(run: RunState, send: Send, update_id: str) -> Send:
+    if isinstance(send.message, StartChild):
+        return evolve(send, run_id=id_of_message(run.run_id, send.key))
+    if isinstance(send.message, SendUpdate):
+        return evolve(send, message=evolve(send.message, id=update_id))
+    return send

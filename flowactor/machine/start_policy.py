@@ -1,0 +1,37 @@
+"""What a start does if its workflow id is taken, and when the run begins. Since level 4."""
+
+import enum
+
+from attrs import frozen
+
+from flowactor.codec.records import record
+from flowactor.machine.replies import RunStatus
+
+__all__ = ["IfTaken", "StartPolicy"]
+
+
+class IfTaken(enum.Enum):
+    """The choices of ``if_running`` and ``if_closed``."""
+
+    BY_INPUT = ""
+    """Attach if the input is the same, else refuse."""
+    ATTACH = "attach"
+    REFUSE = "refuse"
+    REPLACE = "replace"
+    RETRY = "retry"
+    """Attach to a run that has completed, and replace any other."""
+
+
+@record(730)
+@frozen
+class StartPolicy:
+    if_running: IfTaken = IfTaken.BY_INPUT
+    if_closed: IfTaken = IfTaken.BY_INPUT
+    delay_ns: int = 0
+
+    def choice(self, status: RunStatus) -> IfTaken:
+        """What to do about a run with this status. Never ``RETRY``."""
+        choice = self.if_running if status.is_open else self.if_closed
+        if choice is IfTaken.RETRY:
+            return IfTaken.ATTACH if status is RunStatus.COMPLETED else IfTaken.REPLACE
+        return choice

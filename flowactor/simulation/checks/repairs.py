@@ -1,0 +1,72 @@
+"""The checker of holds and forks, over all groups.
+
+- I90: a run that is paused or delayed has no activation, and no attempt of a step begins.
+- I91: a fork has only results that its origin has, and their steps do not run again.
+- I92: a workflow id passes to another run only from one that has ended, and that knows of it.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from flowactor.identity import RunId, StepKey, describe_key
+from flowactor.machine import Machine, notices
+from flowactor.machine.events import StepCompleted, StepEnded
+from flowactor.simulation.failure import CheckFailed
+
+__all__ = ["RepairsChecker", "check_succession"]
+
+
+class RepairsChecker:
+    """Sees each notice once, when the first node applies its entry."""
+
+    def __init__(self) -> None:
+        self._held: Final[set[RunId]] = set()
+        self._results: Final[dict[tuple[RunId, StepKey], bytes]] = {}
+        self._kept: Final[set[tuple[RunId, str]]] = set()
+
+    def look(self, notice: notices.Notice) -> None:
+        """Check the next notice."""
+        match notice:
+            case notices.HoldChanged(run_id, True):
+                self._held.add(run_id)
+            case notices.HoldChanged(run_id, False):
+                self._held.discard(run_id)
+            case notices.Advanced(run_id):
+                if run_id in self._held:
+                    raise CheckFailed("I90", f"run {run_id} advanced while it was held", [run_id])
+                for event in notice.events:
+                    if isinstance(event, StepCompleted):
+                        self._results[run_id, event.step] = event.result
+            case notices.RunForked():
+                self._forked(notice)
+            case _:
+                pass
+
+    def _forked(self, fork: notices.RunForked) -> None:
+        for event in fork.plan.events:
+            if isinstance(event, StepCompleted | StepEnded):
+                self._kept.add((fork.run_id, describe_key(event.step)))
+            if isinstance(event, StepCompleted):
+                origin = self._results.get((fork.plan.origin.run_id, event.step), event.result)
+                if origin != event.result:
+                    said = f"has another result of {describe_key(event.step)} than its origin"
+                    raise CheckFailed("I91", f"fork {fork.run_id} {said}")
+                self._results[fork.run_id, event.step] = event.result
+
+    def step_started(self, machines: Iterable[Machine], run_id: RunId, step: str) -> None:
+        """A body begins on the node with these replicas. They may be behind the log."""
+        holds = [machine.hold_of(run_id) for machine in machines if run_id in machine.runs]
+        if holds and all(holds):
+            raise CheckFailed("I90", f"step {step} of run {run_id} began while it was held")
+        if (run_id, step) in self._kept:
+            raise CheckFailed("I91", f"fork {run_id} runs step {step}, whose outcome it has kept")
+
+
+def check_succession(machine: Machine, workflow_id: str, earlier: RunId, later: RunId) -> None:
+    """A workflow id has a second run."""
+    if machine.find("", earlier) is None:
+        return  # it was deleted
+    if earlier in machine.runs:
+        raise CheckFailed("I92", f"workflow {workflow_id} has two open runs")
+    if machine.lineage.successor_of(workflow_id, earlier) != later:
+        raise CheckFailed("I92", f"workflow {workflow_id} has a second run {later}")

@@ -1,0 +1,42 @@
+"""Pauses, forks and the policies of starts at core depth: what client and node do for them."""
+
+from flowactor.client.exports import ExportedHistory
+from flowactor.client.forks import fork_request
+from flowactor.client.start_policy import start_policy
+from flowactor.codec import records
+from flowactor.errors import NotFound, Refused
+from flowactor.identity import RunId
+from flowactor.machine.level import REPAIR
+from flowactor.machine.requests import ClientRequest, PauseRun, ResumeRun
+from flowactor.machine.start_policy import StartPolicy
+from flowactor.simulation.core.node_process import NodeProcess
+from flowactor.simulation.scenario import Fork, Pause, Resume, Start
+
+__all__ = ["policy_of", "request_of"]
+
+
+def policy_of(life: NodeProcess, act: Start) -> StartPolicy | None:
+    """The policy of a start. Raises ``Refused`` if the group cannot take it yet."""
+    policy = start_policy(act.if_running, act.if_closed, act.delay)
+    if policy is not None:
+        _check_level(life)
+    return policy
+
+
+def request_of(life: NodeProcess, act: Pause | Resume | Fork, new_id: RunId) -> ClientRequest:
+    """The request. Raises like the client, if there is none."""
+    _check_level(life)
+    if not isinstance(act, Fork):
+        return PauseRun(act.id, "", "") if isinstance(act, Pause) else ResumeRun(act.id, "")
+    run = life.group.machine.find(act.id, "")
+    if run is None:
+        raise NotFound(f"there is no run {act.id}")
+    life.group.hand_over_rows()
+    rows = [records.decode(row[-1]) for row in life.group.state.scan("history", (run.run_id,))]
+    origin = ExportedHistory(run.run_id, run.started_ns, tuple(rows))
+    return fork_request(origin, act.before or "", act.new_id or act.id, new_id, 0)
+
+
+def _check_level(life: NodeProcess) -> None:
+    if life.group.machine.level < REPAIR:
+        raise Refused("the level of the group is too low")

@@ -1,0 +1,64 @@
+"""Mutants of pauses, forks and workflow ids that are used again."""
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.machine import advance, slot_rows, steps
+from flowactor.machine.live_state import LiveState
+from flowactor.machine.requests import StartRun, fork
+from flowactor.machine.state import RunState
+from flowactor.simulation.scenario import Depth, Scenario
+from simulations import swarm
+from simulations.mutants.mutant import Original, mutant
+from simulations.mutants.workload import CHANGING_CLUSTER, Workload
+from simulations.repairs import with_repairs
+from simulations.workflows import app
+
+
+def _only_repairs(scenario: Scenario, depth: Depth) -> Scenario:
+    return with_repairs(evolve(scenario, app=app, acts=(), old=(), invariants=()), depth)
+
+
+REPAIRS: Final = Workload(lambda seed: _only_repairs(swarm.draw(seed), Depth.CORE))
+MOVING_REPAIRS: Final = Workload(
+    lambda seed: _only_repairs(CHANGING_CLUSTER.draw(seed), Depth.NODE), Depth.NODE
+)
+
+
+@mutant(advance.apply_advance, rule="held_run_stands_still", workload=REPAIRS)
+def advance_overtakes_pause(original: Original, live: LiveState, advance: Any, kept: Any) -> Any:
+    """An activation that was under way when the run was paused is recorded."""
+    run, hold = live.open.get(advance.run_id), live.hold_of(advance.run_id)
+    if run is not None and hold is not None:
+        live.set_hold(run, None)
+    return original(live, advance, kept)
+
+
+@mutant(steps.restart_steps, rule="held_run_stands_still", workload=REPAIRS)
+def pause_forgets_new_owner(original: Original, live: LiveState, run: RunState) -> None:
+    """An owner that came during a pause repeats the attempts of the one before."""
+    if not live.hold_of(run.run_id):
+        original(live, run)
+
+
+@mutant(fork.arrive, rule="fork_keeps_results", workload=REPAIRS)
+def fork_repeats_steps(original: Original, live: LiveState, run: RunState, event: Any) -> None:
+    """The steps that a fork has kept are still pending."""
+    live.enqueue(run, event)
+
+
+@mutant(StartRun.open, rule="one_open_run_per_id", workload=REPAIRS)
+def replaced_run_goes_on(original: Original, start: StartRun, state: Any, replaced: Any) -> Any:
+    """A run that is replaced is not terminated."""
+    return original(
+        start, state, replaced.summary() if isinstance(replaced, RunState) else replaced
+    )
+
+
+@mutant(slot_rows.copies, rule="one_open_run_per_id", workload=MOVING_REPAIRS)
+def past_runs_stay_behind(original: Original, rows: Any, slots: Any, after: Any) -> Iterator[Any]:
+    """A slot moves with only the current run of each workflow id."""
+    past = {row[1] for row in rows.scan("past_runs")}
+    return (item for item in original(rows, slots, after) if past.isdisjoint(item[1].key))

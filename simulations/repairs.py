@@ -1,0 +1,121 @@
+"""Workloads that are paused, delayed, replaced and forked. The checkers I90 to I92 watch them."""
+
+from collections.abc import Callable, Iterator
+from random import Random
+from typing import Final
+
+import trio
+from attrs import evolve
+
+import flowactor as fa
+from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.scenario import (
+    Act,
+    Depth,
+    Fork,
+    Pause,
+    Resume,
+    Scenario,
+    Start,
+    Terminate,
+)
+from flowactor.simulation.world import World
+from simulations.families import moves_near
+
+__all__ = ["WORKFLOWS", "check_repairs", "with_repairs"]
+
+PREFIX: Final = "repair/"
+
+
+class Cracked(Exception):
+    """Only a fork gets past this."""
+
+
+@fa.step(retry=fa.RetryPolicy(initial_interval=0.2))
+async def shape_pot(size: int) -> int:
+    await trio.sleep(size % 4 / 10)
+    if size % 3 == 0 and fa.step_info().attempt == 1:
+        raise OSError("the clay is too wet")
+    return size
+
+
+@fa.step(retry=fa.RetryPolicy(non_retryable_error_types=(Cracked,)))
+async def fire_pot(first_run: str) -> int:
+    await trio.sleep(0.1)
+    if fa.step_info().run_id == first_run:
+        raise Cracked
+    return 100
+
+
+@fa.workflow
+class Glaze:
+    async def run(self, size: int) -> int:
+        return await shape_pot(size)
+
+
+@fa.workflow
+class Pottery:
+    """Returns 110. If it ``cracks``, only its forks do."""
+
+    async def run(self, cracks: bool, at_once: bool) -> int:
+        first_run = fa.workflow_info().run_id if cracks else ""
+        size = fa.random().randrange(1000)
+        total = await shape_pot(size) - size
+        await fa.sleep(0.1)
+        if at_once:
+            parts = await fa.gather(
+                shape_pot(4), fire_pot(first_run), fa.execute_child(Glaze.run, 3)
+            )
+            total += sum(parts)
+        else:
+            total += await fa.execute_child(Glaze.run, 7) + await fire_pot(first_run)
+        return total + await shape_pot(3)
+
+
+WORKFLOWS: Final = (Glaze, Pottery)
+
+
+def check_repairs(world: World) -> None:
+    """Whatever was done to a pottery, it has its result, has cracked, or was terminated."""
+    for name, end in world.results.items():
+        is_right = end in (110, fa.RunStatus.TERMINATED) or isinstance(end, Cracked)
+        if name.startswith(PREFIX) and not is_right:
+            raise CheckFailed("results", f"{name} ended with {end!r}")
+
+
+def with_repairs(scenario: Scenario, depth: Depth) -> Scenario:
+    """Add some of these workloads. At node depth groups split and slots move meanwhile."""
+    chance = Random(f"repairs {scenario.seed}")
+    acts: list[Act] = []
+    for number in range(chance.randint(2, 4)):
+        begins = chance.uniform(0, scenario.seconds / 2)
+
+        def moment(after: float, begins: float = begins) -> float:
+            return round(min(begins + after, scenario.seconds), 3)
+
+        acts += _pottery(chance, f"{PREFIX}{number}", moment)
+    moves = moves_near(chance, acts, scenario.seconds) if depth is Depth.NODE else []
+    return evolve(
+        scenario,
+        acts=tuple(sorted((*scenario.acts, *acts), key=lambda act: act.at)),
+        invariants=(*scenario.invariants, check_repairs),
+        changes=(*scenario.changes, *moves),
+    )
+
+
+def _pottery(chance: Random, name: str, moment: Callable[[float], float]) -> Iterator[Act]:
+    start = Start(moment(0), "Pottery", name, (chance.random() < 0.7, chance.random() < 0.5))
+    yield evolve(start, delay=chance.choice((None, None, 0.3)))
+    for _ in range(chance.choice((0, 2, 6))):
+        after = chance.randrange(20) / 10 + chance.uniform(0, 0.02)  # when steps end
+        yield Pause(moment(after), name, 2)
+        yield Resume(moment(after + chance.choice((0.002, 0.2, 1.5))), name, 2)
+    for number in range(chance.choice((2, 5))):
+        at = moment(chance.uniform(0.5, 5))
+        kinds: tuple[Act, ...] = (
+            Fork(at, name, client=3),
+            Fork(at, name, chance.choice((None, "shape_pot")), f"{name}/{number}", 3),
+            evolve(start, at=at, if_running="replace", if_closed="retry", client=4),
+            Terminate(at, name),
+        )
+        yield chance.choices(kinds, (4, 2, 2, 1))[0]
