@@ -102,6 +102,11 @@ class NodeConfig:
     web: str | None = None
     metrics: str | None = None
 
+    def __attrs_post_init__(self) -> None:
+        for name in ("data", "tls", "tokens", "audit"):
+            if isinstance(text := getattr(self, name), str):
+                object.__setattr__(self, name, Path(text))
+
     @property
     def code_limits(self) -> CodeLimits:
         """The limits for code of workflows."""

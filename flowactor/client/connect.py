@@ -81,6 +81,8 @@ def connector(
         if not seconds >= 0:
             raise ConfigurationError(f"{name}_timeout must be 0 seconds or more, not {seconds!r}")
     known = parse_addresses(addresses)
+    # Read from a file, it has a line end. A blank one must not pass for no token.
+    token = token and (token.strip("\ufeff \t\r\n") or token)
     if token and not re.fullmatch(r"[A-Za-z0-9_]+", token):
         raise ConfigurationError("the token has characters that no token has: copy it again")
     if token and tls is None and not all(map(is_loopback, known)):

@@ -30,7 +30,7 @@ def parse_token(token: object) -> tuple[str, str]:
         InvalidInput: it is not a token.
     """
     wrong = InvalidInput(f"{token!r:.80} is not the token of a promise: pass all of promise.token")
-    found = _TOKEN.fullmatch(token) if isinstance(token, str) else None
+    found = _TOKEN.fullmatch(token.strip()) if isinstance(token, str) else None
     if found is None:
         raise wrong
     try:

@@ -24,7 +24,7 @@ from flowactor.security.certificates import (
     read_revoked,
     uris_of,
 )
-from flowactor.security.files import write_file
+from flowactor.security.files import text_of, write_file
 
 try:
     from cryptography import x509
@@ -99,7 +99,7 @@ def _content(path: Path) -> bytes:
 
 def _load(path: Path, load: Callable[[bytes], T]) -> T:
     try:
-        return load(path.read_bytes())
+        return load(text_of(path.read_bytes()).encode())
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
     except (ValueError, TypeError) as error:

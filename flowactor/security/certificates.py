@@ -25,7 +25,7 @@ from attrs import frozen
 from flowactor.errors import ConfigurationError, FlowactorError, Refused
 from flowactor.limits import CERTIFICATE_WARNING_SECONDS, NANOSECONDS
 from flowactor.security.accounts import Account, Role
-from flowactor.security.files import FileState, file_state
+from flowactor.security.files import FileState, file_state, text_of
 
 __all__ = [
     "AUTHORITY_FILE",
@@ -230,7 +230,7 @@ def read_revoked(directory: Path) -> tuple[frozenset[str], str]:
     """
     path, serials, problem = directory / REVOKED_FILE, set(), ""
     try:
-        lines = path.read_text("utf-8-sig", "replace").splitlines() if path.exists() else []
+        lines = text_of(path.read_bytes()).splitlines() if path.exists() else []
     except OSError as error:
         raise ConfigurationError(_explain(error)) from error
     for number, line in enumerate(lines, 1):

@@ -1,11 +1,12 @@
 """Files of keys, certificates and tokens: written atomically, and watched for changes."""
 
+import json
 import os
 from pathlib import Path
 
 from flowactor.errors import ConfigurationError
 
-__all__ = ["FileState", "file_state", "write_file"]
+__all__ = ["FileState", "file_state", "text_of", "write_file"]
 
 FileState = tuple[int, ...]
 
@@ -17,6 +18,14 @@ def file_state(path: Path) -> FileState:
     except OSError:
         return ()
     return (stat.st_ctime_ns, stat.st_mtime_ns, stat.st_size, stat.st_ino)
+
+
+def text_of(data: bytes) -> str:
+    """The text of a file, also as Notepad and PowerShell save it. A wrong byte spoils only its
+    line, so that the others still count.
+    """
+    text = data.decode(json.detect_encoding(data), "replace")
+    return text.replace("\ufeff", "").replace("\r\n", "\n")  # joined files have several marks
 
 
 def write_file(path: Path, data: bytes, *, is_secret: bool = False) -> None:

@@ -11,6 +11,7 @@ hash, however fast the hash is. To take a token back, delete its line.
 import hmac
 import json
 import os
+from codecs import BOM_UTF16_BE
 from collections.abc import Callable
 from contextlib import suppress
 from hashlib import sha256
@@ -21,7 +22,7 @@ from attrs import frozen
 
 from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.security.accounts import Account, Role
-from flowactor.security.files import FileState, file_state
+from flowactor.security.files import FileState, file_state, text_of
 
 __all__ = ["TokenFile", "Tokens", "add_token", "new_token"]
 
@@ -138,7 +139,7 @@ class TokenFile:
         if state == self._read[0]:
             return
         try:
-            text = self.path.read_text("utf-8", "replace")
+            text = text_of(self.path.read_bytes())
         except OSError as error:
             self._read = (None, Tokens())
             raise ConfigurationError(
@@ -169,11 +170,14 @@ def add_token(path: Path, line: str) -> None:
         ConfigurationError: it cannot be written, or has a wrong line.
     """
     try:
-        before = path.read_text("utf-8") if path.exists() else ""
+        data = path.read_bytes() if path.exists() else b""
+        before = text_of(data)
         Tokens.parse(before, str(path))
         if before and not before.endswith("\n"):
             line = "\n" + line
-        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "w") as file:
-            file.write(line)
+        # In the encoding of the file, without a second byte-order mark.
+        encoding = "utf-16-be" if data.startswith(BOM_UTF16_BE) else json.detect_encoding(data)
+        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "wb") as file:
+            file.write(line.encode(encoding).removeprefix("".encode(encoding)))
     except (OSError, UnicodeError) as error:
         raise ConfigurationError(f"{path} cannot be changed: {error}") from error

@@ -165,3 +165,39 @@ def test_an_end_is_announced(tmp_path):
     assert made.expiry_warning(now + 343 * DAY) == ""
     assert "n1 expires in 20 days" in made.expiry_warning(now + 345 * DAY)
     assert "has expired" in made.expiry_warning(now + 366 * DAY)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_tokens_and_revocations_may_be_edited_on_windows(cert, encoding):
+    """With a byte-order mark and CRLF, old lines still count, and commands can add new ones."""
+    cert("authority", "ca")
+    tokens = {}
+    for name in ("ann", "bob"):
+        cert("client", name, "--role", "reader")
+        cert("revoke", name)
+        tokens[name] = cert("token", name, "--role", "reader", "--file", "tokens").strip()
+        if name == "ann":
+            for path in (Path("tokens"), Path("ca/revoked")):
+                path.write_text("\ufeff" + path.read_text(), encoding, newline="\r\n")
+    cert("node", "n1")
+    Path("n1/revoked").write_text("\ufeff" + Path("n1/revoked").read_text(), encoding)
+    for name, token in tokens.items():
+        assert TokenFile(Path("tokens")).find(token).name == name
+        assert Credentials(Path("n1")).is_revoked(Credentials(Path(name)).own)
+
+
+async def test_settings_may_be_texts_as_they_come_from_files(cert):
+    """Paths are strings, and the token has its line end."""
+    cert("authority", "ca")
+    cert("node", "n1")
+    token = cert("token", "ann", "--role", "reader", "--file", "tokens")
+    paths = {"data": "data", "tls": "n1", "tokens": "tokens", "audit": "audit"}
+    config = fa.NodeConfig(listen="127.0.0.1:0", web="127.0.0.1:0", bootstrap=True, **paths)
+    async with (
+        fa.Node(fa.App([]), config) as node,
+        fa.connect(node.address, tls="n1", token=token) as client,
+    ):
+        with pytest.raises(fa.Forbidden, match="ann"):
+            await client.get_handle("any").cancel()
+        with pytest.raises(fa.ConfigurationError, match="copy it again"):
+            fa.sync.connect(node.address, tls="n1", token=token[-1:])
