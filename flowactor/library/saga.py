@@ -3,10 +3,11 @@
 import inspect
 from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, TypeVarTuple
 
-from flowactor.errors import InvalidInput, WorkflowMisuse
+from flowactor.errors import AlreadyClosed, InvalidInput, WorkflowMisuse
 from flowactor.workflow import Cancelled, CancelScope, checkpoint, logger, sleep
+from flowactor.workflow.forgotten_awaits import must_await
 
 __all__ = ["Saga", "saga"]
 
@@ -25,6 +26,7 @@ class Saga:
         self._undo: Final[list[tuple[Callable[..., Awaitable[object]], tuple[Any, ...]]]] = []
         self._is_open = False
 
+    @must_await
     async def step(
         self,
         function: Callable[[*Ts], Awaitable[R]],
@@ -35,6 +37,7 @@ class Saga:
         """Register ``undo(*args)``, then await ``function(*args)``. A step that fails may have had
         its effect, so it is undone too: ``undo`` must bear that nothing was done.
         """
+        _check_not_called("the first argument of saga.step", function)
         await checkpoint()  # a cancelled block begins nothing, so there is nothing to undo
         self.on_failure(undo, *args)
         return await function(*args)
@@ -49,6 +52,13 @@ class Saga:
             raise WorkflowMisuse("a saga works only inside: async with fa.saga() as saga")
         _check(undo, args)
         self._undo.append((undo, args))
+
+    if not TYPE_CHECKING:  # a type checker refuses the block
+
+        def __enter__(self, *_: object) -> None:
+            raise WorkflowMisuse("a saga awaits its undos. Write: async with fa.saga() as saga")
+
+        __exit__ = __enter__
 
     async def __aenter__(self) -> Self:
         await checkpoint()
@@ -88,11 +98,16 @@ def _name_of(undo: object) -> str:
     return getattr(undo, "__name__", type(undo).__name__)
 
 
+def _check_not_called(what: str, given: object) -> None:
+    if not callable(given):
+        shown = "a call" if inspect.isawaitable(given) else f"{given!r:.80}"
+        raise WorkflowMisuse(f"{what} is {shown}: pass the step itself, then its arguments")
+
+
 def _check(undo: Callable[..., object], args: tuple[Any, ...]) -> None:
     """A mistake must show in every run, not only on the day when something fails."""
     name = _name_of(undo)
-    if not callable(undo):
-        raise WorkflowMisuse(f"undo is {name}: pass the step itself, without calling it")
+    _check_not_called("undo", undo)
     is_plain = inspect.isroutine(undo) and not inspect.iscoroutinefunction(inspect.unwrap(undo))
     if is_plain and name != "<lambda>":
         raise WorkflowMisuse(f"undo {name} cannot be awaited: decorate it with @fa.step")
@@ -107,7 +122,12 @@ async def _until_done(undo: Callable[..., Awaitable[object]], args: tuple[Any, .
     seconds = _PAUSE_SECONDS_MIN
     while True:
         try:
-            await undo(*args)
+            undoing: object = undo(*args)
+            if inspect.isawaitable(undoing):  # a lambda may have done its work already
+                await undoing
+        except AlreadyClosed as error:
+            logger.warning("undo %s is left out: %s", _name_of(undo), error)
+            return
         except (InvalidInput, WorkflowMisuse):
             raise
         except Exception as error:  # noqa: BLE001  # whatever it is, the effect must not stay

@@ -65,7 +65,7 @@ def current(what: str) -> "Scheduler":
     scheduler = ACTIVE.scheduler
     if scheduler is None:
         raise WorkflowMisuse(
-            f"{what} works only inside a workflow's run, signal handlers and queries"
+            f"{what} works only inside a workflow's run and handlers, not in a step or a client"
         )
     if scheduler.disposed:
         scheduler.end_task()

@@ -132,7 +132,9 @@ class WorkflowDefinition:
         handler = handlers.get(name)
         if handler is None:
             known = ", ".join(sorted(handlers)) or "none"
-            raise NotFound(f"{self.name} has no {kind} {name!r}; it has: {known}")
+            kinds = {"a signal": self.signals, "a query": self.queries, "an update": self.updates}
+            hint = "".join(f". {name} is {other}" for other in kinds if name in kinds[other])
+            raise NotFound(f"{self.name} has no {kind} {name!r}; it has: {known}{hint}")
         return handler
 
 
@@ -260,8 +262,9 @@ def handler_of(reference: object, kind: HandlerKind) -> HandlerDefinition:
     found = getattr(reference, _HANDLER, None)
     if not isinstance(found, HandlerDefinition) or found.kind is not kind:
         shown = getattr(reference, "__qualname__", None) or repr(reference)
+        hint = f", or use .{found.kind.value}()" if isinstance(found, HandlerDefinition) else ""
         raise InvalidInput(
-            f"{shown} is no {kind.value} of a workflow: decorate it with @fa.{kind.value}"
+            f"{shown} is no {kind.value} of a workflow: decorate it with @fa.{kind.value}{hint}"
         )
     return found
 

@@ -12,6 +12,7 @@ from flowactor.machine.promises import token_of
 from flowactor.workflow import call_sites
 from flowactor.workflow.context import current
 from flowactor.workflow.failures import decode_failure
+from flowactor.workflow.forgotten_awaits import must_await
 from flowactor.workflow.scheduler import Scheduler, Task, Wait, suspend
 
 __all__ = ["Promise", "check_type", "promise", "settle_promise"]
@@ -38,6 +39,7 @@ class Promise(Generic[T]):
         """True if it was resolved or rejected."""
         return self._answer is not None
 
+    @must_await
     async def wait(self) -> T:
         """Return what ``client.resolve`` gave, or raise what ``client.reject`` gave. Any number of
         branches may wait, before or after the answer.

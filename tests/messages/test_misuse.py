@@ -19,7 +19,27 @@ async def undone_by(undo):
         await saga.step(fa.sleep, 0, undo=undo)
 
 
+async def forgets_saga_step():
+    async with fa.saga() as saga:
+        saga.step(fa.sleep, 0, undo=fa.sleep)
+
+
+async def forgets_promise():
+    if fa.promise(bool).wait():
+        await fa.sleep(1)
+
+
+async def forgets_async():
+    with fa.saga():
+        pass
+
+
 MISTAKES = {
+    "calls step without await": forgets_saga_step,
+    "calls wait without await": forgets_promise,
+    "Write: async with": forgets_async,
+    "saga.step is a call": lambda: fa.saga().step(fa.sleep(0), undo=fa.sleep),
+    "undo is a call": lambda: undone_by(fa.sleep(0)),
     r"arguments of Square.*number: expected int": lambda: fa.execute_child(Square.run, "three"),
     "no option 'number'.*by position": lambda: fa.execute_child(Square.run, number=3),
     "must be 'cancel', 'terminate' or": lambda: fa.start_child(Listens, on_parent_close="kill"),
@@ -27,7 +47,7 @@ MISTAKES = {
     "version is -1": lambda: fa.start_child(Listens, version=-1),
     "is a text, not 7": lambda: fa.start_child(Listens, id=7),
     "own is no workflow": lambda: fa.execute_child(own),
-    "is no signal": lambda: fa.get_handle("x").signal(Listens.add, "a"),
+    r"is no signal.*use \.update": lambda: fa.get_handle("x").signal(Listens.add, "a"),
     "use an update": lambda: fa.get_handle("x").query("count"),
     "reason is 3": lambda: fa.get_handle("x").cancel(3),
     "its own result": lambda: fa.get_handle(fa.workflow_info().workflow_id).result(),

@@ -79,3 +79,25 @@ async def test_a_wrong_undo_does_not_hold_up_the_others(nodes, autojump_clock):
         with pytest.raises(fa.WorkflowFailed, match="arguments of step undo"):
             await c.client(1).execute(Books.run, [1, 0, 3, 4], True)
         assert undone() == [3, 1]
+
+
+@fa.workflow
+class Delegates:
+    async def run(self) -> list[str]:
+        notes: list[str] = []
+        try:
+            async with fa.saga() as saga:
+                saga.on_failure(lambda: notes.append("undone"))
+                child = await fa.start_child(Books.run, [4])
+                saga.on_failure(child.cancel)
+                await child.result()
+        except fa.WorkflowFailed:
+            notes.append("failed")
+        return notes
+
+
+async def test_undos_with_nothing_to_wait_for_are_not_repeated(nodes, autojump_clock):
+    """The child has ended before it is cancelled, and the lambda returns nothing to await."""
+    async with nodes(app=fa.App([Books, Delegates])) as c:
+        run = await c.client(1).start(Delegates.run)
+        assert await run.result(timeout=10) == ["undone", "failed"]
