@@ -35,7 +35,16 @@ def asgi(client: Client) -> "ASGIApp":
 
     It runs under Trio and asyncio. Everybody who gets through to it has the rights of the client:
     put it behind the login of the service.
+
+    Raises:
+        ConfigurationError: it is not an open, async client.
     """
+    given: object = client
+    if not isinstance(given, Client):
+        raise ConfigurationError(
+            "fa.web.asgi takes node.client, or the client of `async with fa.connect(...)`, not"
+            f" {given!r:.80}: mount it in the lifespan of your service"
+        )
     from flowactor.web.site import build_site
     from flowactor.web.visitors import TrustedVisitors
 

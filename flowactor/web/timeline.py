@@ -1,4 +1,4 @@
-"""The timeline of a run: a row for each step, timer and signal, with bars on a shared axis.
+"""The timeline of a run: a row for each step, timer and message, with bars on a shared axis.
 
 Pure: events go in, positions in percent come out.
 """
@@ -17,6 +17,7 @@ __all__ = ["Bar", "Row", "Timeline", "build_timeline"]
 _ATTEMPT: Final = re.compile(r"(.+?) attempt (\d+)(?:: (.*))?", re.DOTALL)
 _ENDED: Final = re.compile(r"(.+?) after (\d+): (.*)", re.DOTALL)
 _OWNER: Final = re.compile(r"node (\d+), epoch (\d+)")
+_UPDATE: Final = re.compile(r"(.+?) \((.*?)\)(?:: (.*))?", re.DOTALL)
 _WIDTH_MIN: Final = 0.25
 """In percent: a shorter step would be invisible."""
 _LEGEND: Final = {
@@ -27,6 +28,7 @@ _LEGEND: Final = {
     "lost": "lost with its node",
     "cancelled": "cancelled",
     "timer": "timer",
+    "promise": "promise",
     "signal": "signal",
 }
 _INSTANTS: Final = {"signal_received": "signal", "cancel_requested": "cancel"}
@@ -38,7 +40,7 @@ class Bar:
 
     Attributes:
         kind: ``done``, ``running``, ``failed``, ``lost``, ``cancelled``, ``backoff``, ``timer``,
-            ``owner``, ``signal`` or ``cancel``.
+            ``promise``, ``owner``, ``signal`` or ``cancel``.
         node: the node that worked on it.
         left, width: the position in percent.
     """
@@ -55,7 +57,8 @@ class Bar:
 
 @define
 class Row:
-    """A step, a timer, a signal, or the owners of the run.
+    """A step, timer, child or promise; the signals or updates of one name; the messages to one
+    run; or the owners.
 
     Attributes:
         input, result: payloads, as recorded.
@@ -129,8 +132,10 @@ def build_timeline(events: Iterable[EventView], now_ns: int) -> Timeline | None:
     return Timeline(rows, axis.ticks(), axis.breaks)
 
 
-_IDLE: Final = frozenset({"backoff", "owner", "timer"})
+_IDLE: Final = frozenset({"backoff", "owner", "promise", "timer"})
 """Nothing happens during these bars, so they may be squeezed."""
+_OUTLASTING: Final = frozenset({"child", "message"})
+"""The end of the run does not cancel these."""
 
 
 class _Reader:
@@ -140,6 +145,7 @@ class _Reader:
         self.start_ns = self.last_ns = self.closed_ns = 0
         self._rows: dict[tuple[str, str], Row] = {}
         self._owners = Row("owner", "owner")
+        self._unanswered: dict[tuple[str, str], list[tuple[Row, Bar]]] = {}
 
     def read(self, event: EventView) -> None:
         """Add an event. They come in their order."""
@@ -184,6 +190,52 @@ class _Reader:
                 self._owners.bars.append(Bar("owner", stamp, node=int(found[1])))
             case "completed" | "failed" | "cancelled" | "terminated" | "timed_out":
                 self.closed_ns = stamp
+            case _:
+                self._call(event)
+
+    def _call(self, event: EventView) -> None:
+        """Updates, promises and messages: each lasts until its answer."""
+        first, _, rest = event.detail.partition(": ")
+        match event.kind.split("_"):
+            case ["update", outcome] if found := _UPDATE.fullmatch(event.detail):
+                if outcome == "received":
+                    self._ask(event, ("update", found[2]), found[1], f"update {found[2]}")
+                else:
+                    self._answer(event, ("update", found[2]), found[3] or "")
+            case ["promise", "created"]:
+                key, _, expects = event.detail.partition(" of ")
+                self._ask(event, ("promise", key), f"{expects} {key}", "promise")
+            case ["promise", _]:
+                self._answer(event, ("promise", first), rest)
+            case ["message", "sent"]:
+                self._ask(event, ("message", first), first, rest)
+            case ["message", _] | ["reply", "received"]:
+                self._answer(event, ("message", first), "" if rest == "completed" else rest)
+
+    def _ask(self, event: EventView, key: tuple[str, str], name: str, note: str) -> None:
+        kind = key[0]
+        row = self._rows.setdefault((kind, name), Row(name, kind))
+        bar = Bar("promise" if kind == "promise" else "running", event.stamp_ns, note=note)
+        row.bars.append(bar)
+        row.input, row.result = event.payload, b""
+        self._unanswered.setdefault(key, []).append((row, bar))
+
+    def _answer(self, event: EventView, key: tuple[str, str], error: str) -> None:
+        """End the oldest bar that waits for this kind of answer. Events do not tell apart calls of
+        one run that overlap.
+        """
+        waiting = self._unanswered.get(key, [])
+        for index, (row, bar) in enumerate(waiting):
+            has_reply = bar.note.startswith(("update", "wait"))
+            if event.kind == ("message_delivered" if has_reply else "reply_received"):
+                continue
+            del waiting[index]
+            bar.end_ns, bar.note = event.stamp_ns, f"{bar.note}: {error or 'done'}"
+            if bar.kind == "running":
+                bar.kind = "failed" if error else "done"
+            if bar is row.bars[-1]:
+                row.result = event.payload
+            return
 
     def _child(self, event: EventView) -> None:
         name, _, rest = event.detail.partition(": ")
@@ -217,6 +269,6 @@ class _Reader:
             for bar in row.bars:
                 if not bar.end_ns:
                     bar.end_ns = max(end_ns, bar.start_ns)
-                    if bar.kind == "running" and self.closed_ns and row.kind != "child":
+                    if bar.kind == "running" and self.closed_ns and row.kind not in _OUTLASTING:
                         bar.kind = "cancelled"
         return rows

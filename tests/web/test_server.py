@@ -121,3 +121,10 @@ async def test_too_many_connections_end_the_oldest(monkeypatch):
             await streams[-1].send_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
             assert b" 200 " in await streams[-1].receive_some()
         assert await streams[0].receive_some() == b""
+
+
+@pytest.mark.parametrize("connect", [fa.connect, fa.sync.connect])
+def test_only_an_open_async_client_can_be_mounted(connect):
+    """The mistake shows when the service starts, not with the first visitor."""
+    with pytest.raises(fa.ConfigurationError, match="in the lifespan"):
+        fa.web.asgi(connect("127.0.0.1:7400"))

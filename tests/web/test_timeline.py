@@ -86,3 +86,32 @@ def test_the_axis_keeps_the_order_of_times(work, times):
 def test_an_empty_history_has_no_timeline():
     """A run that a node does not know yet has nothing to draw."""
     assert build_timeline([], 5) is None
+
+
+def test_updates_promises_and_messages_last_until_their_answers():
+    """Answers may come in another order, and the wait for a person is squeezed."""
+    timeline = build_timeline(
+        events(
+            (0, "promise_created", "18ab52cf of Decision"),
+            (1, "update_received", "add (a)"),
+            (1, "update_received", "add (b)"),
+            (2, "update_failed", "add (b): ValueError: f(x): no"),
+            (3, "update_completed", "add (a)"),
+            (3, "message_sent", "Stock/tea: update reserve"),
+            (3, "message_sent", "Stock/tea: signal refill"),
+            (4, "message_delivered", "Stock/tea"),
+            (5, "reply_received", "Stock/tea: failed: sold out"),
+            (9000, "promise_resolved", "18ab52cf"),
+            (9000, "completed", ""),
+        ),
+        now_ns=0,
+    )
+    assert {
+        row.name: [(bar.kind, (bar.end_ns - bar.start_ns) // SECOND) for bar in row.bars]
+        for row in timeline.rows
+    } == {
+        "Decision 18ab52cf": [("promise", 9000)],
+        "add": [("done", 2), ("failed", 1)],
+        "Stock/tea": [("failed", 2), ("done", 1)],
+    }
+    assert timeline.breaks
