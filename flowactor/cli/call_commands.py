@@ -96,7 +96,12 @@ async def stream(
     run_id: str,
 ) -> None:
     """Print the values of a run's stream NAME, one on each line."""
-    reader = client.get_handle(workflow_id, run_id).stream_json(name, after=after, follow=follow)
+    run = client.get_handle(workflow_id, run_id)
+    calls = (await run.describe()).calls
+    known = [stream.name for stream in calls.streams] if calls else []
+    if known and name not in known and not output.as_json:
+        click.echo(f"no values in {name!r} so far; the run has: {str(known)[1:-1]}", err=True)
+    reader = run.stream_json(name, after=after, follow=follow)
     async for value in reader:
         if output.as_json:
             output.json_line({"offset": reader.offset, "value": value})

@@ -28,6 +28,7 @@ __all__ = [
     "call_to_exit",
     "check_address",
     "check_addresses",
+    "check_arguments",
     "check_json",
     "client_command",
     "connect_option",
@@ -104,6 +105,14 @@ def check_json(_: click.Context, __: click.Parameter, value: str) -> str:
     except RecursionError as error:
         raise click.BadParameter(f"{text!r:.80} is nested too deeply") from error
     return text
+
+
+def check_arguments(
+    context: click.Context, parameter: click.Parameter, values: tuple[str, ...]
+) -> str:
+    """The JSON of a call's arguments. Of several texts, each is one argument."""
+    texts = [check_json(context, parameter, value) for value in values]
+    return texts[0] if len(texts) == 1 else f"[{', '.join(texts)}]"
 
 
 def _read(source: str) -> str:

@@ -94,6 +94,7 @@ def _explain_rejection(remote: str, group: BaseExceptionGroup[BaseException]) ->
     text = " ".join(body.split())[:200]
     if rejection.status_code == NO_ROOM:
         return Unavailable(f"{remote} takes no more connections: {text}")
+    text = text or "is it a web server or a dashboard? Use the address of the node's --listen"
     return Refused(f"{remote} answers the WebSocket handshake with {rejection.status_code}: {text}")
 
 

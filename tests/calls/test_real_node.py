@@ -110,6 +110,7 @@ def test_commands(node):
 
     client.start(flood.run, 3, 1, id="f")
     assert command("stream", "f", "words").stdout.split() == ['"0"', '"1"', '"2"']
+    assert "the run has: 'words'" in command("stream", "f", "word").stderr
     assert command.json("stream", "f", "words", "--after", "2") == {"offset": 3, "value": "2"}
     assert command.json("show", "f")["streams"] == [{"name": "words", "dropped": 0, "last": 3}]
 

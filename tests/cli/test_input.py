@@ -10,7 +10,7 @@ import click
 import pytest
 
 from flowactor.cli.exit_codes import Exit
-from flowactor.cli.options import check_json, check_text
+from flowactor.cli.options import check_arguments, check_json, check_text
 from flowactor.client.exports import read_histories
 from flowactor.codec.text import decode_text, utf8_lines
 from flowactor.errors import MalformedDataError
@@ -111,3 +111,12 @@ def test_a_cut_off_character_is_no_utf16():
     """The message names the encoding that was expected."""
     with pytest.raises(MalformedDataError, match="not UTF-16"):
         decode_text("é".encode("utf-16") + b"\x00")
+
+
+@pytest.mark.parametrize(
+    ("given", "meant"), [((), []), (("[1, 2]",), [1, 2]), (('"tea"', "[1]"), ["tea", [1]])]
+)
+def test_each_of_several_texts_is_one_argument(given, meant):
+    """A single array still holds all arguments."""
+    context = click.Context(click.Command("start"))
+    assert json.loads(check_arguments(context, click.Argument(["json"]), given)) == meant
