@@ -98,7 +98,7 @@ async def stream(
     """Print the values of a run's stream NAME, one on each line."""
     run = client.get_handle(workflow_id, run_id)
     calls = (await run.describe()).calls
-    known = [stream.name for stream in calls.streams] if calls else []
+    known = [stream.name for stream in calls.streams]
     if known and name not in known and not output.as_json:
         click.echo(f"no values in {name!r} so far; the run has: {str(known)[1:-1]}", err=True)
     reader = run.stream_json(name, after=after, follow=follow)

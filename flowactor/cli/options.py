@@ -25,10 +25,10 @@ __all__ = [
     "DEFAULT_ADDRESS",
     "Seconds",
     "Security",
+    "arguments",
     "call_to_exit",
     "check_address",
     "check_addresses",
-    "check_arguments",
     "check_json",
     "client_command",
     "connect_option",
@@ -107,12 +107,17 @@ def check_json(_: click.Context, __: click.Parameter, value: str) -> str:
     return text
 
 
-def check_arguments(
-    context: click.Context, parameter: click.Parameter, values: tuple[str, ...]
-) -> str:
-    """The JSON of a call's arguments. Of several texts, each is one argument."""
-    texts = [check_json(context, parameter, value) for value in values]
-    return texts[0] if len(texts) == 1 else f"[{', '.join(texts)}]"
+def arguments(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Adds ``arguments_json``, the arguments of a call. Of several texts, each is one argument."""
+
+    def join(context: click.Context, parameter: click.Parameter, more: tuple[str, ...]) -> None:
+        if texts := [check_json(context, parameter, text) for text in more]:
+            first = context.params["arguments_json"]
+            context.params["arguments_json"] = f"[{', '.join([first, *texts])}]"
+
+    one = click.argument("arguments_json", metavar="[JSON]", callback=check_json, default="[]")
+    rest = click.argument("more", metavar="[JSON]...", nargs=-1, callback=join, expose_value=False)
+    return one(rest(command))
 
 
 def _read(source: str) -> str:

@@ -7,7 +7,7 @@ from flowactor.cli import run_tables
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.family_tables import print_family
 from flowactor.cli.graph_drawing import draw_graph, graph_of
-from flowactor.cli.options import Seconds, check_arguments, client_command, run_option
+from flowactor.cli.options import Seconds, arguments, client_command, run_option
 from flowactor.cli.output import Output, to_json
 from flowactor.client import Client, WorkflowHandle
 from flowactor.client.family import read_tree
@@ -33,7 +33,6 @@ __all__ = [
     "workflow_id",
 ]
 
-arguments = click.argument("arguments_json", metavar="[JSON]", callback=check_arguments, nargs=-1)
 workflow_id = click.argument("workflow_id", metavar="ID")
 reason = click.option("--reason", default="", help="A reason for the run's history.")
 wait_seconds = click.option(

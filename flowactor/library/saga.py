@@ -6,8 +6,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, TypeVarTuple
 
 from flowactor.errors import AlreadyClosed, InvalidInput, WorkflowMisuse
-from flowactor.workflow import Cancelled, CancelScope, checkpoint, logger, sleep
-from flowactor.workflow.forgotten_awaits import must_await
+from flowactor.workflow import Cancelled, CancelScope, checkpoint, logger, must_await, sleep
 
 __all__ = ["Saga", "saga"]
 
@@ -100,6 +99,8 @@ def _name_of(undo: object) -> str:
 
 def _check_not_called(what: str, given: object) -> None:
     if not callable(given):
+        if inspect.iscoroutine(given):
+            given.close()  # or Python would advise to await it
         shown = "a call" if inspect.isawaitable(given) else f"{given!r:.80}"
         raise WorkflowMisuse(f"{what} is {shown}: pass the step itself, then its arguments")
 

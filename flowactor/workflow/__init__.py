@@ -57,6 +57,7 @@ from flowactor.workflow.failures import (
     without_traceback,
 )
 from flowactor.workflow.filing import Retention, set_attributes
+from flowactor.workflow.forgotten_awaits import must_await
 from flowactor.workflow.handles import RunHandle, get_handle
 from flowactor.workflow.heartbeats import heartbeat, last_heartbeat
 from flowactor.workflow.interpreter import Activation, Interpreter
@@ -163,6 +164,7 @@ __all__ = [
     "message_of",
     "move_on_after",
     "move_on_at",
+    "must_await",
     "now",
     "open_nursery",
     "outcome_at_level",

@@ -10,7 +10,7 @@ import click
 import pytest
 
 from flowactor.cli.exit_codes import Exit
-from flowactor.cli.options import check_arguments, check_json, check_text
+from flowactor.cli.options import arguments, check_json, check_text
 from flowactor.client.exports import read_histories
 from flowactor.codec.text import decode_text, utf8_lines
 from flowactor.errors import MalformedDataError
@@ -118,5 +118,5 @@ def test_a_cut_off_character_is_no_utf16():
 )
 def test_each_of_several_texts_is_one_argument(given, meant):
     """A single array still holds all arguments."""
-    context = click.Context(click.Command("start"))
-    assert json.loads(check_arguments(context, click.Argument(["json"]), given)) == meant
+    command = click.command("start")(arguments(lambda **_: None))
+    assert json.loads(command.make_context("start", list(given)).params["arguments_json"]) == meant
