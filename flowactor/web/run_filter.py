@@ -86,7 +86,7 @@ class RunFilter:
     ) -> Selection:
         """The runs that the visitor may see, have one of ``statuses``, and started up to then."""
         now = _moment(visit.site.clock.now_ns())
-        options = self._terms(now) | {"status": self.among(statuses)}
+        options: dict[str, Any] = self._terms(now) | {"status": self.among(statuses)}
         if self.type:
             options["type"] = self.type
         if self.status == FAILING:

@@ -111,6 +111,23 @@ async def test_a_deleted_run_leaves_no_row(tmp_path, autojump_clock):
         assert await ids(client, attributes={"on": "pallet"}) == ["child"]
 
 
+async def test_runs_of_one_id_expire_one_by_one(tmp_path, autojump_clock):
+    """Whether the current run goes first or last. A fork has the attributes of its origin."""
+    async with cluster(tmp_path, forgetful, size=1) as c:
+        client = c.client(1)
+        first = await client.start(Parcel.run, "fail", 1, id="p", attributes={"a": 1})
+        await first.wait(5)
+        fork = await first.fork()
+        await fork.wait(5)
+        await client.execute(Parcel.run, id="p", if_closed="replace")
+        await trio.sleep(7)
+        assert await client.search("a=1").count() == await client.select().count() == 2
+        last = await client.start(Parcel.run, "wait", id="p")
+        await trio.sleep(10)
+        assert tables_with(c.node(1), first) == tables_with(c.node(1), fork) == set()
+        assert (await client.get_handle("p").describe()).run_id == last.run_id
+
+
 async def test_a_long_history_goes_in_pieces(tmp_path, autojump_clock):
     """The run is gone at once, and a restart goes on with the rest."""
     async with cluster(tmp_path, app, size=1) as c:
