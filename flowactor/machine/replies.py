@@ -31,9 +31,12 @@ class RunStatus(enum.Enum):
 @record(60)
 @frozen
 class Done:
-    """Applied. ``changed`` is False if there was nothing to change."""
+    """Applied. ``changed`` is False if there was nothing to change. The reply to an update has the
+    ``run_id``, as the workflow id may have another run when the answer is read.
+    """
 
     changed: bool = True
+    run_id: str = since(4, default="")
 
 
 @record(61)

@@ -46,6 +46,24 @@ async def test_a_refused_update_cannot_take_effect_later(tmp_path, autojump_cloc
         assert await run.update(Account.deposit, 0) == 10
 
 
+async def test_a_repeated_request_finds_the_run_that_answered(tmp_path, autojump_clock):
+    """The answer is lost, and the id gets a new run, whose validator would refuse the update."""
+    async with cluster(tmp_path, app, 1) as c:
+        lost = []
+
+        async def request(request):
+            answer = await server_of(c)(request)
+            if isinstance(request.body, UpdateRun) and not lost:
+                lost.append(await c.client(1).start(Account.run, id="a", if_running="replace"))
+                raise fa.DeadlineExceeded("lost")
+            return answer
+
+        await c.client(1).start(Account.run, 7, id="a")
+        unlucky = fa.Client(SimpleNamespace(request=request)).get_handle("a")
+        assert await unlucky.update(Account.withdraw, 5) == 2
+        assert await unlucky.update(Account.deposit, 0) == 0
+
+
 async def test_roles_and_old_clients(tmp_path, autojump_clock):
     """A token is not enough. A client of an older version gets views that it can read."""
     async with cluster(tmp_path, app, 1) as c:

@@ -43,7 +43,7 @@ from flowactor.limits import LONG_HISTORY_EVENTS, PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import Failure
 from flowactor.machine.level import UPDATES
-from flowactor.machine.replies import Done, Rejected, RunStatus, Started
+from flowactor.machine.replies import Done, Rejected, RunStatus
 from flowactor.machine.requests import ClientRequest, SettlePromise, SignalRun, UpdateRun
 from flowactor.machine.requests.update import same_update
 from flowactor.machine.state import RunSummary
@@ -152,8 +152,13 @@ class CallService:
 
     async def _update(self, request: Request, body: UpdateRun | UpdateRunJson) -> Answer:
         run = await self._parts.locate(body.workflow_id, body.run_id, request)
+        earlier = self._group.machine.reply_to(request.session, request.sequence)
+        if isinstance(earlier, Done):  # its run may have been replaced since
+            return await self._outcome(request, body, earlier)
         if known := self._group.machine.updates.find(run.run_id, body.id):
-            return await self._outcome(request, body, same_update(body.id, body.name, known))
+            return await self._outcome(
+                request, body, same_update(run.run_id, body.id, body.name, known)
+            )
         start = body.start if isinstance(body, UpdateRun) else None
         if not run.status.is_open and start is None:
             raise AlreadyClosed(
@@ -204,10 +209,9 @@ class CallService:
     async def _outcome(
         self, request: Request, body: UpdateRun | UpdateRunJson, reply: Answer
     ) -> Answer:
-        if isinstance(reply, Started):
-            body = evolve(body, run_id=reply.run_id)
-        elif not isinstance(reply, Done):
+        if not isinstance(reply, Done):
             return reply
+        body = evolve(body, run_id=reply.run_id)
         left = trio.current_effective_deadline() - trio.current_time()
         try:
             return await self._state(request, body, min(_ANSWER_SECONDS, left / 2))

@@ -148,7 +148,7 @@ def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate
         live.updates.add_caller(run.run_id, update_id, records.encode(caller))
     else:
         live.outbox.update_answered(run, records.encode(caller), answer)
-    return reply
+    return Done(reply.changed)
 
 
 def _watch(state: MachineState, watcher: Address, send: Send) -> Reply:

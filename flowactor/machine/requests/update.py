@@ -7,7 +7,7 @@ from flowactor.limits import INBOX_ITEMS_MAX, UPDATES_PENDING_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import Failure, UpdateReceived
 from flowactor.machine.level import UPDATES
-from flowactor.machine.replies import Done, Rejected, Reply, Started
+from flowactor.machine.replies import Done, Rejected, Reply
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.updates import PendingUpdate
@@ -23,7 +23,7 @@ class UpdateRun:
 
     Attributes:
         id: unique among the updates of the run.
-        start: applied first, if the workflow id has no open run. The reply then names the run.
+        start: applied first, if the workflow id has no open run.
         refusal: the validator has refused the update, but an earlier attempt of the client may
             still be on its way. This becomes the answer, so that such an attempt has no effect.
     """
@@ -46,7 +46,7 @@ class UpdateRun:
         live = state.live
         found = live.find(self.workflow_id, self.run_id)
         if found is not None and (known := live.updates.find(found.run_id, self.id)):
-            return same_update(self.id, self.name, known)
+            return same_update(found.run_id, self.id, self.name, known)
         if self.start is not None and (rejected := self.start.apply_if_new(state)):
             return rejected
         run = state.receiver(self.workflow_id, self.run_id, self.id)
@@ -64,17 +64,15 @@ class UpdateRun:
             live.enqueue(run, UpdateReceived(self.id, self.name, self.arguments, self.trace))
         else:
             live.updates.answer(run, AnswerUpdate(self.id, failure=self.refusal, refused=True))
-        if self.start is not None:
-            return Started(
-                run.workflow_id, run.run_id, run.version, run.run_id == self.start.run_id
-            )
-        return Done()
+        return Done(run_id=run.run_id)
 
 
-def same_update(update_id: str, name: str, known: PendingUpdate | AnswerUpdate) -> Done | Rejected:
+def same_update(
+    run_id: str, update_id: str, name: str, known: PendingUpdate | AnswerUpdate
+) -> Done | Rejected:
     """The reply to an update whose id is known."""
     if known.name == name:
-        return Done(changed=False)
+        return Done(changed=False, run_id=run_id)
     return Rejected(
         "AlreadyExists", f"the id {update_id!r} belongs to update {known.name}, not to {name}"
     )
