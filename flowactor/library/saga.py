@@ -2,6 +2,7 @@
 
 import inspect
 from collections.abc import Awaitable, Callable
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, TypeVarTuple
 
@@ -109,7 +110,8 @@ def _check(undo: Callable[..., object], args: tuple[Any, ...]) -> None:
     """A mistake must show in every run, not only on the day when something fails."""
     name = _name_of(undo)
     _check_not_called("undo", undo)
-    is_plain = inspect.isroutine(undo) and not inspect.iscoroutinefunction(inspect.unwrap(undo))
+    is_routine = inspect.isroutine(undo) and not isinstance(undo, partial)  # one since Python 3.14
+    is_plain = is_routine and not inspect.iscoroutinefunction(inspect.unwrap(undo))
     if is_plain and name != "<lambda>":
         raise WorkflowMisuse(f"undo {name} cannot be awaited: decorate it with @fa.step")
     try:
