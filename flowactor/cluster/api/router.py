@@ -7,6 +7,7 @@ about the cluster go to the management group, which has a replica on every node.
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 import trio
@@ -55,6 +56,7 @@ __all__ = ["FIRST_GROUP", "Router"]
 FIRST_GROUP: Final = GroupId(1)
 """The first execution group of every cluster."""
 
+_UNANSWERED: Final = (DeadlineExceeded.__name__, Unavailable.__name__)
 _REPORTS_SECONDS: Final = 1.0
 """How long other nodes have to report their replicas. A frozen node must not delay the answer, as
 the caller may be looking for that node.
@@ -104,6 +106,7 @@ class Router:
         self._overview: Final = overview
         self._inspector: Final = inspector
         self._peers: Final = peers
+        self._failed_at: Final[dict[NodeId, float]] = {}
         self._event_feed: Final = EventFeed(self._groups, self._ask)
 
     async def request(self, request: Request) -> Answer:
@@ -225,16 +228,30 @@ class Router:
         """
         members, too_old = self._members(group), None
         if request.hops < HOPS_MAX:
-            for node in filter(self._peers.connected, members):
+            connected = filter(self._peers.connected, members)
+            for node in sorted(connected, key=lambda node: self._failed_at.get(node, -inf)):
                 try:
-                    with trio.fail_after(request.timeout_ms / 1000):
-                        return await self._peers.relay(node, request)
+                    return await self._relay_to(node, request)
                 except Refused as error:  # nothing was sent
                     too_old = error
         raise too_old or Unavailable(
             f"group {group} serves this request, but node {self._node} has no replica of it and"
             f" cannot reach its nodes {', '.join(map(str, members)) or '(none are known)'}"
         )
+
+    async def _relay_to(self, node: NodeId, request: Request) -> Answer:
+        """A node that does not answer is asked last from then on. Its connection may stay open for
+        long while it is frozen, or cut off from its group.
+        """
+        has_failed = True
+        try:
+            with trio.fail_after(request.timeout_ms / 1000):
+                answer = await self._peers.relay(node, request)
+            has_failed = isinstance(answer, Rejected) and answer.code in _UNANSWERED
+            return answer
+        finally:
+            if has_failed:
+                self._failed_at[node] = trio.current_time()
 
     def _members(self, group: GroupId) -> Iterable[NodeId]:
         """Return the other nodes that have a replica of the group, its reported voters first."""

@@ -6,6 +6,7 @@ has the target's leader propose it. The target ignores a page that does not cont
 lost, late and repeated pages are harmless, and a new leader can continue.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Protocol
 
@@ -123,7 +124,9 @@ class SlotMigrator:
         if replica is not None:
             return replica.machine.copied(move.id) if replica.machine.level >= level else None
         request = Request(0, 1000, SessionId(""), 0, 0, DescribeMove(move.target, move.id))
-        for node in filter(self._links.connected, self._members(move.target)):
+        nodes = deque(filter(self._links.connected, self._members(move.target)))
+        nodes.rotate(int(trio.current_time()))  # one that is cut off from its group stays behind
+        for node in nodes:
             try:
                 with trio.fail_after(1):
                     answer = await self._links.relay(node, request)
