@@ -2,26 +2,24 @@
 
 from contextlib import suppress
 
-import trio
-
 import flowactor as fa
 from tests.cluster.harness import cluster
 from tests.user_code.careless import app
 
 
 async def test_a_member_that_is_cut_off_is_not_asked_for_ever(tmp_path, autojump_clock):
-    """It is connected to the relaying node, but hears nothing of its group. That costs one request
+    """It is connected to the relaying node, but hears nothing of its leader. That costs one request
     at most.
     """
     async with cluster(tmp_path, app) as c:
-        outsider = await c.join(app)
-        await trio.sleep(10)
-        router = c.client(outsider)._sender._channel
+        c.node(c.leader()).group.transfer_leadership(2)
+        await c.until(lambda: c.leader() == 2)
+        router = c.client(3)._sender._channel
         router._services = dict  # as in a cluster with more nodes than a group has
-        variable = c.client(outsider).variable("x", int)
+        variable = c.client(3).variable("x", int)
         await variable.set(1)
-        c.silence([2, 3], [1])
-        c.silence([1], [2, 3])
+        c.silence([2], [1])
+        c.silence([1], [2])
         with suppress(fa.DeadlineExceeded, fa.Unavailable):
             await variable.set(2)
         await variable.set(3)
