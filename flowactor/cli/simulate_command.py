@@ -162,6 +162,13 @@ positive = Seconds(finite=True, positive=True)
 )
 @click.option("--cancels", is_flag=True, help="Also cancel or terminate some runs.")
 @click.option(
+    "--resolve",
+    metavar="JSON",
+    default="",
+    callback=lambda context, option, text: text and check_json(context, option, text),
+    help="Answer the first promise of each run with this value.",
+)
+@click.option(
     "--invariant",
     "invariants",
     multiple=True,

@@ -10,18 +10,18 @@ from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
-from attrs import fields_dict, frozen
+from attrs import evolve, fields_dict, frozen
 
 from flowactor.cli.node_command import load_app, load_attribute
 from flowactor.errors import ConfigurationError
 from flowactor.simulation.as_python import script_of
 from flowactor.simulation.campaign import play
 from flowactor.simulation.faults import KINDS
-from flowactor.simulation.generate.client_load import draw_run
+from flowactor.simulation.generate.client_load import draw_answers, draw_run
 from flowactor.simulation.generate.scenarios import draw_scenario
 from flowactor.simulation.outcome import Failure, Outcome
 from flowactor.simulation.run import simulate
-from flowactor.simulation.scenario import Depth, Invariant, Scenario, check_invariants
+from flowactor.simulation.scenario import Act, Depth, Invariant, Scenario, check_invariants
 from flowactor.simulation.strike import Strike
 from flowactor.workflow import App
 
@@ -47,6 +47,7 @@ class SimulationPlan:
         seconds: simulated time during which faults happen.
         healing_seconds: simulated time after that, within which everything must end.
         cancels: also cancel or terminate some runs.
+        resolve: JSON with which a promise of each run is answered; empty for none.
         invariants: the user's checks, each as ``MODULE:FUNCTION``.
     """
 
@@ -59,6 +60,7 @@ class SimulationPlan:
     seconds: float = 10.0
     healing_seconds: float = 60.0
     cancels: bool = False
+    resolve: str = ""
     invariants: tuple[str, ...] = ()
 
     def check(self) -> None:
@@ -81,7 +83,7 @@ class SimulationPlan:
 
     def draw(self, seed: int) -> Scenario:
         """The scenario of a seed."""
-        return draw_scenario(
+        scenario = draw_scenario(
             self.app,
             seed,
             workflow=self._type(),
@@ -93,6 +95,12 @@ class SimulationPlan:
             cancels=self.cancels,
             invariants=self._checks(),
         )
+        return evolve(scenario, acts=self._answered(scenario.acts, seed))
+
+    def _answered(self, acts: tuple[Act, ...], seed: int) -> tuple[Act, ...]:
+        if not self.resolve:
+            return acts
+        return draw_answers(Random(f"answers {seed}"), acts, json.loads(self.resolve), self.seconds)
 
     def quiet(self, seed: int) -> Scenario:
         """A scenario with one run and no faults, for an exhaustive search."""
@@ -102,7 +110,7 @@ class SimulationPlan:
             app=self.app,
             nodes=self.nodes,
             seed=seed,
-            acts=acts,
+            acts=self._answered(acts, seed),
             seconds=self.seconds,
             healing_seconds=self.healing_seconds,
             invariants=self._checks(),

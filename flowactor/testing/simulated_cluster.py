@@ -8,7 +8,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 import trio
 from attrs import evolve
 
-from flowactor.client import Client, WorkflowHandle, connect
+from flowactor.client import ActorHandle, Client, WorkflowHandle, connect
 from flowactor.errors import ConfigurationError, NotFound
 from flowactor.limits import NANOSECONDS
 from flowactor.machine import Machine
@@ -116,7 +116,7 @@ class SimulatedCluster:
         leading = [number for number, group in groups.items() if group.is_leader]
         return max(leading, key=lambda number: groups[number].status.term, default=0)
 
-    def owner(self, run: WorkflowHandle[Any] | str) -> int:
+    def owner(self, run: WorkflowHandle[Any] | ActorHandle[Any] | str) -> int:
         """The owner of a run according to the most advanced node; 0 if it has none.
 
         Args:
@@ -125,6 +125,8 @@ class SimulatedCluster:
         Raises:
             NotFound: no serving node knows the run.
         """
+        if isinstance(run, ActorHandle):
+            run = run.id
         handle = (run, "") if isinstance(run, str) else (run.id, run.run_id)
         found = None if (machine := self._newest()) is None else machine.find(*handle)
         if found is None:

@@ -9,11 +9,16 @@ import enum
 import types
 import typing
 from collections.abc import Iterator
+from datetime import date, datetime
+from decimal import Decimal
 from random import Random
 from typing import Any, Final
+from uuid import UUID
 
 from attrs import evolve
 
+from flowactor.codec.payload_fields import field_hints, layout_of
+from flowactor.codec.payload_types import is_fielded, is_model, is_typed_dict, origin_of
 from flowactor.errors import InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.simulation.scenario import (
@@ -22,6 +27,7 @@ from flowactor.simulation.scenario import (
     Cancel,
     CompareAndSet,
     Read,
+    Resolve,
     Signal,
     Start,
     Terminate,
@@ -30,10 +36,18 @@ from flowactor.simulation.scenario import (
 )
 from flowactor.workflow import Signature, WorkflowDefinition
 
-__all__ = ["draw_acts", "draw_run", "made_up_arguments"]
+__all__ = ["draw_acts", "draw_answers", "draw_run", "made_up_arguments"]
 
 CLIENTS: Final = (1, 2, 3, 4)
 KEYS: Final = ("x", "y", "z")
+_SAMPLES: Final = {
+    Decimal: "1.50",
+    UUID: "00000000-0000-4000-8000-000000000001",
+    date: "2024-01-01",
+    datetime: "2024-01-01T00:00:00+00:00",
+}
+_DEPTH_MAX: Final = 5
+"""Of classes inside classes, which may contain themselves."""
 
 
 def draw_acts(
@@ -82,6 +96,20 @@ def draw_run(
         if made_up is not None:
             acts.append(Update(seconds / 4, "run-1", name, made_up))
     return _addressed(definition, acts)
+
+
+def draw_answers(
+    chance: Random, acts: tuple[Act, ...], value: Any, seconds: float
+) -> tuple[Act, ...]:
+    """Add an answer to the first promise of each run that ``acts`` start. It comes from a client
+    of its own, as it waits for the promise.
+    """
+    starts = {act.id: act.at for act in reversed(acts) if isinstance(act, Start)}
+    client = max(CLIENTS) + 1
+    answers = [
+        Resolve(_between(chance, at, seconds), id_, value, client) for id_, at in starts.items()
+    ]
+    return tuple(sorted((*acts, *answers), key=lambda act: act.at))
 
 
 def _addressed(definition: WorkflowDefinition, acts: list[Act]) -> tuple[Act, ...]:
@@ -161,7 +189,7 @@ def made_up_arguments(signature: Signature, chance: Random) -> tuple[Any, ...] |
     """Generate plain values for the required parameters of a handler.
 
     Returns None if a type is not supported. Supported are numbers, strings, bools, None, enum
-    members, literals, unions of these, and empty lists.
+    members, literals, dates, UUIDs, empty lists, and unions, classes and models of these.
     """
     required = list(signature.hints.values())[: signature.required]
     try:
@@ -172,13 +200,34 @@ def made_up_arguments(signature: Signature, chance: Random) -> tuple[Any, ...] |
     return values
 
 
-def _made_up(hint: Any, chance: Random) -> Any:
+def _required_fields(hint: Any) -> dict[str, Any] | None:
+    """The types of the fields without a default. None if it is not a class with fields."""
+    if is_model(hint):
+        fields = hint.model_fields.items()
+        return {f.alias or name: f.annotation for name, f in fields if f.is_required()}
+    if is_fielded(hint):
+        hints, layout = field_hints(hint), layout_of(origin_of(hint))
+        names = [f.name for f in layout.fields if f.is_parameter and f.default is None]
+        return {name: hints.get(name, Any) for name in names}
+    return field_hints(hint) if is_typed_dict(hint) else None
+
+
+def _made_up(hint: Any, chance: Random, depth: int = 0) -> Any:
     """Raises:
     InvalidInput: no value can be generated for this type.
     """
     origin = typing.get_origin(hint)
     if origin in (typing.Union, types.UnionType):
-        return _made_up(chance.choice(typing.get_args(hint)), chance)
+        return _made_up(chance.choice(typing.get_args(hint)), chance, depth)
+    if depth < _DEPTH_MAX and (fields := _required_fields(hint)) is not None:
+        return {name: _made_up(field, chance, depth + 1) for name, field in fields.items()}
+    return _plain_value(hint, chance)
+
+
+def _plain_value(hint: Any, chance: Random) -> Any:
+    origin = typing.get_origin(hint)
+    if isinstance(hint, type) and hint in _SAMPLES:
+        return _SAMPLES[hint]
     if origin is typing.Literal:
         return chance.choice(typing.get_args(hint))
     if hint is bool:
