@@ -21,7 +21,7 @@ from flowactor.cluster.protocol.views import (
     PlacementView,
     ReplicasView,
 )
-from flowactor.identity import ClusterId, GroupId, NodeId
+from flowactor.identity import ClusterId, GroupId, NodeId, describe_version
 from flowactor.machine import Machine
 from flowactor.machine.state import RegisteredNode
 from flowactor.placement import MANAGEMENT_GROUP, GroupRecord, Pin, SlotMove, Topology
@@ -92,7 +92,8 @@ class ClusterStatus:
                     address,
                     reachable=node == self._node or self._connected(node),
                     workflows=tuple(
-                        f"{name} v{version}" for name, version in workflows_of(node, reports)
+                        f"{name} {describe_version(version)}"
+                        for name, version in workflows_of(node, reports)
                     ),
                     runs_owned=_runs_owned(topology, node, groups, missing),
                     disk=disks.get(node, ""),

@@ -30,7 +30,7 @@ async def show(visit: Visit) -> Response:
     if wanted.q and wanted == RunFilter(q=wanted.q) and (run := await _named(visit, wanted, found)):
         return visit.redirect("/run", id=run.workflow_id, run=run.run_id)
     cluster = await visit.client.status()
-    types = {name.rpartition(" v")[0] for node in cluster.nodes for name in node.workflows}
+    types = {name.rpartition(" ")[0] for node in cluster.nodes for name in node.workflows}
     types |= {wanted.type, *(name for name, _, _ in found.counts)} - {""}
     return visit.page(
         "run_list.html",
