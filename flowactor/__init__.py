@@ -61,6 +61,7 @@ from flowactor.errors import (
 )
 from flowactor.library import Graph, GraphWorkflow, NodeProgress
 from flowactor.library.saga import Saga, saga
+from flowactor.library.schedules import scheduled_time
 from flowactor.local import local_cluster
 from flowactor.machine.replies import RunStatus
 from flowactor.node import Node, NodeConfig, World
@@ -75,9 +76,14 @@ from flowactor.workflow import (
     Nursery,
     PlainStep,
     Promise,
+    Queue,
+    QueueView,
+    Rate,
     Retention,
     RetryPolicy,
     RunHandle,
+    Schedule,
+    ScheduleView,
     Semaphore,
     Step,
     StepInfo,
@@ -163,6 +169,9 @@ __all__ = [
     "Promise",
     "PromiseRejected",
     "QueryFailed",
+    "Queue",
+    "QueueView",
+    "Rate",
     "ReadOnlyViolation",
     "Refused",
     "Retention",
@@ -171,6 +180,8 @@ __all__ = [
     "RunHandle",
     "RunStatus",
     "Saga",
+    "Schedule",
+    "ScheduleView",
     "Selection",
     "Semaphore",
     "SessionExpired",
@@ -228,6 +239,7 @@ __all__ = [
     "remind",
     "resources",
     "saga",
+    "scheduled_time",
     "set_attributes",
     "signal",
     "sleep",

@@ -9,6 +9,9 @@ from flowactor.limits import SLOTS
 __all__ = [
     "ACTOR_VERSION",
     "BUILT_IN_TYPES",
+    "DEBOUNCE_TYPE",
+    "QUEUE_TYPE",
+    "SCHEDULE_TYPE",
     "ClusterId",
     "GroupId",
     "NodeId",
@@ -20,6 +23,7 @@ __all__ = [
     "actor_of",
     "describe_key",
     "describe_version",
+    "shard_id",
     "slot_of",
 ]
 
@@ -63,7 +67,15 @@ ACTOR_VERSION: Final = 0
 """The version of every keyed actor. Those of workflows count from 1."""
 
 
-BUILT_IN_TYPES: Final = {"flowactor.Bulk": 1}
+QUEUE_TYPE: Final = "flowactor.Queue"
+SCHEDULE_TYPE: Final = "flowactor.Schedule"
+DEBOUNCE_TYPE: Final = "flowactor.Debounce"
+BUILT_IN_TYPES: Final = {
+    QUEUE_TYPE: ACTOR_VERSION,
+    SCHEDULE_TYPE: ACTOR_VERSION,
+    DEBOUNCE_TYPE: ACTOR_VERSION,
+    "flowactor.Bulk": 1,
+}
 """The types that every node of level 4 has without announcing them, with their versions."""
 
 
@@ -76,3 +88,8 @@ def actor_of(workflow_id: str) -> tuple[str, str]:
 def describe_version(version: int) -> str:
     """What follows the name of a type for people: ``v2``, or ``actor``."""
     return "actor" if version == ACTOR_VERSION else f"v{version}"
+
+
+def shard_id(queue: str, shard: int) -> str:
+    """The id or key of a shard of a queue, given that of its first one."""
+    return f"{queue}/{shard}" if shard else queue

@@ -323,6 +323,12 @@ UPDATES_PENDING_MAX: Final = 10_000
 """Updates of one run that have no answer yet. Each may be a task of its code."""
 MESSAGES_UNANSWERED_MAX: Final = 1000
 """Messages of one run that are on their way. Its code waits before it sends more."""
+QUEUE_NEWS_MAX: Final = 200
+"""Runs of which a queue hears in one message."""
+QUEUE_KEY_BYTES_MAX: Final = 400
+"""Even if every byte is escaped, the key of a queued run fits into the key of a ``Map``."""
+QUEUE_PRIORITY_MAX: Final = 2**62
+QUEUE_SHARDS_MAX: Final = 64
 MESSAGES_AT_ONCE_MAX: Final = 1000
 """Messages that one entry handles within its group, and that one ``Deliver`` carries. The end of a
 large tree of runs must not hold up the group.

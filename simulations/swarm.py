@@ -52,6 +52,7 @@ from simulations.continuing import draw_tallies
 from simulations.families import with_families
 from simulations.filings import with_filings
 from simulations.keyed import draw_accounts
+from simulations.queued import with_queued
 from simulations.repairs import with_repairs
 from simulations.workflows import app
 from simulations.workloads import INVARIANTS, WORKLOADS, registers, workload
@@ -69,6 +70,8 @@ FILINGS_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.filings``."""
 REPAIRS_SHARE = 0.25
 """Share of runs that also have workloads of ``simulations.repairs``."""
+QUEUED_SHARE = 0.2
+"""Share of runs that also have the workload of ``simulations.queued``."""
 IDLE_SHARE = 0.2
 """Share of runs in which all work is done early, so that faults hit quiet groups."""
 IDLE_RUN_SECONDS = 20.0
@@ -130,6 +133,8 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
         scenario = evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
     if Random(f"has repairs {seed}").random() < REPAIRS_SHARE:
         scenario = with_repairs(scenario, depth)
+    if Random(f"has queued {seed}").random() < QUEUED_SHARE:
+        scenario = with_queued(scenario, depth)
     has_families = Random(f"has families {seed}").random() < FAMILIES_SHARE
     return with_families(scenario, depth) if has_families else scenario
 

@@ -9,6 +9,7 @@ from flowactor.cli.family_tables import print_family
 from flowactor.cli.graph_drawing import draw_graph, graph_of
 from flowactor.cli.options import Seconds, arguments, client_command, run_option
 from flowactor.cli.output import Output, to_json
+from flowactor.cli.queue_commands import place_options
 from flowactor.client import Client, WorkflowHandle
 from flowactor.client.family import read_tree
 from flowactor.client.search_terms import parse_span
@@ -73,6 +74,7 @@ wait_seconds = click.option(
     metavar="AGE[,AGE]",
     help="Delete the run so long after its end: 7d. With 7d,90d, the second is for bad ends.",
 )
+@place_options
 @click.option("--wait", is_flag=True, help="Wait for the result, like the command 'result'.")
 @wait_seconds
 @client_command
@@ -86,6 +88,9 @@ async def start(
     run_timeout: float | None,
     attributes: tuple[str, ...],
     retention: str | None,
+    queue: str | None,
+    queue_key: str | None,
+    priority: int | None,
     wait: bool,
     timeout: float | None,
 ) -> Exit | None:
@@ -102,6 +107,9 @@ async def start(
         timeout=run_timeout,
         attributes=_attributes(attributes),
         retention=None if retention is None else _retention(retention),
+        queue=queue,
+        key=queue_key,
+        priority=priority,
     )
     if wait:
         handle = client.get_handle(started.workflow_id, started.run_id)

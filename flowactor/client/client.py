@@ -2,20 +2,27 @@
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from datetime import datetime
-from typing import Any, TypeVar, TypeVarTuple, overload
+from typing import Any, TypeVar, TypeVarTuple, Unpack, overload
+from urllib.parse import quote
 
 from flowactor.bridge import Home
 from flowactor.client import typed_calls
 from flowactor.client.actor_handle import ActorHandle
+from flowactor.client.built_in_actors import BuiltInActors
 from flowactor.client.channel import Channel
 from flowactor.client.cluster import Cluster
 from flowactor.client.cluster_variable import ClusterVariable
 from flowactor.client.criteria import Statuses, Types, moment_ns, status_names, type_names
 from flowactor.client.handle import WorkflowHandle
+from flowactor.client.queues import Queues
 from flowactor.client.request_sender import RequestSender, expect
+from flowactor.client.schedules import Schedules
 from flowactor.client.search_terms import parse_terms
 from flowactor.client.selection import Selection
-from flowactor.client.start_policy import IfClosed, IfRunning, start_policy
+from flowactor.client.start_policy import (
+    StartOptions,
+    start_fields,
+)
 from flowactor.client.streams import EventStream
 from flowactor.client.system import SystemEntropy, wall_time
 from flowactor.client.version_uses import VersionUse, version_uses
@@ -31,7 +38,7 @@ from flowactor.cluster.protocol.requests import (
 from flowactor.cluster.protocol.selection import Criteria, SelectRuns
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.codec import payloads
-from flowactor.identity import NodeId, RunId
+from flowactor.identity import DEBOUNCE_TYPE, NodeId, RunId
 from flowactor.limits import REQUEST_TIMEOUT_SECONDS
 from flowactor.machine.filing import Attribute, encode_attributes
 from flowactor.machine.promises import parse_token
@@ -39,9 +46,10 @@ from flowactor.machine.replies import Done, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
-from flowactor.workflow import Span, actor_id, definition_of
-from flowactor.workflow.filing import Retention, filing_of
-from flowactor.workflow.scopes import timeout_ns
+from flowactor.workflow import Call, Queue, RunOptions, Span, actor_id, definition_of
+from flowactor.workflow.names import checked_name
+from flowactor.workflow.starting.checks import checked_seconds
+from flowactor.workflow.starting.queues import queue_name
 
 __all__ = ["Client"]
 
@@ -60,6 +68,7 @@ class Client:
 
     Attributes:
         cluster: changes the cluster itself: its nodes and groups.
+        queues, schedules: show and change these.
     """
 
     def __init__(
@@ -72,6 +81,8 @@ class Client:
     ) -> None:
         self._sender = RequestSender(channel, entropy or SystemEntropy(), request_timeout, home)
         self.cluster = Cluster(self._sender)
+        self.queues = Queues(self._sender)
+        self.schedules = Schedules(self._sender)
 
     @overload
     async def start(
@@ -82,11 +93,7 @@ class Client:
         id: str | None = None,
         version: int = 0,
         timeout: Span | None = None,
-        attributes: Mapping[str, Attribute] | None = None,
-        retention: Retention | None = None,
-        if_running: IfRunning | None = None,
-        if_closed: IfClosed | None = None,
-        delay: Span | None = None,
+        **options: Unpack[StartOptions],
     ) -> WorkflowHandle[R]: ...
     @overload
     async def start(
@@ -97,11 +104,7 @@ class Client:
         id: str | None = None,
         version: int = 0,
         timeout: Span | None = None,
-        attributes: Mapping[str, Attribute] | None = None,
-        retention: Retention | None = None,
-        if_running: IfRunning | None = None,
-        if_closed: IfClosed | None = None,
-        delay: Span | None = None,
+        **options: Unpack[StartOptions],
     ) -> WorkflowHandle[Any]: ...
     async def start(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
         self,
@@ -111,11 +114,7 @@ class Client:
         id: str | None = None,  # noqa: A002 - the name in the public API
         version: int = 0,
         timeout: Span | None = None,
-        attributes: Mapping[str, Attribute] | None = None,
-        retention: Retention | None = None,
-        if_running: IfRunning | None = None,
-        if_closed: IfClosed | None = None,
-        delay: Span | None = None,
+        **options: Unpack[StartOptions],
     ) -> WorkflowHandle[Any]:
         """Start a workflow, given as ``ProcessOrder.run``, as a class, or by the name of its type.
 
@@ -127,11 +126,13 @@ class Client:
         If the id has a run of this type, ``if_running`` or ``if_closed`` says what to do, whatever
         its input: ``"attach"`` returns it, ``"refuse"`` raises, ``"replace"`` starts a new run and
         terminates an open one, ``"retry"`` replaces it unless it has completed. With ``delay`` the
-        run exists at once; its code and its time-out begin so many seconds later.
+        run exists at once; its code and its time-out begin so many seconds later. With ``queue``
+        they begin when the queue admits the run, by its ``priority`` and ``key``.
 
         Raises:
             InvalidInput: an argument has the wrong type; the message contains its path.
             UnknownWorkflowType: no node has registered the type.
+            NotFound: no node has declared the queue.
             AlreadyExists: the id belongs to a run with another type or input.
         """
         call = typed_calls.workflow_call(workflow, args)
@@ -139,13 +140,9 @@ class Client:
         body = StartRun(
             workflow_id=entropy.token_hex(16) if id is None else id,
             run_id=RunId(entropy.token_hex(16)),
-            workflow_type=call.name,
-            version=version or call.version,
             arguments=call.arguments,
             origin=NodeId(0),
-            timeout_ns=timeout_ns(timeout),
-            filing=filing_of(attributes, retention),
-            policy=start_policy(if_running, if_closed, delay),
+            **start_fields(call, version, timeout, options),
         )
         started = expect(await self._sender.change(body), Started)
         return WorkflowHandle(self._sender, started.workflow_id, started.run_id, call.result_type)
@@ -158,11 +155,7 @@ class Client:
         id: str | None = None,  # noqa: A002 - the name in the public API
         version: int = 0,
         timeout: Span | None = None,
-        attributes: Mapping[str, Attribute] | None = None,
-        retention: Retention | None = None,
-        if_running: IfRunning | None = None,
-        if_closed: IfClosed | None = None,
-        delay: Span | None = None,
+        **options: Unpack[StartOptions],
     ) -> Started:
         """Like ``start``, with the arguments as JSON: an array, or a single value for one argument.
         The node converts them to the workflow's types.
@@ -171,12 +164,8 @@ class Client:
         body = StartJson(
             workflow_id=entropy.token_hex(16) if id is None else id,
             run_id=RunId(entropy.token_hex(16)),
-            workflow_type=workflow_type,
-            version=version,
             arguments=arguments_json,
-            timeout_ns=timeout_ns(timeout),
-            filing=filing_of(attributes, retention),
-            policy=start_policy(if_running, if_closed, delay),
+            **start_fields(Call(workflow_type, b"", Any), version, timeout, options),
         )
         return expect(await self._sender.change(body), Started)
 
@@ -189,11 +178,7 @@ class Client:
         id: str | None = None,
         version: int = 0,
         timeout: Span | None = None,
-        attributes: Mapping[str, Attribute] | None = None,
-        retention: Retention | None = None,
-        if_running: IfRunning | None = None,
-        if_closed: IfClosed | None = None,
-        delay: Span | None = None,
+        **options: Unpack[StartOptions],
     ) -> R: ...
     @overload
     async def execute(
@@ -204,11 +189,7 @@ class Client:
         id: str | None = None,
         version: int = 0,
         timeout: Span | None = None,
-        attributes: Mapping[str, Attribute] | None = None,
-        retention: Retention | None = None,
-        if_running: IfRunning | None = None,
-        if_closed: IfClosed | None = None,
-        delay: Span | None = None,
+        **options: Unpack[StartOptions],
     ) -> Any: ...
     async def execute(  # type: ignore[misc]  # as for start
         self,
@@ -218,28 +199,61 @@ class Client:
         id: str | None = None,  # noqa: A002 - the name in the public API
         version: int = 0,
         timeout: Span | None = None,
-        attributes: Mapping[str, Attribute] | None = None,
-        retention: Retention | None = None,
-        if_running: IfRunning | None = None,
-        if_closed: IfClosed | None = None,
-        delay: Span | None = None,
+        **options: Unpack[StartOptions],
     ) -> Any:
         """Start a workflow and wait for its result. Raises the errors of ``start`` and
         ``result``.
         """
         handle = await self.start(
-            workflow,
-            *args,
-            id=id,
-            version=version,
-            timeout=timeout,
-            attributes=attributes,
-            retention=retention,
-            if_running=if_running,
-            if_closed=if_closed,
-            delay=delay,
+            workflow, *args, id=id, version=version, timeout=timeout, **options
         )
         return await handle.result()
+
+    @overload
+    async def debounce(
+        self,
+        workflow: Callable[[Any, *Ts], Coroutine[Any, Any, R]],
+        /,
+        *args: *Ts,
+        id: str,
+        quiet: Span,
+        at_latest: Span | None = None,
+        **options: Unpack[RunOptions],
+    ) -> WorkflowHandle[R]: ...
+    @overload
+    async def debounce(
+        self,
+        workflow: type[object] | str,
+        /,
+        *args: object,
+        id: str,
+        quiet: Span,
+        at_latest: Span | None = None,
+        **options: Unpack[RunOptions],
+    ) -> WorkflowHandle[Any]: ...
+    async def debounce(  # type: ignore[misc]  # as for start
+        self,
+        workflow: Any,
+        /,
+        *args: Any,
+        id: str,  # noqa: A002 - the name in the public API
+        quiet: Span,
+        at_latest: Span | None = None,
+        **options: Unpack[RunOptions],
+    ) -> WorkflowHandle[Any]:
+        """One run for many calls with the same type and ``id``. It begins when no call has come for
+        ``quiet`` seconds, or ``at_latest`` after the first one. It has the arguments of the last
+        call and the options of the first. A later call makes the next run. Raises like ``start``.
+        """
+        call = typed_calls.call(workflow, *args, **options)
+        workflow_id, run_id = await BuiltInActors(self._sender, DEBOUNCE_TYPE).update(
+            f"{quote(call.name, safe='')}/{checked_name(id, 'debounce (its id)')}",
+            "call",
+            call.to_bytes(),
+            checked_seconds("quiet", quiet),
+            None if at_latest is None else checked_seconds("at_latest", at_latest),
+        )
+        return WorkflowHandle(self._sender, workflow_id, run_id, call.result_type)
 
     @overload
     def get_handle(self, id: str, run_id: str | None = None) -> WorkflowHandle[Any]: ...
@@ -280,12 +294,15 @@ class Client:
         closed_before: datetime | None = None,
         attributes: Mapping[str, Attribute] | None = None,
         version: int = 0,
+        queue: Queue | str | None = None,
     ) -> Selection:
         """The runs that are all of this, to count them or to go through them. Sends no request.
 
         ``type`` and ``status`` are one or several. ``failing`` selects open runs with a step that
         has failed and is tried again. Values of ``attributes`` are compared as texts: 3 equals "3".
         """
+        if queue is not None:
+            attributes = {**(attributes or {}), "queue": queue_name(queue)}
         criteria = Criteria(
             type_names(type),
             status_names(status),

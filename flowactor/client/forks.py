@@ -33,6 +33,7 @@ from flowactor.machine.message_kinds import (
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import Done, RunStatus
 from flowactor.machine.requests import ForkRun, StartRun
+from flowactor.machine.start_policy import StartPolicy
 from flowactor.workflow import Activated, Step
 from flowactor.workflow.replay import activations
 from flowactor.workflow.run_updates import refusals_in
@@ -95,6 +96,10 @@ def fork_request(
     assert isinstance(first, events.RunStarted), "every history begins so"
     code = (info.workflow_type, version or info.version)
     start = StartRun(workflow_id, run_id, *code, first.arguments, NodeId(0), _timeout_ns(origin))
+    for row in origin.rows:
+        if isinstance(row, Held):  # the fork waits in the queue of its origin
+            policy = StartPolicy(place=row.place) if row.place else start.policy
+            start = evolve(start, policy=policy, timeout_ns=row.timeout_ns or start.timeout_ns)
     return ForkRun(evolve(start, filing=filing and evolve(filing, expires_ns=0)), plan)
 
 

@@ -81,7 +81,7 @@ class RequestSender:
         self._home = home
         self._channel = channel
         self._direct = channel if isinstance(channel, DirectChannel) else None
-        self._timeout = timeout_seconds
+        self.timeout = timeout_seconds
         attempt_seconds = min(timeout_seconds / ATTEMPTS_PER_CALL, ATTEMPT_SECONDS_MAX)
         self._attempt_ms = math.ceil(attempt_seconds * 1000)
         self._session: ClientSession | None = None
@@ -129,7 +129,7 @@ class RequestSender:
 
     async def send_read(self, body: Read, wait_seconds: float) -> Answer:
         """The part of ``read`` that runs in the event loop of the channel."""
-        deadline = trio.current_time() + self._timeout + wait_seconds
+        deadline = trio.current_time() + self.timeout + wait_seconds
         attempt_ms = self._attempt_ms + math.ceil(wait_seconds * 1000)
         try:
             return await self._send_until_answered(
@@ -167,7 +167,7 @@ class RequestSender:
 
     async def _go_on(self, change: DirectChange) -> Answer:
         """Go on after a direct attempt as ``send_change`` does after its first one."""
-        deadline, request = change.begun + self._timeout, change.request
+        deadline, request = change.begun + self.timeout, change.request
         try:
             return await self._send_until_answered(request, deadline, change.refusal)
         except SessionExpired as error:
@@ -179,7 +179,7 @@ class RequestSender:
 
     async def send_change(self, body: Mutation, trace: str) -> Answer:
         """The part of ``change`` that runs in the event loop of the channel."""
-        deadline = trio.current_time() + self._timeout
+        deadline = trio.current_time() + self.timeout
         if isinstance(body, ManagementBody):
             return await self._change_in(self._management_session(), body, deadline)
         return await self._change_until(body, deadline, trace)

@@ -1,25 +1,52 @@
-"""Converts the options ``if_running``, ``if_closed`` and ``delay`` of a start."""
+"""The options of a start, and their form in a request."""
 
-from typing import Literal, get_args
+from collections.abc import Mapping
+from typing import Any, Literal, get_args
 
 from flowactor.errors import InvalidInput
 from flowactor.limits import NANOSECONDS, REQUEST_NUMBER_MAX
-from flowactor.machine.start_policy import IfTaken, StartPolicy
+from flowactor.machine.start_policy import IfTaken, QueuePlace, StartPolicy
 from flowactor.workflow import Span, span_seconds
+from flowactor.workflow.starting.calls import Call, RunSettings, check_options
 
-__all__ = ["IfClosed", "IfRunning", "start_policy"]
+__all__ = ["IfClosed", "IfRunning", "StartOptions", "start_fields", "start_policy"]
 
 IfRunning = Literal["attach", "refuse", "replace"]
 IfClosed = Literal["attach", "refuse", "replace", "retry"]
 
 
-def start_policy(if_running: object, if_closed: object, delay: Span | None) -> StartPolicy | None:
+class StartOptions(RunSettings, total=False):
+    """``RunSettings``, and what only ``Client.start`` takes."""
+
+    if_running: IfRunning | None
+    if_closed: IfClosed | None
+    delay: Span | None
+
+
+def start_fields(
+    call: Call, version: int, timeout: Span | None, options: Mapping[str, Any]
+) -> dict[str, Any]:
+    """The fields of a request that starts the call with these ``StartOptions``."""
+    check_options("start", options, StartOptions.__annotations__)
+    call, get = call.with_options({"version": version, "timeout": timeout, **options}), options.get
+    return {
+        "workflow_type": call.name,
+        "version": call.version,
+        "timeout_ns": call.timeout_ns,
+        "filing": call.filing,
+        "policy": start_policy(get("if_running"), get("if_closed"), get("delay"), call.place),
+    }
+
+
+def start_policy(
+    if_running: object, if_closed: object, delay: Span | None, place: QueuePlace | None = None
+) -> StartPolicy | None:
     """None if no option is given, so that nodes of every version can read the start.
 
     Raises:
         InvalidInput: an option is wrong.
     """
-    if if_running is None and if_closed is None and delay is None:
+    if if_running is None and if_closed is None and delay is None and place is None:
         return None
     delay_ns = 0 if delay is None else span_seconds(delay) * NANOSECONDS
     if not 0 <= delay_ns < REQUEST_NUMBER_MAX // 2:
@@ -28,6 +55,7 @@ def start_policy(if_running: object, if_closed: object, delay: Span | None) -> S
         _choice("if_running", if_running, get_args(IfRunning)),
         _choice("if_closed", if_closed, get_args(IfClosed)),
         round(delay_ns),
+        place,
     )
 
 

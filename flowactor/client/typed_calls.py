@@ -4,22 +4,20 @@ Arguments are encoded with the type hints of the function. A wrong argument is t
 before anything is sent, with the path of the field.
 """
 
-from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, TypeVarTuple, overload
-
-from attrs import evolve, frozen
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVarTuple, Unpack, overload
 
 from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
 from flowactor.identity import NodeId, RunId
 from flowactor.machine.events import Failure
-from flowactor.machine.filing import Attribute, Filing
 from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import StartRun
+from flowactor.machine.start_policy import StartPolicy
 from flowactor.ports import Entropy
 from flowactor.workflow import HandlerKind, Stream, definition_of, encode_failure, handler_of
-from flowactor.workflow.filing import Retention, filing_of
+from flowactor.workflow.starting.calls import Call, RunOptions, check_options
 
 __all__ = [
     "Call",
@@ -36,46 +34,33 @@ __all__ = [
 Ts = TypeVarTuple("Ts")
 
 
-@frozen
-class Call:
-    """An encoded call. ``version`` is that of the workflow class, 0 if only a name was given."""
-
-    name: str
-    arguments: bytes
-    result_type: Any
-    version: int = 0
-    filing: Filing | None = None
-
-
 @overload
 def call(
     workflow: Callable[[Any, *Ts], Coroutine[Any, Any, Any]],
     /,
     *args: *Ts,
-    attributes: Mapping[str, Attribute] | None = None,
-    retention: Retention | None = None,
+    **options: Unpack[RunOptions],
 ) -> Call: ...
 @overload
 def call(
     workflow: type[object] | str,
     /,
     *args: object,
-    attributes: Mapping[str, Attribute] | None = None,
-    retention: Retention | None = None,
+    **options: Unpack[RunOptions],
 ) -> Call: ...
 def call(  # type: ignore[misc]  # mypy compares *Ts with *Any
     workflow: Any,
     /,
     *args: Any,
-    attributes: Mapping[str, Attribute] | None = None,
-    retention: Retention | None = None,
+    **options: Unpack[RunOptions],
 ) -> Call:
     """A workflow with its arguments, to be started later: ``fa.call(ProcessOrder.run, order)``.
 
     Raises:
         InvalidInput: it is not a workflow, or does not accept the arguments.
     """
-    return evolve(workflow_call(workflow, args), filing=filing_of(attributes, retention))
+    check_options("call", options, RunOptions.__annotations__)
+    return workflow_call(workflow, args).with_options(options)
 
 
 def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | None:
@@ -96,7 +81,9 @@ def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | No
         given.version,
         given.arguments,
         NodeId(0),
+        given.timeout_ns,
         filing=given.filing,
+        policy=StartPolicy(place=given.place) if given.place else None,
     )
 
 

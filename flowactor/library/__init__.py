@@ -4,8 +4,11 @@ The library is built from the public API alone, so recovery, versions, replay an
 for its workflows as for any other.
 """
 
+from flowactor.library.debounce import DebounceActor
 from flowactor.library.facts import NodeProgress
 from flowactor.library.graph import Graph
 from flowactor.library.graph_workflow import GraphWorkflow
+from flowactor.library.queues import QueueActor
+from flowactor.library.schedules import ScheduleActor
 
-__all__ = ["Graph", "GraphWorkflow", "NodeProgress"]
+__all__ = ["DebounceActor", "Graph", "GraphWorkflow", "NodeProgress", "QueueActor", "ScheduleActor"]

@@ -93,6 +93,7 @@ def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes
     events = tuple([_consume(live, run, item) for item in advance.consumed])
     live.record(run, advance, 1 + len(events) + len(advance.commands), kept)
     live.notices.append(Advanced(run.run_id, run.position, advance, events))
+    live.queued.advanced(run)
     row, is_actor = run.history_length, run.version == ACTOR_VERSION
     for command in traced_commands(live, advance, events) if is_actor else advance.commands:
         perform_command(live, run, command)

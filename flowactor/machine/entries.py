@@ -14,6 +14,7 @@ from flowactor.errors import MalformedDataError
 from flowactor.facts import fact
 from flowactor.identity import SessionId
 from flowactor.limits import SCHEMA_VERSION
+from flowactor.machine.declarations import Declare
 from flowactor.machine.filing import DeclareRetention
 from flowactor.machine.level import RaiseLevel
 from flowactor.machine.messages.operations import Deliver, Settle
@@ -70,6 +71,7 @@ OtherOperation = (
     | Settle
     | RaiseLevel
     | DeclareRetention
+    | Declare
 )
 Operation = Advance | OtherOperation
 

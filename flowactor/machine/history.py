@@ -16,6 +16,7 @@ from flowactor.identity import NodeId, StepKey
 from flowactor.machine.events import Failure, RunEvent
 from flowactor.machine.operations import Advance
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.start_policy import QueuePlace
 from flowactor.machine.state import RunState
 from flowactor.ports import RowWrite
 
@@ -102,18 +103,23 @@ class Resumed:
 @record(732)
 @frozen
 class Held:
-    """The run was paused; with ``until_ns``, its start is delayed. Since level 4."""
+    """The run was paused; with ``until_ns``, its start is delayed; with ``place``, it waits in a
+    queue, and so does its time-out. Since level 4.
+    """
 
     note: str
     until_ns: int = 0
+    place: QueuePlace | None = None
+    timeout_ns: int = 0
 
 
 @record(733)
 @frozen
 class Released:
-    """The pause or the delay has ended. Since level 4."""
+    """The pause, the delay or the wait in a queue has ended. Since level 4."""
 
     of_delay: bool = False
+    by_queue: str = ""
 
 
 @record(78)

@@ -1,4 +1,4 @@
-"""Holds: the pause of a run, and the delay of its start. Since level 4.
+"""Holds: the pause of a run, the delay of its start, and its wait in a queue. Since level 4.
 
 A run that is held keeps its status, owner and epoch. It has no activation, and no attempt of a step
 begins. Everything else goes on, and waits in its inbox: timers, messages, outcomes of attempts.
@@ -8,15 +8,28 @@ from typing import Final
 
 from attrs import evolve
 
+from flowactor.machine.events import RunStarted
 from flowactor.machine.history import Held, Released
-from flowactor.machine.live_state import LiveState
+from flowactor.machine.live_state import INTEGER_MAX, LiveState
+from flowactor.machine.message_kinds import Admit, Postpone
 from flowactor.machine.notices import HoldChanged
 from flowactor.machine.operations import KeepResult
+from flowactor.machine.queue_news import QueuedRun
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import Hold, RunState, StepState
 from flowactor.machine.steps import restart_steps
+from flowactor.machine.timers import DueKind
 
-__all__ = ["delay", "end_delay", "keep_result", "pause", "unpause"]
+__all__ = [
+    "admit",
+    "delay",
+    "end_delay",
+    "keep_result",
+    "pause",
+    "postpone",
+    "unpause",
+    "wait_in_queue",
+]
 
 _NONE: Final = Hold()
 
@@ -50,8 +63,49 @@ def end_delay(live: LiveState, run: RunState) -> bool:
     return bool(hold.until_ns)
 
 
+def postpone(live: LiveState, run: RunState, message: Postpone, digest: bytes) -> bool:
+    """Change the input and the delay of a run. Returns False if it has no delay."""
+    hold, first = live.hold_of(run.run_id) or _NONE, run.inbox.get(1)
+    if not (
+        hold.until_ns and isinstance(first, RunStarted) and message.version in (0, run.version)
+    ):
+        return False
+    if first.arguments != message.arguments:
+        run.input_digest = digest
+        live.enqueue(run, evolve(first, arguments=message.arguments), instead_of=1)
+    until_ns = min(live.clock_ns + message.delay_ns, INTEGER_MAX)
+    timeout_ns = max(run.deadline_ns - hold.until_ns, 0)
+    if timeout_ns:
+        live.due.discard((run.deadline_ns, run.run_id, DueKind.RUN_TIMEOUT, ()))
+        run.deadline_ns = min(until_ns + timeout_ns, INTEGER_MAX)
+    _change(live, run, evolve(hold, until_ns=until_ns), Held("", until_ns, None, timeout_ns))
+    return True
+
+
+def wait_in_queue(live: LiveState, run: RunState, queued: QueuedRun) -> None:
+    """Hold a new run for its queue. It is in line whenever it is neither delayed nor paused."""
+    live.queued.put(run, queued)
+    hold = evolve(live.hold_of(run.run_id) or _NONE, queue=queued.place.queue)
+    _change(live, run, hold, Held("", 0, queued.place, queued.timeout_ns))
+
+
+def admit(live: LiveState, run: RunState, message: Admit) -> bool:
+    """Let a run and its time-out begin. Returns False if it has left the line meanwhile."""
+    hold, queued = live.hold_of(run.run_id) or _NONE, live.queued.of(run)
+    if queued is None or not hold.is_in_line or queued.ticket != message.ticket:
+        return False
+    if message.reports:
+        live.queued.put(run, evolve(queued, reports=True))
+    if queued.timeout_ns:
+        run.deadline_ns = min(live.clock_ns + queued.timeout_ns, INTEGER_MAX)
+    _change(live, run, evolve(hold, queue=""), Released(by_queue=hold.queue))
+    return True
+
+
 def _change(live: LiveState, run: RunState, hold: Hold, fact: Held | Released) -> None:
-    is_held = hold.paused or bool(hold.until_ns)
+    is_held = hold.paused or bool(hold.until_ns or hold.queue)
+    if hold.queue and hold.is_in_line != (live.hold_of(run.run_id) or _NONE).is_in_line:
+        (live.queued.joined if hold.is_in_line else live.queued.left)(run)
     live.set_hold(run, hold if is_held else None)
     live.record(run, fact)
     live.notices.append(HoldChanged(run.run_id, is_held))

@@ -12,7 +12,7 @@ from attrs import evolve, frozen
 
 from flowactor.codec import records
 from flowactor.codec.records import record
-from flowactor.identity import ACTOR_VERSION, NodeId, RunId, actor_of
+from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, NodeId, RunId, actor_of
 from flowactor.limits import (
     ACTOR_ANSWER_SECONDS,
     ACTOR_HISTORY_ROWS,
@@ -31,6 +31,7 @@ from flowactor.machine.events import (
     is_actor_message,
 )
 from flowactor.machine.level import KEYED_ACTORS
+from flowactor.machine.library_counts import SCHEDULE_COUNTS, new_outcomes
 from flowactor.machine.live_state import INTEGER_MAX, LiveState
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
 from flowactor.machine.operations import Advance, InboxRef
@@ -258,6 +259,10 @@ class KeyedActors:
                 self._reminders.discard(run.slot, records.decode(before).due_ns, run.run_id, key)
             if value:
                 self._reminders.add(run.slot, records.decode(value).due_ns, run.run_id, key)
+        elif key == SCHEDULE_COUNTS and run.workflow_type == SCHEDULE_TYPE:
+            _, name = actor_of(run.workflow_id)
+            for what, count in new_outcomes(self.rows.get(run.run_id, key), value):
+                self._live.records.tally["schedule_times", name, what] += count
         self.rows.put(run.run_id, key, value)
 
     def _note_answers(self, advance: Advance, state: ActorState) -> ActorState:

@@ -31,6 +31,7 @@ from flowactor.machine.notices import (
     StepsDue,
 )
 from flowactor.machine.promises import Promises
+from flowactor.machine.queue_news import QueueNews
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.row_overlay import RowOverlay
 from flowactor.machine.run_changes import RunChanges
@@ -80,6 +81,7 @@ class LiveState:
         self.nodes: dict[NodeId, RegisteredNode] = {}
         self.due = DueQueue()
         self.records = RunRecords(rows, journal)
+        self.queued = QueueNews(self.records, self.outbox)
         self.updates = Updates(self.records)
         self.promises = Promises(self.records)
         self.streams = Streams(self.records)
@@ -278,6 +280,7 @@ class LiveState:
             self.take_from_inbox(run, number)
         self.drop_waits(run)
         self.updates.close(run)
+        self.queued.left(run)
         self.records.close(run.run_id)
         self.archive.closed(run, self.clock_ns)
         self.unload_run(run)
@@ -377,12 +380,13 @@ class LiveState:
 
     # -- inbox, steps, timers, variables ----------------------------------------------------------
 
-    def enqueue(self, run: RunState, event: RunEvent) -> None:
-        """Add an event to the inbox."""
-        run.inbox_last += 1
-        self._changes.inbox[run.run_id, run.inbox_last] = False
-        run.inbox[run.inbox_last] = event
-        self.record(run, Arrived(run.inbox_last, event))
+    def enqueue(self, run: RunState, event: RunEvent, instead_of: int = 0) -> None:
+        """Add an event to the inbox, or replace the one with a number."""
+        run.inbox_last += not instead_of
+        number = instead_of or run.inbox_last
+        self._changes.inbox.setdefault((run.run_id, number), bool(instead_of))
+        run.inbox[number] = event
+        self.record(run, Arrived(number, event))
         self._grew[run.run_id] = None
 
     @property

@@ -12,6 +12,7 @@ from flowactor.identity import NodeId, RunId, SessionId, Slot
 from flowactor.limits import LEVEL, MESSAGES_AT_ONCE_MAX
 from flowactor.machine.advance import apply_advance
 from flowactor.machine.cluster_variables import Variables
+from flowactor.machine.declarations import Declarations, Declare
 from flowactor.machine.deletion import Deletion
 from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
 from flowactor.machine.filing import DeclareRetention
@@ -22,6 +23,7 @@ from flowactor.machine.level import Level, RaiseLevel
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.exchange import Exchange
 from flowactor.machine.messages.operations import Deliver, Delivered, Settle
+from flowactor.machine.messages.rows import ChainedRows
 from flowactor.machine.migration_operations import (
     ActivateSlots,
     CopyProgress,
@@ -107,8 +109,16 @@ class Machine:
         self._deletion = Deletion(overlay, self._live, self._update_overlay)
         self.archive = self._live.archive
         """Attributes and retention of runs, read-only."""
+        chained = ChainedRows(overlay, self._journal)
+        self.declarations = Declarations(chained, self._slots, self._live, self.actors)
+        """Queues and schedules of apps, read-only."""
         self._state = MachineState(
-            self._live, self._ownership, self._variables, self.actors, self._deletion
+            self._live,
+            self._ownership,
+            self._variables,
+            self.actors,
+            self._deletion,
+            self.declarations,
         )
         self._exchange = Exchange(self._state, self._slots, at_once)
         self._migrations = SlotMigrations(
@@ -165,6 +175,7 @@ class Machine:
         # An activation that was recorded late may have set timers that are already due. The leader
         # relies on a batch to fire everything up to its timestamp.
         self._fire_due()
+        self.declarations.flush()
         self._deletion.sweep(before_ns)
         self._journal.end()
         return Applied(tuple(self._take_replies()), tuple(self._take_notices()))
@@ -231,8 +242,13 @@ class Machine:
                 | ReleaseMove()
                 | ForgetSlots()
             ):
+                self.declarations.flush()  # before the slot of a queue is frozen
+                away = self.declarations.away()
                 self._migrations.perform(operation)
                 self.actors.load()
+                self.declarations.pass_on(away)
+            case Declare():
+                self.declarations.declare(operation)
             case DeclareRetention():
                 self.archive.declare(operation)
             case RaiseLevel():

@@ -13,18 +13,22 @@ from flowactor.codec.records import encode_plain, record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.events import Outcome
 from flowactor.machine.filing import Filing
+from flowactor.machine.start_policy import QueuePlace
 
 __all__ = [
     "Address",
+    "Admit",
     "AwaitEnd",
     "Message",
     "ParentClose",
+    "Postpone",
     "SendCancel",
     "SendReply",
     "SendSignal",
     "SendTerminate",
     "SendUpdate",
     "StartChild",
+    "TellQueue",
     "Wanted",
     "describe_message",
     "id_of_message",
@@ -77,6 +81,8 @@ class StartChild:
     trace: str = ""
     filing: Filing | None = None
     of_fork: bool = False
+    place: QueuePlace | None = None
+    delay_ns: int = 0
 
 
 @record(506)
@@ -125,7 +131,48 @@ class SendReply:
     on_end: str = ""
 
 
-Message = StartChild | SendSignal | SendUpdate | SendCancel | SendTerminate | AwaitEnd | SendReply
+@record(764)
+@frozen
+class TellQueue:
+    """A run has ``joined`` its queue, ``began``, or ``left``. Only the machine sends it."""
+
+    what: str
+    ticket: int = 0
+    key: str = ""
+    priority: int = 0
+
+
+@record(765)
+@frozen
+class Admit:
+    """A queue lets a run begin. For the fields see ``QueuedRun``."""
+
+    ticket: int
+    reports: bool
+
+
+@record(766)
+@frozen
+class Postpone:
+    """Give a delayed run other arguments and a new delay. ``version`` 0 fits every run."""
+
+    version: int
+    arguments: bytes
+    delay_ns: int
+
+
+Message = (
+    TellQueue
+    | Admit
+    | Postpone
+    | StartChild
+    | SendSignal
+    | SendUpdate
+    | SendCancel
+    | SendTerminate
+    | AwaitEnd
+    | SendReply
+)
 
 
 def id_of_message(sender: RunId, key: StepKey) -> RunId:
@@ -137,7 +184,11 @@ def payload_of(message: Message) -> bytes:
     """The user's values in a message; empty if it has none."""
     if isinstance(message, SendReply):
         return message.outcome.result
-    return message.arguments if isinstance(message, StartChild | SendSignal | SendUpdate) else b""
+    return (
+        message.arguments
+        if isinstance(message, StartChild | SendSignal | SendUpdate | Postpone)
+        else b""
+    )
 
 
 def describe_message(message: Message) -> str:
@@ -153,6 +204,12 @@ def describe_message(message: Message) -> str:
             return "cancel"
         case SendTerminate():
             return "terminate"
+        case TellQueue():
+            return f"queue {message.what}"
+        case Admit():
+            return "admit"
+        case Postpone():
+            return "postpone"
         case AwaitEnd():
             return "wait for the result"
         case SendReply():

@@ -7,7 +7,7 @@ from attrs import frozen
 from flowactor.codec.records import record
 from flowactor.machine.replies import RunStatus
 
-__all__ = ["IfTaken", "StartPolicy"]
+__all__ = ["IfTaken", "QueuePlace", "StartPolicy"]
 
 
 class IfTaken(enum.Enum):
@@ -22,12 +22,23 @@ class IfTaken(enum.Enum):
     """Attach to a run that has completed, and replace any other."""
 
 
+@record(760)
+@frozen
+class QueuePlace:
+    """Where a run waits for its turn."""
+
+    queue: str
+    key: str = ""
+    priority: int = 0
+
+
 @record(730)
 @frozen
 class StartPolicy:
     if_running: IfTaken = IfTaken.BY_INPUT
     if_closed: IfTaken = IfTaken.BY_INPUT
     delay_ns: int = 0
+    place: QueuePlace | None = None
 
     def choice(self, status: RunStatus) -> IfTaken:
         """What to do about a run with this status. Never ``RETRY``."""

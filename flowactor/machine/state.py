@@ -51,14 +51,20 @@ class Parking(enum.Enum):
 @record(731)
 @frozen
 class Hold:
-    """Why a run waits: it is paused, or its start is delayed until ``until_ns``. If it
-    ``has_new_owner``, its steps begin again when the hold ends.
+    """Why a run waits: it is paused, its start is delayed until ``until_ns``, or its ``queue``
+    has not admitted it. If it ``has_new_owner``, its steps begin again when the hold ends.
     """
 
     paused: bool = False
     note: str = ""
     until_ns: int = 0
     has_new_owner: bool = False
+    queue: str = ""
+
+    @property
+    def is_in_line(self) -> bool:
+        """True if nothing but its queue holds the run."""
+        return bool(self.queue) and not (self.paused or self.until_ns)
 
 
 @define

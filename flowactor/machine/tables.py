@@ -78,7 +78,14 @@ RUN_COLUMNS: Final = (
     ("slot", "INTEGER"),
 )
 
-RESIDENT_RECORDS: Final = ("updates", "promises", "step_progress", "holds", "open_forks")
+RESIDENT_RECORDS: Final = (
+    "updates",
+    "promises",
+    "step_progress",
+    "holds",
+    "queued_runs",
+    "open_forks",
+)
 STORED_RECORDS: Final = (
     "actors",
     "actor_answers",
@@ -188,6 +195,7 @@ TABLES: Final[tuple[Table, ...]] = (
         indexes=(("name", "value", "type", "phase", "started_ns"),),
     ),
     EXPIRIES,
+    Table("declarations", (("actor", "TEXT"),), (("declaration", "BLOB"),)),
     Table("retentions", (("node", "INTEGER"),), (("keep", "BLOB"),)),
     Table("remains", (("deleted_run_id", "TEXT"),), (("history_length", "INTEGER"),)),
     Table("timers", (("run_id", "TEXT"), ("timer", "BLOB")), (("due_ns", "INTEGER"),)),

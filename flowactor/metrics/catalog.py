@@ -32,6 +32,13 @@ _ALL: Final = (
     _counter("flowactor_messages_total", "Handled messages between runs.", "kind", "outcome"),
     _gauge("flowactor_messages_undelivered", "Messages between runs that have no answer."),
     _gauge("flowactor_message_delay_seconds", "How long the oldest of them has waited."),
+    _gauge("flowactor_queue_runs", "Runs that are waiting or running.", "queue", "state"),
+    _counter(
+        "flowactor_schedule_times_total",
+        "Times of schedules: started, skipped, missed or refused.",
+        "schedule",
+        "outcome",
+    ),
     _counter("flowactor_updates_total", "Answers of updates.", "type", "outcome"),
     _gauge("flowactor_updates_pending", "Updates without an answer."),
     _counter("flowactor_promises_total", "Answers to promises.", "outcome"),

@@ -22,7 +22,14 @@ from flowactor.raft import Effects, Entry, Raft, RaftEvent, Restored, Role, Snap
 
 __all__ = ["GroupMetrics", "GroupTotals"]
 
-_TALLIES: Final = ("updates", "promises", "stream_values", "step_heartbeats", "runs_deleted")
+_TALLIES: Final = (
+    "updates",
+    "promises",
+    "stream_values",
+    "step_heartbeats",
+    "runs_deleted",
+    "schedule_times",
+)
 _OF_RUNS: Final = frozenset(
     {
         notices.RunOpened,

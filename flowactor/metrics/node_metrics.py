@@ -23,6 +23,7 @@ from flowactor.cluster.user_code import UserCode
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine import Machine
+from flowactor.machine.library_counts import queue_sizes
 from flowactor.metrics.catalog import CATALOG
 from flowactor.metrics.exposition import (
     Counter,
@@ -238,6 +239,7 @@ def _run_readings(
     """The runs of all groups together."""
     types: Multiset[str] = Multiset()
     parked = owned = undelivered = waited_ns = delay_ns = 0
+    queued: dict[tuple[str, str], int] = {}
     waiting = {"updates": 0, "promises": 0}
     for replica in replicas:
         machine, probe = replica.group.machine, replica.probe
@@ -250,6 +252,9 @@ def _run_readings(
             parked += len(probe.parked)
             undelivered += machine.outbox.unanswered
             waited_ns = max(waited_ns, machine.outbox.waited_ns(replica.group.clock.now_ns()))
+            for name, shard in machine.declarations.served_queues():
+                for state, size in queue_sizes(machine.actors.rows, shard):
+                    queued[name, state] = queued.get((name, state), 0) + size
             for table in waiting:
                 waiting[table] += sum(map(len, machine.records.resident[table].by_run.values()))
             if machine.next_due_ns is not None:
@@ -261,6 +266,8 @@ def _run_readings(
     yield "flowactor_updates_pending", (), waiting["updates"]
     yield "flowactor_promises_open", (), waiting["promises"]
     yield "flowactor_timer_delay_seconds", (), delay_ns / NANOSECONDS
+    for labels, count in queued.items():
+        yield "flowactor_queue_runs", labels, count
     for workflow_type, count in types.items():
         yield "flowactor_runs_open", (workflow_type,), count
 

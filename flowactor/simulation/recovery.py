@@ -36,6 +36,7 @@ from flowactor.simulation.checks.clients import (
 from flowactor.simulation.checks.deliveries import Accepted, check_deliveries
 from flowactor.simulation.checks.filings import check_filings
 from flowactor.simulation.checks.linearizability import Undecided, check_linearizable
+from flowactor.simulation.checks.queues import check_queues
 from flowactor.simulation.checks.runs import RunsChecker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Signal
@@ -253,7 +254,7 @@ class Recovery:
                 if run.status is RunStatus.PARKED and run.run_id in self._checkers.killers:
                     continue
                 hold = leading.machine.hold_of(run_id)
-                if hold and (hold.paused or hold.until_ns - due_ns > NEAR_NS):
+                if hold and (hold.paused or hold.queue or hold.until_ns - due_ns > NEAR_NS):
                     continue
                 if level_awaited(run.reason) > leading.machine.level:
                     continue
@@ -319,6 +320,8 @@ class Recovery:
         applied = self._checkers.runs.replied
         check_acknowledged_everywhere(self._clients.acknowledged, dict.fromkeys(sound, applied))
         self._check_runs(replicas)
+        if self.is_promised and all(replicas.values()):
+            check_queues(ours[min(ours)].machine for ours in replicas.values())
         for workflow_id, run_id in self._clients.started.items():
             if run_id not in self._checkers.runs.runs:
                 raise CheckFailed("I17", f"run {workflow_id} was acknowledged, but does not exist")

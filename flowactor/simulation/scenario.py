@@ -83,6 +83,9 @@ class Start:
     if_running: IfRunning | None = None
     if_closed: IfClosed | None = None
     delay: float | None = None
+    queue: str | None = None
+    key: str | None = None
+    priority: int | None = None
 
 
 @frozen

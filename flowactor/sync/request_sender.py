@@ -27,6 +27,11 @@ class BlockingSender:
         self.entropy: Final[Entropy] = SystemEntropy()
         self._sender: Final = sender
 
+    @property
+    def timeout(self) -> float:
+        """The limit of each call, in seconds."""
+        return self._sender().timeout
+
     def run(
         self,
         function: Callable[Concatenate[RequestSender, P], Awaitable[T]],

@@ -117,7 +117,8 @@ async def _data(page: RunPage) -> Values | None:
     if page.hidden:
         first = page.handle.events(follow=False)
         events = tuple([event for _ in range(_FIRST_EVENTS) if (event := await anext(first, None))])
-    inputs = (event.payload for event in events if event.kind == "input")
+    # A debounced run has an input for each call, and the last one counts.
+    inputs = (event.payload for event in reversed((*events, *page.events)) if event.kind == "input")
     result = b"" if page.ended is None else page.ended.result
     return {"input": next(inputs, b""), "result": result}
 

@@ -7,7 +7,7 @@ from attrs import frozen
 from starlette.responses import Response
 
 from flowactor.security import Role
-from flowactor.web.pages import apply, cluster, login, run, run_list, versions
+from flowactor.web.pages import apply, cluster, login, queues, run, run_list, schedules, versions
 from flowactor.web.visit import Visit
 
 __all__ = ["PAGES", "Page"]
@@ -44,5 +44,9 @@ PAGES: Final = (
     Page("/login", login.log_in, "POST", None),
     Page("/logout", login.log_out, "POST", None),
     Page("/versions", versions.show, title="Versions"),
+    Page("/queues", queues.show, title="Queues"),
+    Page("/queues", queues.act, "POST"),
+    Page("/schedules", schedules.show, title="Schedules"),
+    Page("/schedules", schedules.act, "POST"),
     Page("/cluster", cluster.show, title="Cluster"),
 )

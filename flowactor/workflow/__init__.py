@@ -18,7 +18,7 @@ Duties of the driver (a run actor, a test):
 7. In an event loop, pass the interpreter a ``CallUserCode`` that hides the loop.
 """
 
-from flowactor.workflow.app import App
+from flowactor.workflow.app import App, built_in
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.children import execute_child, start_child
 from flowactor.workflow.clock import (
@@ -83,6 +83,10 @@ from flowactor.workflow.scopes import (
     span_seconds,
 )
 from flowactor.workflow.signatures import Signature
+from flowactor.workflow.starting.calls import Call, RunOptions
+from flowactor.workflow.starting.held_runs import admit, postpone
+from flowactor.workflow.starting.queues import Queue, QueueView, Rate
+from flowactor.workflow.starting.schedules import Schedule, ScheduleEvent, ScheduleView
 from flowactor.workflow.step_calls import (
     LoopKind,
     Reporter,
@@ -103,6 +107,7 @@ __all__ = [
     "Activation",
     "ActorRef",
     "App",
+    "Call",
     "CallUserCode",
     "CancelScope",
     "Cancelled",
@@ -119,12 +124,19 @@ __all__ = [
     "Nursery",
     "PlainStep",
     "Promise",
+    "Queue",
+    "QueueView",
+    "Rate",
     "Reporter",
     "Resources",
     "Retention",
     "RetryPolicy",
     "RunHandle",
     "RunInfo",
+    "RunOptions",
+    "Schedule",
+    "ScheduleEvent",
+    "ScheduleView",
     "Semaphore",
     "Signature",
     "Span",
@@ -138,6 +150,8 @@ __all__ = [
     "activations",
     "actor",
     "actor_id",
+    "admit",
+    "built_in",
     "checkpoint",
     "compare",
     "compute",
@@ -169,6 +183,7 @@ __all__ = [
     "open_nursery",
     "outcome_at_level",
     "patched",
+    "postpone",
     "promise",
     "query",
     "race",

@@ -9,6 +9,9 @@ from flowactor.workflow.definition import WorkflowDefinition, definition_of
 from flowactor.workflow.filing import Retention, keep_of
 from flowactor.workflow.resources import Lifespan
 from flowactor.workflow.set_order import order_sets
+from flowactor.workflow.starting.declared import declarations_of, listed
+from flowactor.workflow.starting.queues import Queue
+from flowactor.workflow.starting.schedules import Schedule
 from flowactor.workflow.step_calls import LoopKind
 from flowactor.workflow.steps import Step, checked_loop
 
@@ -39,6 +42,10 @@ class App:
             connections, and closes it. It is entered when a node starts, in the event loop of the
             async steps. A step gets what it yields from ``resources``.
         retention: how long runs that start later are kept after their end; by default for ever.
+        queues: the queues that starts may name.
+        schedules: they begin when the first node of the app is up.
+        release: a queue or schedule that the cluster knows changes only with a higher release. So
+            a restart undoes neither a deployment nor a change at run time.
 
     Raises:
         ConfigurationError: ``workflows`` is not a list, a class is not a workflow, a (type,
@@ -53,6 +60,9 @@ class App:
         loop: LoopKind = "trio",
         lifespan: Lifespan | None = None,
         retention: Retention | None = None,
+        queues: Iterable[Queue] = (),
+        schedules: Iterable[Schedule] = (),
+        release: int = 0,
     ) -> None:
         given: object = workflows
         if isinstance(given, type) or not isinstance(given, Iterable):
@@ -72,6 +82,8 @@ class App:
         self.lifespan = lifespan
         try:
             self.keep = keep_of(retention)
+            self.queues, self.schedules = listed(queues, Queue), listed(schedules, Schedule)
+            self.declarations = tuple(declarations_of(self.queues, self.schedules, release))
         except InvalidInput as error:
             raise ConfigurationError(f"App: {error}") from None
         definitions: dict[tuple[str, int], WorkflowDefinition] = {}
@@ -118,9 +130,9 @@ class App:
             version = max(versions, default=0)
         found = self.find(workflow_type, version)
         if found is None:
-            listed = (
+            known = (
                 ", ".join(f"{name} v{number}" for name, number in self._definitions) or "nothing"
             )
             asked = f"{workflow_type!r} version {version}" if version else repr(workflow_type)
-            raise UnknownWorkflowType(f"{asked} is not registered; registered are: {listed}")
+            raise UnknownWorkflowType(f"{asked} is not registered; registered are: {known}")
         return found

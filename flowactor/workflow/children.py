@@ -1,11 +1,12 @@
 """Children: runs that another run starts, and that end with it unless it says otherwise."""
 
-from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, Literal, TypedDict, TypeVar, TypeVarTuple, Unpack, overload
+from collections.abc import Callable, Coroutine
+from typing import Any, Literal, TypeVar, TypeVarTuple, Unpack, overload
+
+from attrs import evolve
 
 from flowactor.errors import InvalidInput, WorkflowMisuse
 from flowactor.limits import REQUEST_NUMBER_MAX
-from flowactor.machine.filing import Attribute
 from flowactor.machine.message_kinds import (
     ParentClose,
     SendCancel,
@@ -16,14 +17,15 @@ from flowactor.machine.message_kinds import (
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.context import inside
 from flowactor.workflow.definition import definition_of
-from flowactor.workflow.filing import Retention, filing_of
 from flowactor.workflow.forgotten_awaits import must_await
 from flowactor.workflow.handles import RunHandle, result_of
 from flowactor.workflow.mail import Sent
 from flowactor.workflow.messages import Encoded, answer_to, encoded, reply_to, sender
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.reminders import own_handler
-from flowactor.workflow.scopes import Span, timeout_ns
+from flowactor.workflow.scopes import Span, span_ns
+from flowactor.workflow.starting.calls import Call, RunOptions
+from flowactor.workflow.starting.checks import checked_seconds
 
 __all__ = ["ChildOptions", "execute_child", "start_child"]
 
@@ -31,24 +33,19 @@ R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
 
 
-class ChildOptions(TypedDict, total=False):
-    """How a child is started.
+class ChildOptions(RunOptions, total=False):
+    """How a child is started: ``RunOptions``, of which it inherits none, and these.
 
     Attributes:
         id: its workflow id. By default one is made that is the same in every replay.
-        version: by default that of the class, or for a name the newest one.
-        timeout: it is ended as timed out after so many seconds.
-        attributes, retention: as for ``Client.start``. A child inherits neither.
+        delay: it exists at once, and begins so many seconds later.
         on_parent_close: what happens to it if its parent ends first; by default ``"cancel"``.
         on_end: in an actor, one of its handlers. When the child has ended, it is called as a
             message, with the child's ``RunHandle``.
     """
 
     id: str | None
-    version: int
-    timeout: Span | None
-    attributes: Mapping[str, Attribute]
-    retention: Retention
+    delay: Span
     on_parent_close: Literal["cancel", "terminate", "abandon"]
     on_end: Callable[[RunHandle[Any]], object] | None
 
@@ -62,7 +59,7 @@ async def start_child(
 ) -> RunHandle[R]: ...
 @overload
 async def start_child(
-    workflow: type[object] | str, /, *args: object, **options: Unpack[ChildOptions]
+    workflow: type[object] | str | Call, /, *args: object, **options: Unpack[ChildOptions]
 ) -> RunHandle[Any]: ...
 @must_await  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
 async def start_child(workflow: Any, /, *args: Any, **options: Any) -> RunHandle[Any]:
@@ -87,7 +84,7 @@ async def execute_child(
 ) -> R: ...
 @overload
 async def execute_child(
-    workflow: type[object] | str, /, *args: object, **options: Unpack[ChildOptions]
+    workflow: type[object] | str | Call, /, *args: object, **options: Unpack[ChildOptions]
 ) -> Any: ...
 @must_await  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
 async def execute_child(workflow: Any, /, *args: Any, **options: Any) -> Any:
@@ -141,7 +138,11 @@ def _start_of(
         )
     if type(version) is not int or not 0 <= version <= REQUEST_NUMBER_MAX:
         raise InvalidInput(f"version is {version!r}, it must be a whole number from 1 up")
-    if isinstance(workflow, str):
+    if isinstance(workflow, Call):
+        if args:
+            raise InvalidInput(f"{what}: a fa.call has its arguments already")
+        call = Encoded(workflow.name, workflow.arguments, None)
+    elif isinstance(workflow, str):
         call = encoded(checked_name(workflow, "workflow type"), None, args)
     else:
         definition = definition_of(workflow)
@@ -149,11 +150,14 @@ def _start_of(
             encoded(definition.name, definition.run, args),
             version or definition.version,
         )
-    on_end = _on_end(what, options.get("on_end"))
-    limit_ns = timeout_ns(options.get("timeout"))
-    filing = filing_of(options.get("attributes"), options.get("retention"))
-    return call, StartChild(
-        call.name, version, call.arguments, limit_ns, ParentClose(policy), on_end, filing=filing
+    given = (
+        workflow if isinstance(workflow, Call) else Call(call.name, call.arguments, Any, version)
+    )
+    return call, evolve(
+        given.with_options(options).as_child(),
+        on_parent_close=ParentClose(policy),
+        on_end=_on_end(what, options.get("on_end")),
+        delay_ns=span_ns(checked_seconds("delay", options.get("delay") or 0)),
     )
 
 

@@ -11,6 +11,7 @@ from simulations.mutants import (
     hot_path,
     keyed,
     messages,
+    queues,
     repairs,
     replication,
     runs,
@@ -49,6 +50,7 @@ MUTANTS: Final = tuple(
         hot_path,
         keyed,
         messages,
+        queues,
         repairs,
     )
     for mutant in _mutants_of(module)

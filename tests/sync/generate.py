@@ -12,10 +12,13 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 MODULES = (
     "actor_handle",
+    "built_in_actors",
     "client",
     "cluster",
     "cluster_variable",
     "handle",
+    "queues",
+    "schedules",
     "selection",
     "streams",
 )
@@ -36,6 +39,7 @@ BLOCKING_CONSTRUCTOR = """\
 WORDS = (
     (CONSTRUCTOR, BLOCKING_CONSTRUCTOR),
     (SENDER, BLOCKING_SENDER),
+    (r"client(\.request_sender import RequestSender\n)", r"sync\1"),
     (r"\bRequestSender\b", "BlockingSender"),
     (rf"\bflowactor\.client\.({'|'.join(MODULES)})\b", r"flowactor.sync.\1"),
     (r" *await checkpoint\(\)\n", ""),

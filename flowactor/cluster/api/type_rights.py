@@ -5,10 +5,12 @@ Every other request is refused, so a new kind is closed to such accounts until i
 """
 
 from typing import Any, Final
+from urllib.parse import unquote
 
 from attrs import evolve
 
 from flowactor.cluster.api.run_lists import join_pages
+from flowactor.cluster.protocol.calls import GetUpdate
 from flowactor.cluster.protocol.inspection import DescribeHosts
 from flowactor.cluster.protocol.requests import (
     Answer,
@@ -24,13 +26,13 @@ from flowactor.cluster.protocol.requests import (
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.errors import Forbidden, NotFound
-from flowactor.identity import SessionId, actor_of
+from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE, SessionId, actor_of
 from flowactor.machine.commands import Send
 from flowactor.machine.keyed_actors import NO_ACTOR_TYPE
 from flowactor.machine.message_kinds import StartChild
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
-from flowactor.machine.requests import ForkRun, StartRun
+from flowactor.machine.requests import ForkRun, StartRun, UpdateRun
 from flowactor.security import Account
 
 __all__ = ["TypeRights"]
@@ -66,6 +68,8 @@ class TypeRights:
                 self._check(request, body.workflow_type)
             case ForkRun():
                 self._check_fork(request, body)
+            case UpdateRun(start=None) | GetUpdate() if name := _debounced(body.workflow_id):
+                self._check(request, name)
             case FollowEvents():
                 return await self._events(request)
             case _ if hasattr(body, "workflow_id") and hasattr(body, "run_id"):
@@ -79,6 +83,8 @@ class TypeRights:
 
     def _check(self, request: Request, *workflow_types: str) -> None:
         for name in workflow_types:
+            if name == SCHEDULE_TYPE:  # it can start any type
+                raise Forbidden("schedules need a right to all workflow types")
             self._account.check(request.body.needs, self._what, name)
 
     def _check_fork(self, request: Request, fork: ForkRun) -> None:
@@ -139,3 +145,9 @@ def _actor_type(workflow_id: str, missing: Answer) -> str:
     name, key = actor_of(workflow_id)
     assert isinstance(missing, Rejected)
     return name if key and not missing.message.endswith(NO_ACTOR_TYPE.format(name)) else ""
+
+
+def _debounced(workflow_id: str) -> str:
+    """The only type that the actor of a debounce starts. Empty for any other id."""
+    actor_type, key = actor_of(workflow_id)
+    return unquote(actor_of(key)[0]) if actor_type == DEBOUNCE_TYPE else ""

@@ -11,12 +11,13 @@ __all__ = ["RepairView"]
 @record(745)
 @frozen
 class RepairView:
-    """A part of ``RunView``. A list of runs does not have the last two fields.
+    """A part of ``RunView``. A list of runs does not have ``forked_from`` and ``replaced_by``.
 
     Attributes:
         note: why it is paused.
         delayed_until_ns: when it begins; 0 if it has begun.
         replaced_by: the run that has taken over its workflow id.
+        queued_in: the queue that has yet to admit it.
     """
 
     paused: bool = False
@@ -24,3 +25,4 @@ class RepairView:
     delayed_until_ns: int = 0
     forked_from: ForkedFrom | None = None
     replaced_by: str = ""
+    queued_in: str = ""

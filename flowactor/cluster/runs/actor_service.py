@@ -23,7 +23,7 @@ from flowactor.cluster.runs.call_waiters import ADVANCED, CallWaiters
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import CodeSource, UserCode, query_rows
 from flowactor.errors import Refused, Unavailable
-from flowactor.identity import ACTOR_VERSION, NodeId, RunId, actor_of, slot_of
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId, RunId, actor_of, slot_of
 from flowactor.limits import RESEND_SECONDS
 from flowactor.machine import RunState
 from flowactor.machine.actor_rows import StatePage
@@ -115,6 +115,8 @@ class ActorService:
         self, request: Request, body: Query | QueryJson, definition: WorkflowDefinition
     ) -> Answer:
         arguments = await self._arguments(body, definition.query_named(body.name))
+        if definition.name in BUILT_IN_TYPES:
+            await self._parts.announced()  # it declares queues and schedules
         await self._parts.barrier(request)
         if await self._wait_for_signals(body.workflow_id):
             await self._parts.locate(body.workflow_id, "", request)  # it may have moved

@@ -106,6 +106,7 @@ class GroupRuntime:
             incarnation=incarnation,
             workflows=app.registered,
             keep=app.keep,
+            declarations=app.declarations,
             lease_seconds=lease_seconds,
             level=level,
             version=version,

@@ -19,6 +19,7 @@ from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.runs.actor_service import ActorService
 from flowactor.cluster.runs.call_service import CallRequest, CallService, ServiceParts
 from flowactor.cluster.runs.owner_leases import OwnerLeases
+from flowactor.cluster.runs.queued_starts import wait_until_queued
 from flowactor.cluster.runs.repair_service import RepairService
 from flowactor.cluster.runs.replay_history import HistoryPages, source_of
 from flowactor.cluster.runs.run_actors import RunActors
@@ -38,7 +39,7 @@ from flowactor.errors import (
     Unavailable,
     UnknownWorkflowType,
 )
-from flowactor.identity import ACTOR_VERSION, NodeId, SessionId
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId, SessionId
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.keyed_actors import NEVER_ENDS
 from flowactor.machine.messages.operations import Deliver
@@ -262,6 +263,8 @@ class GroupService:
                 self._check_here(body.name)
                 return _variable_view(body.name, variable)
             case SelectRuns():
+                if BUILT_IN_TYPES.keys() & body.criteria.types:
+                    await self._leases.announced()  # it declares queues and schedules
                 await self._barrier(request)
                 return await self._queries.select(body)
             case requests.DescribeMove() | Deliver():
@@ -386,7 +389,10 @@ class GroupService:
         )
         await self._leases.announced()
         validation.check_level(start, self.group.machine.level, self.group.name)
-        return await self._change(request, start)
+        reply = await self._change(request, start)
+        if start.place:
+            await wait_until_queued(self.group, reply)
+        return reply
 
     async def _signal(self, request: Request, body: SignalRun | requests.SignalJson) -> Answer:
         run = await self._locate(body.workflow_id, body.run_id, request)

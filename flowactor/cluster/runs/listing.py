@@ -20,6 +20,7 @@ from flowactor.cluster.protocol.selection import Criteria, ListPlace, SelectRuns
 from flowactor.cluster.runs.views import run_view
 from flowactor.codec import records
 from flowactor.errors import InvalidInput
+from flowactor.identity import BUILT_IN_TYPES
 from flowactor.limits import PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
 from flowactor.machine.archive import phase_of
 from flowactor.machine.filing import check_attributes, text_of
@@ -215,7 +216,7 @@ class _Listing:
             {
                 (name, status): count
                 for name, status, count in self._select(sql, {})
-                if (not criteria.types or name in criteria.types)
+                if (name in criteria.types if criteria.types else name not in BUILT_IN_TYPES)
                 and (not criteria.statuses or status in criteria.statuses)
                 and (not criteria.failing or RunStatus(status).is_open)
             }

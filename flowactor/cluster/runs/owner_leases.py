@@ -19,8 +19,9 @@ from flowactor.cluster.runs.noted_calls import NotedCalls
 from flowactor.codec.records import encode
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import NANOSECONDS, RESEND_SECONDS, TICK_SECONDS
+from flowactor.machine.declarations import Declaration, Declare
 from flowactor.machine.filing import DeclareRetention, Keep
-from flowactor.machine.level import FILINGS, SUSPECTS, RaiseLevel
+from flowactor.machine.level import FILINGS, KEYED_ACTORS, SUSPECTS, RaiseLevel
 from flowactor.machine.operations import AnnounceNode, ReassignRuns
 from flowactor.placement import Topology
 from flowactor.ports import Clock
@@ -30,6 +31,7 @@ __all__ = ["CommonLevel", "OwnerLeases", "common_level"]
 _LEVEL_KEY: Final = NodeId(0)
 """The key of the proposal that concerns no node."""
 _RETENTION_KEY: Final = NodeId(-1)
+_DECLARATIONS_KEY: Final = NodeId(-2)
 
 
 @frozen
@@ -65,6 +67,7 @@ class OwnerLeases:
         clock: limits how often a proposal is repeated.
         calls: knows the runs that may have killed earlier processes of this node.
         keep: the retention of the app.
+        declarations: its queues and schedules.
     """
 
     def __init__(
@@ -81,10 +84,12 @@ class OwnerLeases:
         clock: Clock,
         calls: NotedCalls | None = None,
         keep: Keep | None = None,
+        declarations: tuple[Declaration, ...] = (),
     ) -> None:
         self._group: Final = group
         self._node: Final = node
         self._keep: Final = keep
+        self._declarations: Final = declarations
         self._announcement: Final = AnnounceNode(node, incarnation, workflows, disk)
         self._lease_ticks: Final = lease_seconds / TICK_SECONDS
         self._level: Final = level
@@ -101,6 +106,8 @@ class OwnerLeases:
             return
         if self._must_declare:
             self._propose(_RETENTION_KEY, encode(DeclareRetention(self._node, self._keep)))
+        elif self._undeclared:
+            self._propose(_DECLARATIONS_KEY, encode(Declare(self._undeclared)))
         elif self._is_registered:
             if not self._awaits_level():
                 self._registered.set(None)
@@ -145,6 +152,8 @@ class OwnerLeases:
         """True if an operation is due, or will become due just by the passing of ticks."""
         if not self._is_registered or not self._registered.done or self._must_declare:
             return True
+        if self._undeclared:
+            return True
         return self._group.is_leader and (self._can_raise_level or bool(self._silent_peers()))
 
     @property
@@ -152,6 +161,14 @@ class OwnerLeases:
         """True if the group has to learn the retention. That precedes the announcement of code."""
         machine = self._group.machine
         return machine.level >= FILINGS and machine.archive.declared.get(self._node) != self._keep
+
+    @property
+    def _undeclared(self) -> tuple[Declaration, ...]:
+        """The queues and schedules that the group has to learn, once it knows this node's code."""
+        machine = self._group.machine
+        if not (self._declarations and machine.level >= KEYED_ACTORS and self._is_registered):
+            return ()
+        return machine.declarations.new_among(self._declarations)
 
     @property
     def _can_raise_level(self) -> bool:

@@ -13,6 +13,7 @@ from flowactor.cluster.user_code import UserCode
 from flowactor.errors import DeterminismViolation
 from flowactor.identity import NodeId
 from flowactor.machine.requests import ForkRun
+from flowactor.machine.start_policy import StartPolicy
 from flowactor.workflow import Activated, App, RunInfo, WorkflowDefinition, replay
 
 __all__ = ["RepairService"]
@@ -42,7 +43,7 @@ class RepairService:
             return await self._parts.relay(request, *code, NodeId(0))
         validation.check_startable(definition, fork.start.filing)
         await self._code.call(partial(_replay, definition, fork))
-        start = evolve(fork.start, origin=NodeId(0), policy=None)
+        start = evolve(fork.start, origin=NodeId(0), policy=StartPolicy(place=fork.start.place))
         return await self._parts.change(request, evolve(fork, start=start))
 
 

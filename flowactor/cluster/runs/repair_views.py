@@ -14,13 +14,18 @@ def with_hold(machine: Machine, view: RunView) -> RunView:
     hold = machine.hold_of(view.run_id)
     if hold is None:
         return view
-    return evolve(view, repair=RepairView(hold.paused, hold.note, hold.until_ns))
+    if hold.is_in_line and not view.reason:
+        view = evolve(view, reason=f"waits in queue {hold.queue}")
+    return evolve(
+        view, repair=RepairView(hold.paused, hold.note, hold.until_ns, queued_in=hold.queue)
+    )
 
 
 def with_lineage(machine: Machine, view: RunView) -> RunView:
     """Like ``with_hold``, and with the origin and the successor of the run."""
+    view = with_hold(machine, view)
     repair = evolve(
-        with_hold(machine, view).repair,
+        view.repair,
         forked_from=machine.lineage.origin_of(view.run_id),
         replaced_by=machine.lineage.successor_of(view.workflow_id, view.run_id),
     )

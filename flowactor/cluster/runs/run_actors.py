@@ -153,7 +153,9 @@ class RunActors:
                     self._advanced(notice)
                 case notices.StepsDue():
                     self._tell(notice.run_id, notice)
-                case notices.HoldChanged() | notices.RunForked():
+                case notices.HoldChanged():
+                    self._hold_changed(notice.run_id)
+                case notices.RunForked():
                     self._tell(notice.run_id, notices.StepsDue(notice.run_id, ()))
                 case notices.VariableChanged():
                     self._variables.changed(notice.name)
@@ -309,6 +311,8 @@ class RunActors:
         for run_id in sorted(run_ids):
             if self._has_work(run_id) and not self._calls.holds_back(run_id):
                 self._start_actor(run_id)
+            elif self._is_queued(run_id):
+                self._dropped.add(run_id)
             else:
                 self._sleeping[run_id] = None
 
@@ -326,9 +330,22 @@ class RunActors:
         self._dropped.discard(run_id)
         self._young.discard(run_id)
 
+    def _is_queued(self, run_id: RunId) -> bool:
+        """A run that waits in a queue needs no actor."""
+        hold = self._group.machine.hold_of(run_id)
+        return hold is not None and bool(hold.queue)
+
+    def _hold_changed(self, run_id: RunId) -> None:
+        if run_id in self._dropped and not self._calls.holds_back(run_id):
+            self._dropped.remove(run_id)
+            self._opened(run_id)  # a run is young from its admission on
+        self._tell(run_id, notices.StepsDue(run_id, ()))
+
     def _opened(self, run_id: RunId) -> None:
         run = self._group.machine.runs.get(run_id)
-        if run is not None and (run.version == ACTOR_VERSION or not self._young.admit(run)):
+        if self._is_queued(run_id):
+            self._dropped.add(run_id)
+        elif run is not None and (run.version == ACTOR_VERSION or not self._young.admit(run)):
             self._start_actor(run_id)
 
     def _advanced(self, notice: notices.Advanced) -> None:

@@ -14,6 +14,7 @@ from flowactor.machine.actor_rows import subject_of
 from flowactor.machine.filing import describe_attributes
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.start_policy import QueuePlace
 from flowactor.machine.state import PendingStep, RunState, RunSummary
 from flowactor.workflow import message_of
 
@@ -190,6 +191,14 @@ def _facts(record: history.HistoryRecord) -> Iterator[_Fact]:
             yield "parked", record.reason, b""
         case history.Resumed():
             yield "resumed", "", b""
+        case history.Held(place=QueuePlace(queue, key, priority)):
+            yield (
+                "queued",
+                queue + f", key {key}" * bool(key) + f", priority {priority}" * bool(priority),
+                b"",
+            )
+        case history.Released() if record.by_queue:
+            yield "admitted", record.by_queue, b""
         case history.Held():
             yield "delayed" if record.until_ns else "paused", record.note, b""
         case history.Released():

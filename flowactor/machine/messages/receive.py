@@ -9,18 +9,22 @@ from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, slot_of
+from flowactor.machine import holds
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
 from flowactor.machine.keyed_actors import NEVER_ENDS
 from flowactor.machine.message_kinds import (
     Address,
+    Admit,
     AwaitEnd,
+    Postpone,
     SendCancel,
     SendReply,
     SendSignal,
     SendTerminate,
     SendUpdate,
     StartChild,
+    TellQueue,
     id_of_message,
 )
 from flowactor.machine.messages.outbox import outcome_of
@@ -70,6 +74,16 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
             return CancelRun(send.target, send.run_id, reason).apply(state)
         case SendTerminate(reason):
             return TerminateRun(send.target, send.run_id, reason).apply(state)
+        case TellQueue():
+            return state.declarations.note(send.target, sender, message)
+        case Admit() | Postpone():
+            run = state.open_run(send.target, send.run_id)
+            if isinstance(run, Rejected):
+                return run
+            if isinstance(message, Admit):
+                return Done(holds.admit(state.live, run, message))
+            digest = input_digest(message.arguments, state.live.level)
+            return Done(holds.postpone(state.live, run, message, digest))
         case AwaitEnd():
             return _watch(state, sender, send)
         case _:
@@ -90,6 +104,7 @@ def _start(state: MachineState, parent: Address, send: Send, start: StartChild) 
             f" ({other.workflow_type} v{other.version}, {other.status.value})",
         )
     run_id, origin = RunId(send.run_id), _origin(state, parent)
+    if_closed = IfTaken.REPLACE if start.of_fork else IfTaken.BY_INPUT
     reply = StartRun(
         send.target,
         run_id,
@@ -100,7 +115,7 @@ def _start(state: MachineState, parent: Address, send: Send, start: StartChild) 
         start.timeout_ns,
         trace=start.trace,
         filing=start.filing,
-        policy=StartPolicy(if_closed=IfTaken.REPLACE) if start.of_fork else None,
+        policy=StartPolicy(IfTaken.BY_INPUT, if_closed, start.delay_ns, start.place),
     ).apply(state)
     if not isinstance(reply, Rejected):
         parent = evolve(parent, on_end=start.on_end) if start.on_end else parent

@@ -64,8 +64,8 @@ class Relations:
         return related.sent + 1
 
     def set_parent(self, run: RunKey, parent: Address) -> None:
-        """Note who has started this new run."""
-        self._put(run, Related(parent=records.encode(parent)))
+        """Note who has started this new run. It may have sent news to its queue already."""
+        self._put(run, self.of(run)._replace(parent=records.encode(parent)))
 
     def add_child(self, run: RunKey, child: RunId, workflow_id: str, policy: ParentClose) -> None:
         """Note a child whose start is on its way."""

@@ -85,7 +85,10 @@ class CancelRun(_Control):
         """Add the cancellation to the inbox, unless it was requested before."""
         if run.cancel_requested:
             return False
-        if (hold := state.live.hold_of(run.run_id)) and hold.until_ns:  # it has nothing to clean up
+        hold = state.live.hold_of(run.run_id)
+        if (
+            hold and (hold.until_ns or hold.queue) and not run.position
+        ):  # it has nothing to clean up
             state.live.close_run(run, RunStatus.CANCELLED, reason=self.reason)
             return True
         run.cancel_requested = True

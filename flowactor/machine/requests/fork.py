@@ -84,6 +84,7 @@ class ForkRun:
         for command in plan.commands:
             if isinstance(command, Send) and command.key in again:
                 perform_command(live, run, _again(run, command, again.pop(command.key)))
+        self.start.join_queue(state, run)
         return Started(run.workflow_id, run.run_id, run.version, created=True)
 
     def _conflict(self, current: RunState | RunSummary | None) -> Rejected | None:

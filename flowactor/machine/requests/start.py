@@ -17,9 +17,10 @@ from flowactor.machine.level import EXACT_VALUES, FILINGS, KEYED_ACTORS, REPAIR
 from flowactor.machine.live_state import INTEGER_MAX
 from flowactor.machine.notices import RunParked
 from flowactor.machine.ownership import Ownership
+from flowactor.machine.queue_news import QueuedRun
 from flowactor.machine.replies import Rejected, Reply, RunStatus, Started
 from flowactor.machine.requests.state import MachineState
-from flowactor.machine.start_policy import IfTaken, StartPolicy
+from flowactor.machine.start_policy import IfTaken, QueuePlace, StartPolicy
 from flowactor.machine.state import Parking, RunState, RunSummary
 from flowactor.security import Role
 
@@ -79,7 +80,19 @@ class StartRun:
         live.enqueue(run, RunStarted(self.arguments, live.level))
         if policy.delay_ns:
             holds.delay(live, run, min(live.clock_ns + policy.delay_ns, INTEGER_MAX))
+        self.join_queue(state, run)
         return Started(self.workflow_id, self.run_id, run.version, created=True)
+
+    @property
+    def place(self) -> QueuePlace | None:
+        """Its place in a queue, if it has one."""
+        return None if self.policy is None else self.policy.place
+
+    def join_queue(self, state: MachineState, run: RunState) -> None:
+        """Let the run that was opened wait for its queue, if it has one."""
+        if place := self.place:
+            actor = state.declarations.shard_for(place, run.run_id)
+            holds.wait_in_queue(state.live, run, QueuedRun(actor, place, self.timeout_ns))
 
     @property
     def _is_malformed(self) -> bool:
@@ -124,6 +137,8 @@ class StartRun:
             return Rejected(
                 "InvalidInput", f"{self.workflow_id!r} is the id of a keyed actor: choose another"
             )
+        if self.place and (refusal := state.declarations.refusal(self.place)):
+            return refusal
         if isinstance(replaced, RunState):
             reason = f"replaced by run {self.run_id}"
             state.live.close_run(replaced, RunStatus.TERMINATED, reason=reason)
@@ -133,7 +148,7 @@ class StartRun:
 
     def apply_if_new(self, state: MachineState) -> Rejected | None:
         """Open the run unless its workflow id has an open one of this type, with any input."""
-        reply = evolve(self, policy=_UNLESS_OPEN).apply(state)
+        reply = evolve(self, policy=evolve(_UNLESS_OPEN, place=self.place)).apply(state)
         return reply if isinstance(reply, Rejected) else None
 
     def _choose_version(self, ownership: Ownership) -> int | Rejected:
@@ -172,7 +187,7 @@ class StartRun:
             owner=owner,
             trace=self.trace,
         )
-        if self.timeout_ns:
+        if self.timeout_ns and not self.place:
             begins_ns = live.clock_ns + (self.policy or _DEFAULT).delay_ns
             run.deadline_ns = min(begins_ns + self.timeout_ns, INTEGER_MAX)
         if owner == NodeId(0):
@@ -180,7 +195,7 @@ class StartRun:
             run.parking = Parking.NO_NODE
             run.reason = ownership.no_node_reason(name, version)
         live.open_run(run)
-        live.archive.opened(run, self.filing, live.nodes.values())
+        live.archive.opened(run, _with_queue(self.filing, self.place), live.nodes.values())
         if run.status is RunStatus.PARKED:
             live.notices.append(RunParked(run.run_id, run.workflow_id, run.reason))
         return run
@@ -195,3 +210,12 @@ def _same_or_conflict(existing: RunState | RunSummary, operation: StartRun, dige
         f"workflow id {operation.workflow_id!r} belongs to a run of another {what}"
         f" ({existing.workflow_type} v{existing.version}, {existing.status.value})",
     )
+
+
+def _with_queue(filing: Filing | None, place: QueuePlace | None) -> Filing | None:
+    """A search finds the runs of a queue by the attribute ``queue``."""
+    if place is None:
+        return filing
+    filing = filing or Filing()
+    attributes = {"queue": f"s{place.queue}"} | dict(filing.attributes)
+    return evolve(filing, attributes=tuple(sorted(attributes.items())))

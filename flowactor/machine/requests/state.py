@@ -4,6 +4,7 @@ from attrs import frozen
 
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.cluster_variables import Variables
+from flowactor.machine.declarations import Declarations
 from flowactor.machine.deletion import Deletion
 from flowactor.machine.keyed_actors import KeyedActors
 from flowactor.machine.live_state import LiveState
@@ -23,6 +24,7 @@ class MachineState:
     variables: Variables
     actors: KeyedActors
     deletion: Deletion
+    declarations: Declarations
 
     def receiver(self, workflow_id: str, run_id: str, salt: str = "") -> RunState | Rejected:
         """Like ``open_run``, for a signal or an update: the first one creates a keyed actor."""

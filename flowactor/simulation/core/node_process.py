@@ -158,6 +158,7 @@ class NodeProcess:
             incarnation=self._incarnation,
             workflows=context.app.registered,
             keep=context.app.keep,
+            declarations=context.app.declarations,
             lease_seconds=OWNER_LEASE_SECONDS,
             level=lambda: CommonLevel(context.level()),
             version="",

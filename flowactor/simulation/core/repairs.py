@@ -11,13 +11,15 @@ from flowactor.machine.requests import ClientRequest, PauseRun, ResumeRun
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.simulation.core.node_process import NodeProcess
 from flowactor.simulation.scenario import Fork, Pause, Resume, Start
+from flowactor.workflow.starting.queues import place_of
 
 __all__ = ["policy_of", "request_of"]
 
 
 def policy_of(life: NodeProcess, act: Start) -> StartPolicy | None:
     """The policy of a start. Raises ``Refused`` if the group cannot take it yet."""
-    policy = start_policy(act.if_running, act.if_closed, act.delay)
+    place = place_of(act.queue, act.key, act.priority)
+    policy = start_policy(act.if_running, act.if_closed, act.delay, place)
     if policy is not None:
         _check_level(life)
     return policy

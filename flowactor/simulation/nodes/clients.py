@@ -291,6 +291,9 @@ class _Client:
                     if_running=act.if_running,
                     if_closed=act.if_closed,
                     delay=act.delay,
+                    queue=act.queue,
+                    key=act.key,
+                    priority=act.priority,
                 )
                 self._all.started[act.id] = started.run_id
                 return f"started {started.run_id}"

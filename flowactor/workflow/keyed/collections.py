@@ -86,8 +86,16 @@ class Map(MutableMapping[K, V], Generic[K, V]):
             self._used[packed] = _DELETED
 
     def __iter__(self) -> Iterator[K]:
-        stored = () if self._stored is None else self._stored.keys()
-        for packed, _ in groupby(merge(sorted(self._used), stored)):
+        return self._keys(b"")
+
+    def keys_from(self, first: object, /) -> Iterator[K]:
+        """The keys from ``first`` on. A shorter tuple comes before all that begin with it."""
+        return self._keys(pack_key(first))
+
+    def _keys(self, first: bytes) -> Iterator[K]:
+        stored = () if self._stored is None else self._stored.keys(first)
+        used = [key for key, value in self._used.items() if key >= first and value is not _DELETED]
+        for packed, _ in groupby(merge(sorted(used), stored)):
             if self._has(packed):
                 yield unpack_key(packed)
 
@@ -168,8 +176,8 @@ class Entries:
     def value(self, packed: bytes) -> Any:
         return read_value(self.rows, self.prefix + packed, self.hint, self._place(packed))
 
-    def keys(self) -> Iterator[bytes]:
-        return (key.removeprefix(self.prefix) for key in self.rows.keys(self.prefix))
+    def keys(self, first: bytes) -> Iterator[bytes]:
+        return (key.removeprefix(self.prefix) for key in self.rows.keys(self.prefix, first))
 
     def load(self, head: Mapping[str, int]) -> Map[Any, Any] | Log[Any]:
         """The stored collection. Reads no entry."""

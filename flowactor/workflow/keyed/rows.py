@@ -55,9 +55,9 @@ class StateRows:
         self._known_from(key)
         return self._values.get(key, b"")
 
-    def keys(self, prefix: bytes) -> Iterator[bytes]:
-        """The keys that begin with ``prefix``, in order."""
-        start, stop = prefix, prefix + PAST_ALL
+    def keys(self, prefix: bytes, first: bytes = b"") -> Iterator[bytes]:
+        """The keys that begin with ``prefix``, in order, from ``prefix + first`` on."""
+        start, stop = prefix + first, prefix + PAST_ALL
         while start < stop:
             end = min(self._known_from(start), stop)
             at = bisect_left(self._keys, start)

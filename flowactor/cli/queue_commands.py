@@ -1,0 +1,105 @@
+"""``queues``: depth and limits of queues."""
+
+from collections.abc import Callable, Iterable
+
+import click
+
+from flowactor.cli.options import client_command
+from flowactor.cli.output import Output
+from flowactor.client import Client
+from flowactor.errors import InvalidInput
+from flowactor.views import starting
+from flowactor.workflow import QueueView, ScheduleView
+
+__all__ = ["name_argument", "note_option", "place_options", "print_change", "queues", "state_of"]
+
+name_argument = click.argument("name")
+note_option = click.option("--note", default="", help="Why; lists show it.")
+
+
+def place_options(command: Callable[..., None]) -> Callable[..., None]:
+    """``--queue``, ``--key`` and ``--priority``."""
+    queue = click.option("--queue", metavar="NAME", help="The run begins when this queue lets it.")
+    key = click.option("--key", "queue_key", help="Its key in the queue. Keys take turns.")
+    priority = click.option("--priority", type=int, help="In the queue, higher begins first.")
+    return queue(key(priority(command)))
+
+
+def print_change(output: Output, name: str, changed: bool, done: str, otherwise: str) -> None:
+    if output.as_json:
+        output.document({"name": name, "changed": changed})
+    else:
+        output.text(f"{name}: {done if changed else otherwise}")
+
+
+def state_of(view: QueueView | ScheduleView) -> str:
+    return ("paused" if view.paused else "active") + (f": {view.note}" if view.note else "")
+
+
+@click.group()
+def queues() -> None:
+    """Show, change and pause queues.
+
+    An app declares its queues. 'flowactor list queue=NAME' lists the runs of one.
+    """
+
+
+@queues.command("list")
+@client_command
+async def list_queues(client: Client, output: Output) -> None:
+    """Show each queue with its depth, its oldest run and its limits."""
+    views = await client.queues.list()
+    if output.as_json:
+        output.document({"queues": list(map(starting.queue, views))})
+    elif views:
+        _print(output, views)
+    else:
+        output.text("no queues; declare one with fa.App(..., queues=[fa.Queue(...)])")
+
+
+@queues.command()
+@name_argument
+@click.option("--concurrency", metavar="N", help="Runs at once in the cluster.")
+@click.option("--per-key", metavar="N", help="Runs at once for each key.")
+@click.option("--rate", metavar="N/SPAN", help="How fast runs begin: 100/60s.")
+@client_command
+async def change(client: Client, output: Output, name: str, **texts: str | None) -> None:
+    """Change limits of a queue; 'none' is no limit.
+
+    They stay until an app of a higher release declares the queue.
+    """
+    if not (limits := starting.parse_limits(**texts)):
+        raise InvalidInput("nothing to change: give --concurrency, --per-key or --rate")
+    await client.queues.change(name, **limits)
+    view = await client.queues.describe(name)
+    if output.as_json:
+        output.document(starting.queue(view))
+    else:
+        _print(output, [view])
+
+
+@queues.command()
+@name_argument
+@note_option
+@client_command
+async def pause(client: Client, output: Output, name: str, note: str) -> None:
+    """Let no more runs of a queue begin. It still takes new ones."""
+    print_change(output, name, await client.queues.pause(name, note), "paused", "paused already")
+
+
+@queues.command()
+@name_argument
+@client_command
+async def resume(client: Client, output: Output, name: str) -> None:
+    """End the pause of a queue."""
+    print_change(output, name, await client.queues.resume(name), "resumed", "was not paused")
+
+
+def _print(output: Output, views: Iterable[QueueView]) -> None:
+    columns = ("name", "waiting", "running", "oldest", "concurrency", "per key", "rate", "state")
+    rows = []
+    for view in views:
+        limits = (view.queue.concurrency, view.queue.per_key, view.queue.rate)
+        cells = (str(value or "-") for value in (starting.time_text(view.oldest), *limits))
+        rows.append((view.name, view.waiting, view.running, *cells, state_of(view)))
+    output.table("Queues", columns, rows)

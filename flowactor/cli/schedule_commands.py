@@ -1,0 +1,201 @@
+"""``schedules``: runs that start by the calendar."""
+
+import json
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from typing import Any, get_args
+
+import click
+
+from flowactor.cli.options import client_command
+from flowactor.cli.output import Output
+from flowactor.cli.queue_commands import (
+    name_argument,
+    note_option,
+    place_options,
+    print_change,
+    state_of,
+)
+from flowactor.cli.run_commands import arguments
+from flowactor.client import Client
+from flowactor.client.search_terms import parse_span
+from flowactor.client.typed_calls import call
+from flowactor.views import starting
+from flowactor.workflow import Schedule, ScheduleView
+from flowactor.workflow.starting.schedules import Overlap
+
+__all__ = ["schedules"]
+
+
+def _span(_: click.Context, __: click.Parameter, text: str | None) -> timedelta | None:
+    if text is None:
+        return None
+    span = parse_span(f"{text}s" if text[-1:].isdigit() else text)
+    if span is None:
+        raise click.BadParameter(f"{text!r} is no span of time: write 30s, 5m, 2h or 1d")
+    return span
+
+
+def _time(_: click.Context, __: click.Parameter, text: str) -> datetime:
+    try:
+        time = datetime.fromisoformat(text)
+    except ValueError:
+        raise click.BadParameter(f"{text!r} is no time: write 2026-03-01T02:00Z") from None
+    return time if time.tzinfo else time.replace(tzinfo=UTC)
+
+
+@click.group()
+def schedules() -> None:
+    """Show, make and steer schedules.
+
+    'flowactor list schedule=NAME' lists the runs of one.
+    """
+
+
+@schedules.command("list")
+@client_command
+async def list_schedules(client: Client, output: Output) -> None:
+    """Show each schedule with its next time, and how many times it has missed."""
+    views = await client.schedules.list()
+    if output.as_json:
+        output.document({"schedules": list(map(starting.schedule, views))})
+    elif views:
+        _print(output, views)
+    else:
+        output.text("no schedules; make one with 'flowactor schedules put'")
+
+
+@schedules.command()
+@name_argument
+@client_command
+async def show(client: Client, output: Output, name: str) -> None:
+    """Show a schedule, and what became of its latest times."""
+    _show(output, await client.schedules.describe(name))
+
+
+@schedules.command()
+@name_argument
+@click.argument("workflow_type", metavar="TYPE")
+@arguments
+@click.option("--cron", multiple=True, help="Its times: '0 2 * * *'. May be repeated.")
+@click.option("--timezone", default="UTC", help="The time zone of --cron: Europe/Paris.")
+@click.option("--every", metavar="SPAN", callback=_span, help="Instead of --cron: 30s, 5m, 2h.")
+@click.option(
+    "--overlap",
+    type=click.Choice(get_args(Overlap)),
+    default="skip",
+    help="What happens while an earlier run is open.",
+)
+@click.option(
+    "--catch-up", metavar="SPAN", default="1h", callback=_span, help="How late a run may start."
+)
+@click.option(
+    "--jitter", metavar="SPAN", default="0s", callback=_span, help="Start up to so much later."
+)
+@click.option("--paused", is_flag=True, help="Begin with a pause.")
+@place_options
+@client_command
+async def put(
+    client: Client,
+    output: Output,
+    workflow_type: str,
+    arguments_json: str,
+    paused: bool,
+    queue: str | None,
+    queue_key: str | None,
+    priority: int | None,
+    **settings: Any,
+) -> None:
+    """Make or replace a schedule that starts the newest version of TYPE.
+
+    JSON is an array with its arguments, or a single argument. Try them with 'schedules trigger'.
+    """
+    given = json.loads(arguments_json)
+    values = given if isinstance(given, list) else [given]
+    start = call(workflow_type, *values, queue=queue, key=queue_key, priority=priority)
+    schedule = Schedule(start=start, **settings)
+    await client.schedules.put(schedule, paused=paused)
+    _show(output, await client.schedules.describe(schedule))
+
+
+@schedules.command()
+@name_argument
+@note_option
+@client_command
+async def pause(client: Client, output: Output, name: str, note: str) -> None:
+    """Let the times of a schedule pass without runs."""
+    print_change(output, name, await client.schedules.pause(name, note), "paused", "paused already")
+
+
+@schedules.command()
+@name_argument
+@note_option
+@client_command
+async def resume(client: Client, output: Output, name: str, note: str) -> None:
+    """Go on with the next time from now."""
+    changed = await client.schedules.resume(name, note)
+    print_change(output, name, changed, "resumed", "was not paused")
+
+
+@schedules.command()
+@name_argument
+@client_command
+async def trigger(client: Client, output: Output, name: str) -> None:
+    """Start a run of a schedule now."""
+    run = await client.schedules.trigger(name)
+    if output.as_json:
+        output.document({"name": name, "id": run.id, "run_id": run.run_id})
+    else:
+        output.text(f"{run.id} started (run {run.run_id})")
+
+
+@schedules.command()
+@name_argument
+@click.argument("start", callback=_time)
+@click.argument("end", callback=_time)
+@client_command
+async def backfill(
+    client: Client, output: Output, name: str, start: datetime, end: datetime
+) -> None:
+    """Start the runs of past times, from START to END inclusive.
+
+    Times are ISO 8601, in UTC unless they say otherwise. A time that has its run is skipped.
+    """
+    times = await client.schedules.backfill(name, start, end)
+    if output.as_json:
+        output.document({"name": name, "times": times})
+    else:
+        output.text(f"{name}: times to make up for: {times}")
+
+
+@schedules.command()
+@name_argument
+@client_command
+async def delete(client: Client, output: Output, name: str) -> None:
+    """Delete a schedule. Its open runs go on."""
+    print_change(output, name, await client.schedules.delete(name), "deleted", "no such schedule")
+
+
+def _show(output: Output, view: ScheduleView) -> None:
+    if output.as_json:
+        output.document(starting.schedule(view))
+        return
+    _print(output, [view])
+    if rows := [(starting.time_text(each.time), each.what, each.detail) for each in view.recent]:
+        output.table("Latest times", ("time", "outcome", "run or reason"), rows)
+
+
+def _print(output: Output, views: Iterable[ScheduleView]) -> None:
+    counts = ("running", "buffered", "started", "skipped", "missed", "refused")
+    rows = [
+        (
+            view.name,
+            view.schedule.call.name,
+            view.schedule.when,
+            starting.time_text(view.next) or "-",
+            *(getattr(view, name) for name in counts),
+            state_of(view),
+        )
+        for view in views
+    ]
+    output.table("Schedules", ("name", "type", "when", "next", *counts, "state"), rows)

@@ -1,0 +1,82 @@
+"""``client.queues``: queues at run time."""
+
+from types import EllipsisType
+from typing import Any
+
+from attrs import evolve
+
+from flowactor.client.built_in_actors import BuiltInActors
+from flowactor.client.request_sender import RequestSender
+from flowactor.errors import NotFound
+from flowactor.identity import QUEUE_TYPE, shard_id
+from flowactor.workflow import Queue, QueueView, Rate
+from flowactor.workflow.starting.queues import queue_name
+
+__all__ = ["Queues"]
+
+
+class Queues:
+    """The queues that apps have declared. A method that takes one raises ``NotFound`` for others.
+
+    The shards of a queue change one after another: repeat a call that has failed.
+    """
+
+    def __init__(self, sender: RequestSender) -> None:
+        self._actors = BuiltInActors(sender, QUEUE_TYPE)
+
+    async def list(self) -> tuple[QueueView, ...]:
+        """All queues, by name."""
+        views = [await self._view(key) for key in await self._actors.names() if "/" not in key]
+        return tuple(filter(None, views))
+
+    async def describe(self, queue: Queue | str) -> QueueView:
+        """Its limits, its depth, and the age of its oldest run."""
+        view = await self._view(name := queue_name(queue))
+        if view is None:
+            known = ", ".join([each.name for each in await self.list()]) or "none"
+            raise NotFound(f"no node has declared a queue {name!r}; declared are: {known}")
+        return view
+
+    async def change(
+        self,
+        queue: Queue | str,
+        *,
+        concurrency: int | EllipsisType | None = ...,
+        per_key: int | EllipsisType | None = ...,
+        rate: Rate | EllipsisType | None = ...,
+    ) -> None:
+        """Change the limits that are given; None is no limit. They stay until an app of a higher
+        ``release`` declares the queue. Runs that have begun go on.
+        """
+        given: dict[str, Any] = {"concurrency": concurrency, "per_key": per_key, "rate": rate}
+        limits = {name: value for name, value in given.items() if value is not ...}
+        view = await self.describe(queue)
+        await self._tell(view, "change", (evolve(view.queue, **limits), [*limits]))
+
+    async def pause(self, queue: Queue | str, note: str = "") -> bool:
+        """Admit no more runs. It still takes new ones. Returns False if it was paused."""
+        return await self._tell(await self.describe(queue), "pause", (note or "",))
+
+    async def resume(self, queue: Queue | str) -> bool:
+        """End the pause. Returns False if it had none."""
+        return await self._tell(await self.describe(queue), "pause", (None,))
+
+    async def _tell(self, view: QueueView, name: str, args: tuple[Any, ...]) -> bool:
+        shards = [shard_id(view.name, shard) for shard in range(view.actors)]
+        changed = [await self._actors.update(shard, name, *args) for shard in shards]
+        return any(changed)
+
+    async def _view(self, name: str) -> QueueView | None:
+        view: QueueView | None = await self._actors.view(name)
+        if view is None:
+            return None
+        for shard in range(1, view.actors):
+            if part := await self._actors.view(shard_id(name, shard)):
+                view = evolve(
+                    view,
+                    waiting=view.waiting + part.waiting,
+                    running=view.running + part.running,
+                    oldest=min(filter(None, (view.oldest, part.oldest)), default=None),
+                    paused=view.paused or part.paused,
+                )
+        return view

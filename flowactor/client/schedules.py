@@ -1,0 +1,94 @@
+"""``client.schedules``: schedules at run time."""
+
+from datetime import UTC, datetime
+from typing import Any
+
+from flowactor.client.built_in_actors import BuiltInActors
+from flowactor.client.criteria import moment_ns
+from flowactor.client.handle import WorkflowHandle
+from flowactor.client.queues import Queues
+from flowactor.client.request_sender import RequestSender, expect
+from flowactor.cluster.protocol.requests import SelectedRuns
+from flowactor.cluster.protocol.selection import Criteria, SelectRuns
+from flowactor.errors import InvalidInput, NotFound, UnknownWorkflowType
+from flowactor.identity import SCHEDULE_TYPE
+from flowactor.workflow import Schedule, ScheduleView
+from flowactor.workflow.starting.schedules import schedule_name
+
+__all__ = ["Schedules"]
+
+
+class Schedules:
+    """The schedules of the cluster. But for ``put`` and ``delete``, a method raises ``NotFound`` if
+    there is none of that name.
+    """
+
+    def __init__(self, sender: RequestSender) -> None:
+        self._sender = sender
+        self._actors = BuiltInActors(sender, SCHEDULE_TYPE)
+
+    async def put(self, schedule: Schedule, *, paused: bool = False) -> None:
+        """Make a schedule, or replace the one of its name. That keeps its pause, its counts and its
+        open runs. The change stays until an app of a higher ``release`` declares the schedule.
+
+        Raises:
+            UnknownWorkflowType, NotFound: no node has the workflow, or its queue.
+        """
+        given: object = schedule
+        if not isinstance(given, Schedule):
+            raise InvalidInput(f"put takes a fa.Schedule, not {given!r:.80}")
+        call = schedule.call
+        body = SelectRuns(Criteria((call.name, SCHEDULE_TYPE)), 0, 0, versions=True)
+        known = expect(await self._sender.read(body), SelectedRuns).versions
+        if not any(each.version and call.version in (0, each.version) for each in known):
+            version = f" v{call.version}" if call.version else ""
+            raise UnknownWorkflowType(f"no node has registered a workflow {call.name!r}{version}")
+        if call.place is not None:
+            await Queues(self._sender).describe(call.place.queue)
+        await self._actors.update(schedule.name, "put", schedule, paused)
+
+    async def list(self) -> tuple[ScheduleView, ...]:
+        """All schedules, by name."""
+        views = [await self._actors.view(name) for name in await self._actors.names()]
+        return tuple(filter(None, views))
+
+    async def describe(self, schedule: Schedule | str) -> ScheduleView:
+        """Its next time, and what became of earlier ones."""
+        view: ScheduleView | None = await self._actors.view(name := schedule_name(schedule))
+        if view is None:
+            raise NotFound(f"there is no schedule {name!r}")
+        return view
+
+    async def pause(self, schedule: Schedule | str, note: str = "") -> bool:
+        """Let its times pass without runs. Returns False if it was paused."""
+        return bool(await self._update(schedule, "pause", True, note))
+
+    async def resume(self, schedule: Schedule | str, note: str = "") -> bool:
+        """Go on with the next time from now. Returns False if it was not paused."""
+        return bool(await self._update(schedule, "pause", False, note))
+
+    async def trigger(self, schedule: Schedule | str) -> WorkflowHandle[Any]:
+        """Start a run now, even if the schedule is paused or has an open run."""
+        workflow_id, run_id = await self._update(schedule, "trigger")
+        return WorkflowHandle(self._sender, workflow_id, run_id, Any)
+
+    async def backfill(self, schedule: Schedule | str, start: datetime, end: datetime) -> int:
+        """Start the runs of the past times from ``start`` to ``end``, both included: one after
+        another, or with ``allow_all`` side by side. A time that has its run is skipped. Returns the
+        number of times, without waiting for the runs.
+        """
+        if moment_ns("start", start) > moment_ns("end", end):
+            raise InvalidInput(f"the start of a backfill, {start}, is after its end, {end}")
+        span = (start.astimezone(UTC), end.astimezone(UTC))
+        return int(await self._update(schedule, "backfill", *span))
+
+    async def delete(self, schedule: Schedule | str) -> bool:
+        """Start no more runs. Open ones go on. Returns False if there is no such schedule."""
+        try:
+            return bool(await self._update(schedule, "remove"))
+        except NotFound:
+            return False
+
+    async def _update(self, schedule: Schedule | str, name: str, *args: object) -> Any:
+        view = await self.describe(schedule)  # an update would make an actor for a wrong name
+        return await self._actors.update(view.name, name, *args)

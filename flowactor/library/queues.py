@@ -1,0 +1,226 @@
+"""The actor of a queue, or of one of its shards: it decides which waiting run begins next.
+
+No handler waits, and the work for one run does not depend on the depth of the queue.
+"""
+
+import datetime as dt
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final
+
+from attrs import evolve
+
+from flowactor.errors import NotFound
+from flowactor.identity import QUEUE_TYPE
+from flowactor.workflow import (
+    Log,
+    Map,
+    Queue,
+    QueueView,
+    actor,
+    admit,
+    built_in,
+    query,
+    remind,
+    signal,
+    time_ns,
+    update,
+)
+
+__all__ = ["QueueActor"]
+
+AT_ONCE_MAX: Final = 200
+"""Runs or keys that one message takes on. A reminder goes on with the rest."""
+
+News = tuple[str, str, str, int, str, int]
+"""What has happened, workflow id, run id; and if it has joined: ticket, key, priority."""
+Place = tuple[str, int, int]
+"""Key, negated priority, and the number of arrival."""
+Turn = tuple[int, int]
+"""The negated priority of a key's first run, and a number that rises with each turn."""
+
+
+@actor(name=QUEUE_TYPE)
+@dataclass
+class QueueActor:
+    """Its key is the name of the queue; for further shards ``NAME/1`` and so on.
+
+    Attributes:
+        pause_note: None unless it is paused.
+        places, lines, arrivals: the waiting runs: by run id, by key, and by age.
+        turns: the keys whose first run may begin, in their order.
+        keys: for each key with runs, how many are admitted, and its entry in ``turns``.
+        running: for each admitted run its key, and whether it has yet to report its beginning.
+        starting: how many have yet to report. They count against the rate.
+        begun: when the latest runs began, if there is a rate.
+    """
+
+    shard: str
+    queue: Queue | None = None
+    release: int = -1
+    actors: int = 1
+    pause_note: str | None = None
+    number: int = 0
+    starting: int = 0
+    places: Map[str, Place] = field(default_factory=Map)
+    lines: Map[Place, tuple[str, str, int]] = field(default_factory=Map)
+    arrivals: Map[int, int] = field(default_factory=Map)
+    turns: Map[Turn, str] = field(default_factory=Map)
+    keys: Map[str, tuple[int, Turn | None]] = field(default_factory=Map)
+    running: Map[str, tuple[str, bool]] = field(default_factory=Map)
+    begun: Log[int] = field(default_factory=Log)
+
+    # -- settings ---------------------------------------------------------------------------------
+
+    @signal
+    async def declare(self, queue: Queue, release: int) -> None:
+        if release > self.release:
+            self.release, self.actors = release, max(self.actors, queue.shards)
+            await self._configure(queue)
+
+    @update
+    async def change(self, queue: Queue, names: list[str]) -> None:
+        """Take the limits with these names from ``queue``."""
+        if self.queue is None:
+            raise NotFound(f"queue {self.shard} is not declared yet")
+        await self._configure(evolve(self.queue, **{name: getattr(queue, name) for name in names}))
+
+    @update
+    async def pause(self, note: str | None) -> bool:
+        """Pause, or with None resume. Returns False if it was so before."""
+        before, self.pause_note = self.pause_note, note
+        await self.admit()
+        return (before is None) != (note is None)
+
+    @query
+    def view(self) -> QueueView | None:
+        if self.queue is None:
+            return None
+        since_ns = next(iter(self.arrivals.values()), None)
+        return QueueView(
+            self.queue.name,
+            self.queue,
+            len(self.places),
+            len(self.running),
+            None if since_ns is None else dt.datetime.fromtimestamp(since_ns / 1e9, dt.UTC),
+            self.pause_note is not None,
+            self.pause_note or "",
+            self.release,
+            self.actors,
+        )
+
+    async def _configure(self, queue: Queue) -> None:
+        before, self.queue = self.queue, queue
+        await (self.review("") if before and before.per_key != queue.per_key else self.admit())
+
+    @signal
+    async def review(self, first: str) -> None:
+        """Give a turn to the keys that a new ``per_key`` has freed."""
+        keys = list(islice(self.keys.keys_from(first), AT_ONCE_MAX + 1))
+        if len(keys) > AT_ONCE_MAX:
+            remind(self.review, keys.pop(), after=0)
+        for key in keys:
+            self._line_up(key)
+        await self.admit()
+
+    # -- runs -------------------------------------------------------------------------------------
+
+    @signal
+    async def hear(self, news: list[News]) -> None:
+        """Runs have joined, begun or left."""
+        for what, workflow_id, run_id, ticket, key, priority in news:
+            if what == "joined":
+                self.number += 1
+                self.places[run_id] = place = (key, -priority, self.number)
+                self.lines[place] = (workflow_id, run_id, ticket)
+                self.arrivals[self.number] = time_ns()
+                self._line_up(key)
+            elif run_id in self.running:
+                self._began(run_id)
+                if what == "left":
+                    self._line_up(self.running.pop(run_id)[0], -1)
+            elif waiting := self.places.get(run_id):
+                self._remove(waiting)
+                self._line_up(waiting[0])
+        await self.admit()
+
+    @signal
+    async def admit(self) -> None:
+        """Let as many runs begin as the limits allow."""
+        queue = self.queue
+        if queue is None or self.pause_note is not None:
+            return
+        for _ in range(AT_ONCE_MAX):
+            if not self.turns or not self._has_room(queue):
+                return
+            _, key = self.turns.popitem()
+            admitted, _ = self.keys[key]
+            self.keys[key] = (admitted, None)
+            if place := self._next_of(key, admitted):
+                workflow_id, run_id, ticket = self._remove(place)
+                reports = queue.rate is not None
+                self.running[run_id] = (key, reports)
+                self.starting += reports
+                self._line_up(key, +1)
+                await admit(workflow_id, run_id, ticket, reports=reports)
+        remind(self.admit, after=0)
+
+    def _has_room(self, queue: Queue) -> bool:
+        """If only time is lacking, this sets the reminder."""
+        if queue.concurrency and len(self.running) >= self._share(queue, queue.concurrency):
+            return False
+        if queue.rate is None:
+            return True
+        free = self._share(queue, queue.rate.count) - self.starting
+        if free <= 0 or len(self.begun) < free:
+            return free > 0
+        seconds = queue.rate.per - (time_ns() - self.begun[-free]) / 1e9
+        if seconds >= 0:
+            remind(self.admit, after=seconds + 1e-6)
+        return seconds < 0
+
+    def _share(self, queue: Queue, limit: int) -> int:
+        """This shard's part of a limit."""
+        each, rest = divmod(limit, queue.shards)
+        return each + (int(self.shard.partition("/")[2] or 0) < rest)
+
+    def _began(self, run_id: str) -> None:
+        key, reports = self.running[run_id]
+        if reports:
+            self.running[run_id] = (key, False)
+            self.starting -= 1
+            self.begun.append(time_ns())
+            kept = self.queue.rate.count if self.queue and self.queue.rate else 0
+            self.begun.drop(min(2, len(self.begun) - kept))
+
+    def _remove(self, place: Place) -> tuple[str, str, int]:
+        run = self.lines.pop(place)
+        del self.places[run[1]], self.arrivals[place[2]]
+        return run
+
+    def _next_of(self, key: str, admitted: int) -> Place | None:
+        """The first waiting run of a key, unless the key is at its limit."""
+        if key and self.queue and self.queue.per_key and admitted >= self.queue.per_key:
+            return None
+        place = next(self.lines.keys_from((key,)), None)
+        return place if place and place[0] == key else None
+
+    def _line_up(self, key: str, change: int = 0) -> None:
+        """Count the admitted runs of a key, and give it the turn that it is due."""
+        admitted, turn = self.keys.get(key, (0, None))
+        admitted += change
+        place = self._next_of(key, admitted)
+        if turn and (place is None or place[1] != turn[0]):
+            del self.turns[turn]
+            turn = None
+        if place and turn is None:
+            self.number += 1
+            turn = (place[1], self.number)
+            self.turns[turn] = key
+        if admitted or turn:
+            self.keys[key] = (admitted, turn)
+        else:
+            self.keys.pop(key, None)
+
+
+built_in(QueueActor)

@@ -1,0 +1,251 @@
+"""The actor of a schedule. A reminder brings each time, and ``on_end`` the end of each run."""
+
+import datetime as dt
+from contextlib import suppress
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from itertools import islice, takewhile
+from typing import Any, Final
+
+from flowactor.errors import AlreadyExists, FlowactorError, InvalidInput, NotFound
+from flowactor.identity import SCHEDULE_TYPE
+from flowactor.workflow import (
+    Log,
+    Map,
+    RunHandle,
+    Schedule,
+    ScheduleEvent,
+    ScheduleView,
+    actor,
+    built_in,
+    get_handle,
+    logger,
+    now,
+    query,
+    remind,
+    signal,
+    start_child,
+    update,
+    workflow_info,
+)
+
+__all__ = ["ScheduleActor", "scheduled_time"]
+
+RECENT_MAX: Final = 20
+BUFFERED_MAX: Final = 10_000
+MISSED_AT_ONCE_MAX: Final = 500
+ON_TIME_SECONDS: Final = 1
+"""No reminder is exact, so even ``catch_up=0`` allows this much."""
+
+
+def scheduled_time() -> dt.datetime | None:
+    """In workflow code: the time for which a schedule has started this run, in UTC. It is read
+    from the workflow id, and None if that has no time.
+    """
+    _, at, time = workflow_info().workflow_id.partition("@")
+    with suppress(ValueError):
+        return dt.datetime.fromisoformat(time.partition("~")[0]) if at else None
+    return None
+
+
+@actor(name=SCHEDULE_TYPE)
+@dataclass
+class ScheduleActor:
+    """Its key is the name of the schedule.
+
+    Attributes:
+        schedule: None once it is deleted. ``release`` stays, so a restart does not bring it back.
+        next: the first time that has not been dealt with.
+        running: the workflow ids of its open runs, by run id.
+        buffer, backlog: times that wait: those that have come, and those of backfills.
+    """
+
+    name: str
+    schedule: Schedule | None = None
+    release: int = -1
+    paused: bool = False
+    note: str = ""
+    next: dt.datetime | None = None
+    triggers: int = 0
+    counts: dict[str, int] = field(default_factory=dict)
+    running: Map[str, str] = field(default_factory=Map)
+    buffer: Log[dt.datetime] = field(default_factory=Log)
+    backlog: Log[dt.datetime] = field(default_factory=Log)
+    recent: Log[ScheduleEvent] = field(default_factory=Log)
+
+    # -- what users ask for -----------------------------------------------------------------------
+
+    @signal
+    def declare(self, schedule: Schedule, release: int) -> None:
+        if release > self.release:
+            self.release = release
+            self.put(schedule, paused=False)
+
+    @update
+    def put(self, schedule: Schedule, paused: bool) -> None:
+        if self.schedule is None or self.schedule.when != schedule.when:
+            self.next = None
+        self.schedule, self.release = schedule, max(self.release, 0)
+        self.paused |= paused
+        self._plan()
+
+    @update
+    def pause(self, paused: bool, note: str) -> bool:
+        before, self.paused, self.note = self.paused, paused, note
+        self._plan()
+        return before != paused
+
+    @update
+    async def trigger(self) -> tuple[str, str]:
+        self.triggers += 1
+        run = await self._start(now().replace(microsecond=0), f"~{self.triggers}")
+        return run.id, run.run_id
+
+    @update
+    def backfill(self, start: dt.datetime, end: dt.datetime) -> int:
+        room, end = BUFFERED_MAX - len(self.backlog), min(end, now())
+        after = self._schedule.times_after(start - dt.timedelta.resolution)
+        times = list(islice(takewhile(lambda time: time <= end, after), room + 1))
+        if len(times) > room:
+            raise InvalidInput(f"more than {BUFFERED_MAX} times would wait: backfill in parts")
+        for time in times:
+            self.backlog.append(time)
+        self._plan()
+        return len(times)
+
+    @update
+    def remove(self) -> bool:
+        before, self.schedule, self.next = self.schedule, None, None
+        self.paused, self.note, self.counts = False, "", {}
+        self.buffer, self.backlog, self.recent = Log(), Log(), Log()
+        remind(self.go_on, after=None)
+        return before is not None
+
+    @query
+    def view(self) -> ScheduleView | None:
+        if self.schedule is None:
+            return None
+        return ScheduleView(
+            self.name,
+            self.schedule,
+            self.next,
+            self.paused,
+            self.note,
+            len(self.running),
+            len(self.buffer) + len(self.backlog),
+            tuple(self.recent),
+            **self.counts,
+        )
+
+    # -- time -------------------------------------------------------------------------------------
+
+    @signal
+    def ended(self, run: RunHandle[Any]) -> None:
+        self.running.pop(run.run_id, None)
+        if self.schedule is not None:
+            self._plan()
+
+    @signal
+    async def go_on(self) -> None:
+        """Deal with one time, so that a pause or the end of a run never waits long."""
+        if (ready := self._ready()) is not None:
+            await self._try_to_start(ready[0])
+            ready.drop(1)
+        elif time := self._take_due():
+            await self._keep(time)
+        self._plan()
+
+    @property
+    def _schedule(self) -> Schedule:
+        if self.schedule is None:
+            raise NotFound(f"there is no schedule {self.name!r}")
+        return self.schedule
+
+    def _after(self, time: dt.datetime) -> dt.datetime | None:
+        return next(self._schedule.times_after(time), None)
+
+    def _plan(self) -> None:
+        self.next = None if self.paused else self.next or self._after(now())
+        wait = None if self.next is None else self._due(self.next) - now()
+        remind(self.go_on, after=wait if self._ready() is None else 0)
+
+    def _ready(self) -> Log[dt.datetime] | None:
+        """The waiting times whose first one may start now."""
+        if self._schedule.overlap != "allow_all" and self.running:
+            return None
+        return self.buffer if self.buffer and not self.paused else self.backlog or None
+
+    def _due(self, time: dt.datetime) -> dt.datetime:
+        """The time with its jitter, which is the same whenever it is computed."""
+        most = dt.timedelta(seconds=self._schedule.jitter)
+        if most and (following := self._after(time)):
+            most = min(most, following - time)
+        digest = blake2b(self._id(time).encode(), digest_size=4).digest()
+        return time + most * (int.from_bytes(digest) / 2**32)
+
+    def _take_due(self) -> dt.datetime | None:
+        """The first time that has come and is not missed."""
+        for _ in range(MISSED_AT_ONCE_MAX):
+            time = self.next
+            if time is None or (late := (now() - self._due(time)).total_seconds()) < 0:
+                break
+            self.next = self._after(time)
+            if late <= max(self._schedule.catch_up, ON_TIME_SECONDS):
+                return time
+            self._note(ScheduleEvent(time, "missed", f"{late:.0f} s late"))
+        return None
+
+    # -- runs -------------------------------------------------------------------------------------
+
+    async def _keep(self, time: dt.datetime) -> None:
+        """Apply the overlap policy."""
+        overlap = self._schedule.overlap
+        if overlap in ("cancel_other", "terminate_other"):
+            for run_id, workflow_id in list(self.running.items()):
+                run = get_handle(workflow_id, run_id=run_id)
+                end = run.cancel if overlap == "cancel_other" else run.terminate
+                with suppress(FlowactorError):  # it has ended, and the news is on its way
+                    await end(f"{self._id(time)} is due")
+            for earlier in self.buffer:
+                self._note(ScheduleEvent(earlier, "skipped", "a later time has come"))
+            self.buffer = Log()
+        room = {"skip": 0, "buffer_all": BUFFERED_MAX}.get(overlap, 1)
+        if not self.running or overlap in ("allow_all", "terminate_other"):
+            await self._try_to_start(time)
+        elif len(self.buffer) < room:
+            self.buffer.append(time)
+        else:
+            other = next(iter(self.running.values()))
+            self._note(ScheduleEvent(time, "skipped", f"{other} is still open"))
+
+    async def _try_to_start(self, time: dt.datetime) -> None:
+        try:
+            await self._start(time)
+        except AlreadyExists:
+            self._note(ScheduleEvent(time, "skipped", "this time has its run already"))
+        except FlowactorError as error:
+            logger.error("schedule %s could not start its run: %s", self.name, error)
+            self._note(ScheduleEvent(time, "refused", str(error)))
+
+    async def _start(self, time: dt.datetime, suffix: str = "") -> RunHandle[Any]:
+        run = await start_child(
+            self._schedule.call,
+            id=self._id(time) + suffix,
+            attributes={"schedule": self.name},
+            on_parent_close="abandon",
+            on_end=self.ended,
+        )
+        self.running[run.run_id] = run.id
+        self._note(ScheduleEvent(time, "started", run.id))
+        return run
+
+    def _id(self, time: dt.datetime) -> str:
+        return f"{self.name}@{time.isoformat().replace('+00:00', 'Z')}"
+
+    def _note(self, event: ScheduleEvent) -> None:
+        self.counts[event.what] = self.counts.get(event.what, 0) + 1
+        self.recent.append(event)
+        self.recent.drop(len(self.recent) - RECENT_MAX)
+
+
+built_in(ScheduleActor)

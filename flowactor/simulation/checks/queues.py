@@ -1,0 +1,33 @@
+"""I95: when the cluster is idle, each queue counts exactly the runs that wait in it and that hold
+a slot of it.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+
+from flowactor.machine import Machine
+from flowactor.machine.library_counts import queue_sizes
+from flowactor.simulation.failure import CheckFailed
+
+__all__ = ["check_queues"]
+
+
+def check_queues(machines: Iterable[Machine]) -> None:
+    """``machines`` has one of each group."""
+    actual, counted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
+    for machine in machines:
+        for run_id in machine.runs:
+            queued, hold = (
+                machine.records.resident["queued_runs"].get(run_id, ""),
+                machine.hold_of(run_id),
+            )
+            if queued and hold and hold.queue:
+                actual[queued.place.queue, "waiting"] += hold.is_in_line
+            elif queued:
+                actual[queued.place.queue, "running"] += 1
+        for name, shard in machine.declarations.served_queues():
+            for state, size in queue_sizes(machine.actors.rows, shard):
+                counted[name, state] += size
+    for name, state in sorted((actual - counted) + (counted - actual)):
+        said = f"queue {name} counts {counted[name, state]} runs as {state}"
+        raise CheckFailed("I95", f"{said}, but there are {actual[name, state]}")

@@ -1,0 +1,59 @@
+"""Queues and schedules as JSON, and their limits as people type them."""
+
+from datetime import datetime
+from typing import Any
+
+from attrs import asdict
+
+from flowactor.client.search_terms import parse_span
+from flowactor.errors import InvalidInput
+from flowactor.views.json_shapes import payload
+from flowactor.workflow import QueueView, Rate, ScheduleView
+
+__all__ = ["parse_limits", "queue", "schedule", "time_text"]
+
+
+def time_text(time: datetime | None) -> str | None:
+    """ISO 8601, to the second."""
+    return None if time is None else time.isoformat(timespec="seconds").replace("+00:00", "Z")
+
+
+def queue(view: QueueView) -> dict[str, Any]:
+    return asdict(view.queue) | {
+        "waiting": view.waiting,
+        "running": view.running,
+        "oldest": time_text(view.oldest),
+        "paused": view.paused,
+        "note": view.note,
+        "release": view.release,
+    }
+
+
+def schedule(view: ScheduleView) -> dict[str, Any]:
+    shown, call = asdict(view.schedule) | asdict(view), view.schedule.call
+    del shown["schedule"], shown["start"]
+    return shown | {
+        "type": call.name,
+        "version": call.version,
+        "arguments": payload(call.arguments),
+        "queue": None if call.place is None else call.place.queue,
+        "next": time_text(view.next),
+        "recent": [asdict(event) | {"time": time_text(event.time)} for event in view.recent],
+    }
+
+
+def parse_limits(**texts: str | None) -> dict[str, Any]:
+    """The arguments of ``Queues.change``. An empty text or ``none`` is no limit."""
+    return {name: _limit(name, text.strip()) for name, text in texts.items() if text is not None}
+
+
+def _limit(name: str, text: str) -> int | Rate | None:
+    if text.lower() in ("", "none"):
+        return None
+    count, _, per = text.partition("/")
+    if count.isdecimal() and name != "rate" and not per:
+        return int(count)
+    if count.isdecimal() and name == "rate" and (span := parse_span(per) or parse_span(f"1{per}")):
+        return Rate(int(count), per=span)
+    example = "100/60s" if name == "rate" else "20"
+    raise InvalidInput(f"{name} is {text!r:.80}: write it as {example}, or none for no limit")

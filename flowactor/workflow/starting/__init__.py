@@ -1,0 +1,1 @@
+"""How runs are started: options, queues and schedules, as users describe them."""

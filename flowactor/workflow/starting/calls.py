@@ -1,0 +1,118 @@
+"""``Call``: a start that is described, not made. And the options that every start takes."""
+
+from collections.abc import Collection, Mapping
+from typing import Any, TypedDict
+
+from attrs import evolve, frozen
+
+from flowactor.codec import records
+from flowactor.errors import InvalidInput
+from flowactor.identity import BUILT_IN_TYPES
+from flowactor.limits import REQUEST_NUMBER_MAX
+from flowactor.machine.filing import Attribute, Filing, check_filing
+from flowactor.machine.message_kinds import StartChild
+from flowactor.machine.start_policy import QueuePlace
+from flowactor.workflow.filing import Retention, filing_of
+from flowactor.workflow.names import checked_name
+from flowactor.workflow.scopes import Span, timeout_ns
+from flowactor.workflow.starting.checks import checked_count
+from flowactor.workflow.starting.queues import Queue, place_of
+
+__all__ = ["Call", "RunOptions", "RunSettings", "check_options"]
+
+
+class RunSettings(TypedDict, total=False):
+    """How a run is carried out. Everything that starts one takes these.
+
+    Attributes:
+        attributes: what ``Client.select`` finds it by.
+        retention: replaces that of the app.
+        queue: it exists at once, and begins when the queue admits it.
+        key: the keys of a queue take turns, and each has the limit ``per_key``.
+        priority: in the queue. Higher begins first; by default 0.
+    """
+
+    attributes: Mapping[str, Attribute] | None
+    retention: Retention | None
+    queue: Queue | str | None
+    key: str | None
+    priority: int | None
+
+
+class RunOptions(RunSettings, total=False):
+    """``RunSettings``, and what ``Client.start`` has as parameters of its own.
+
+    Attributes:
+        version: by default that of the class, or for a name the newest one.
+        timeout: it is ended as timed out so many seconds after it was free to begin.
+    """
+
+    version: int
+    timeout: Span | None
+
+
+def check_options(what: str, given: Collection[str], known: Collection[str]) -> None:
+    """Raise ``TypeError``, as Python does, for a keyword that is no option."""
+    for name in given:
+        if name not in known:
+            raise TypeError(
+                f"{what}() got an unexpected keyword argument {name!r}; its options are:"
+                f" {', '.join(known)}. Pass the arguments of the workflow by position"
+            )
+
+
+@frozen
+class Call:
+    """An encoded call, and the type of its result."""
+
+    name: str
+    arguments: bytes
+    result_type: Any
+    version: int = 0
+    filing: Filing | None = None
+    timeout_ns: int = 0
+    place: QueuePlace | None = None
+
+    def with_options(self, options: Mapping[str, Any]) -> "Call":
+        """The call with those ``RunOptions`` that are given. Raises ``InvalidInput``."""
+        get = options.get
+        filing = filing_of(get("attributes"), get("retention"))
+        if filing and self.filing:
+            merged = dict(self.filing.attributes) | dict(filing.attributes)
+            filing = Filing(tuple(sorted(merged.items())), filing.keep or self.filing.keep)
+        return Call(
+            self.name,
+            self.arguments,
+            self.result_type,
+            get("version") or self.version,
+            filing or self.filing,
+            timeout_ns(get("timeout")) or self.timeout_ns,
+            place_of(get("queue"), get("key"), get("priority")) or self.place,
+        )
+
+    def as_child(self) -> StartChild:
+        """The message that starts it."""
+        start = StartChild(self.name, self.version, self.arguments, self.timeout_ns)
+        return evolve(start, filing=self.filing, place=self.place)
+
+    def to_bytes(self) -> bytes:
+        """The call as a value that can be sent and stored, without the type of its result."""
+        return records.encode(self.as_child())
+
+    @staticmethod
+    def from_bytes(data: bytes) -> "Call":
+        """The inverse of ``to_bytes``. It checks everything, as a client may have sent them."""
+        start = records.decode(data)
+        if not isinstance(start, StartChild) or start.workflow_type in BUILT_IN_TYPES:
+            raise InvalidInput("this is no call of a workflow of an app")
+        check_filing(start.filing or Filing())
+        place = start.place
+        return Call(
+            checked_name(start.workflow_type, "workflow type"),
+            start.arguments,
+            Any,
+            checked_count("version", start.version, 0, REQUEST_NUMBER_MAX),
+            start.filing,
+            checked_count("timeout", start.timeout_ns, 0, REQUEST_NUMBER_MAX),
+            None if place is None else place_of(place.queue, place.key, place.priority),
+        )

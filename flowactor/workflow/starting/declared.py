@@ -1,0 +1,50 @@
+"""Turns the queues and schedules of an app into what its nodes declare."""
+
+from collections.abc import Iterable, Iterator
+from typing import TypeVar
+
+from flowactor.errors import InvalidInput
+from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE
+from flowactor.machine.declarations import Declaration
+from flowactor.workflow.signatures import Signature
+from flowactor.workflow.starting.checks import checked_count
+from flowactor.workflow.starting.queues import Queue
+from flowactor.workflow.starting.schedules import Schedule
+
+__all__ = ["declarations_of", "listed"]
+
+T = TypeVar("T", Queue, Schedule)
+
+
+def listed(given: object, kind: type[T]) -> tuple[T, ...]:
+    """Raises ``InvalidInput`` unless these are of the kind, with a name each."""
+    what = kind.__name__.lower()
+    found: dict[str, T] = {}
+    for each in given if isinstance(given, Iterable) else [None]:
+        if not isinstance(each, kind):
+            raise InvalidInput(f"{what}s is {given!r:.80}, it must be a list of fa.{kind.__name__}")
+        if each.name in found:
+            raise InvalidInput(f"{what} {each.name} is declared twice")
+        found[each.name] = each
+    return tuple(found.values())
+
+
+def declarations_of(
+    queues: Iterable[Queue], schedules: Iterable[Schedule], release: int
+) -> Iterator[Declaration]:
+    """Raises ``InvalidInput`` if the release is no number."""
+    checked_count("release", release, 0)
+    for queue in queues:
+        arguments = Signature(_queue, "queue").encode((queue, release), {})
+        yield Declaration(f"{QUEUE_TYPE}/{queue.name}", release, arguments, queue.shards)
+    for schedule in schedules:
+        arguments = Signature(_schedule, "schedule").encode((schedule, release), {})
+        yield Declaration(f"{SCHEDULE_TYPE}/{schedule.name}", release, arguments)
+
+
+def _queue(queue: Queue, release: int) -> None:
+    """The signal ``declare`` of a queue."""
+
+
+def _schedule(schedule: Schedule, release: int) -> None:
+    """The signal ``declare`` of a schedule."""

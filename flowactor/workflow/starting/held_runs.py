@@ -1,0 +1,29 @@
+"""What the actors of the library do to runs that have not begun."""
+
+from flowactor.errors import AlreadyClosed, NotFound
+from flowactor.machine.message_kinds import Admit, Postpone, Wanted
+from flowactor.workflow.messages import answer_to, send, sender
+from flowactor.workflow.scopes import Span, span_ns
+from flowactor.workflow.starting.calls import Call
+
+__all__ = ["admit", "postpone"]
+
+
+async def admit(workflow_id: str, run_id: str, ticket: int, *, reports: bool) -> None:
+    """Let a run of the calling queue begin. It waits for no answer. A run that ``reports`` tells
+    the queue when it has begun.
+    """
+    scheduler, task = await sender("admit")
+    mail, message = scheduler.mail, Admit(ticket, reports)
+    mail.emit(task, mail.key(task, "admit"), (workflow_id, run_id), message, Wanted.NONE)
+
+
+async def postpone(workflow_id: str, run_id: str, call: Call, delay: Span) -> bool:
+    """Give a delayed run the arguments of ``call``, and a new delay. Returns False if its delay is
+    over, or it has another version.
+    """
+    message = Postpone(call.version, call.arguments, span_ns(delay))
+    try:
+        return (await answer_to(await send((workflow_id, run_id), message))).changed
+    except (AlreadyClosed, NotFound):
+        return False

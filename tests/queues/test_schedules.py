@@ -1,0 +1,175 @@
+"""Times, overlaps and outages of schedules."""
+
+import datetime as dt
+from itertools import islice
+
+import pytest
+import trio
+from attrs import evolve
+
+import flowactor as fa
+from tests.queues.jobs import Report, app_with
+
+at = dt.datetime.fromisoformat
+
+
+def minutely(name="s", seconds=0, **options):
+    return fa.Schedule(name, fa.call(Report.run, seconds), cron="* * * * *", **options)
+
+
+async def starts(client, name, zero):
+    """For each run, the minute that it is for and the second in which it started."""
+    return sorted(
+        [
+            (
+                (at(run.workflow_id.partition("@")[2]) - zero).seconds // 60,
+                int(run.started_ns / 1e9 - zero.timestamp()),
+            )
+            async for run in client.search(f"schedule={name}")
+        ]
+    )
+
+
+async def until_next(c, name="s", later=0.0):
+    zero = (await c.client(1).schedules.describe(name)).next
+    await trio.sleep(zero.timestamp() - c.node(1).group.clock.now_ns() / 1e9 + later)
+    return zero
+
+
+EACH = [(minute, 60 * minute) for minute in range(8)]
+STARTS = {
+    "skip": [(0, 0), (3, 180), (6, 360)],
+    "buffer_one": [(0, 0), (1, 150), (3, 300), (6, 450)],
+    "buffer_all": [(0, 0), (1, 150), (2, 300), (3, 450)],
+    "cancel_other": [(0, 0)] + [(minute, second + 10) for minute, second in EACH[1:]],
+    "terminate_other": EACH,
+    "allow_all": EACH,
+}
+
+
+async def test_the_starts_of_each_overlap_policy(autojump_clock, nodes):
+    """Every minute a run of 150 s, which cleans up for 10 s if it is cancelled."""
+    async with nodes(*(minutely(name, 150, overlap=name) for name in STARTS)) as c:
+        client, zero = c.client(1), await until_next(c, "skip", 460)
+        assert {name: await starts(client, name, zero) for name in STARTS} == STARTS
+        for terms in ("cancel_other status=cancelled", "terminate_other status=terminated"):
+            assert await client.search(f"schedule={terms}").count() == 7
+        for view in await client.schedules.list():
+            assert view.started + view.skipped + view.buffered == 8
+
+
+async def test_an_outage_is_made_up_for_within_the_window(autojump_clock, nodes):
+    """Ten minutes down with a window of five."""
+    async with nodes(minutely(overlap="buffer_all", catch_up=300)) as c:
+        zero = await until_next(c, later=20)
+        await c.stop(1)
+        await trio.sleep(600)
+        await c.start(1)
+        await trio.sleep(10)
+        assert [minute for minute, _ in await starts(c.client(1), "s", zero)] == [0, 6, 7, 8, 9, 10]
+        view = await c.client(1).schedules.describe("s")
+        missed = [event.time - zero for event in view.recent if event.what == "missed"]
+        assert (view.missed, [each.seconds for each in missed]) == (5, [60, 120, 180, 240, 300])
+
+
+async def test_a_leader_that_dies_at_the_time_costs_no_run(autojump_clock, nodes):
+    """And doubles none."""
+    async with nodes(fa.Schedule("s", fa.call(Report.run), every=15), size=3, groups=2) as c:
+        before = (await c.client(1).schedules.describe("s")).started
+        for later in (-0.001, 0, 0.001):
+            await until_next(c, later=later)
+            c.kill(leader := c.leader())
+            await trio.sleep(6)
+            await c.start(leader)
+        view = await c.client(1).schedules.describe("s")
+        assert (view.started - before, view.skipped, view.missed) == (3, 0, 0)
+        assert await c.client(1).select(status="completed").count() == view.started
+
+
+async def test_an_operators_day(autojump_clock, nodes):
+    """Create paused, trigger, backfill, replace, resume, pause, delete."""
+    async with nodes() as c:
+        client, schedules = c.client(1), c.client(1).schedules
+        await schedules.put(minutely(seconds=1), paused=True)
+        assert len({(await schedules.trigger("s")).id for _ in range(2)}) == 2
+        for day in (1, 2, 2):
+            start = at(f"2020-01-0{day}T12:00+01:00")
+            assert await schedules.backfill("s", start, start + dt.timedelta(minutes=2)) == 3
+        await schedules.put(minutely(seconds=1, jitter=1))
+        await trio.sleep(70)
+        view = await schedules.describe("s")
+        assert (view.started, view.skipped, view.paused, view.next) == (8, 3, True, None)
+        assert await client.get_handle("s@2020-01-02T11:02:00Z").result() == "02 11:02 1"
+        await schedules.put(minutely(seconds=2))
+        assert await schedules.resume("s", "mended")
+        time = await until_next(c, later=5)
+        assert await schedules.pause("s", note="incident")
+        view = await schedules.describe("s")
+        assert (view.schedule, view.note, view.missed) == (minutely(seconds=2), "incident", 0)
+        assert await client.get_handle(view.recent[-1].detail).result() == f"{time:%d %H:%M} 2"
+        assert [await schedules.delete("s") for _ in range(2)] == [True, False]
+        with pytest.raises(fa.NotFound):
+            await schedules.trigger("s")
+        with pytest.raises(fa.UnknownWorkflowType):
+            await schedules.put(evolve(minutely(), start=fa.call("Nothing")))
+
+
+async def test_only_a_higher_release_brings_a_deleted_schedule_back(autojump_clock, nodes):
+    """A restart does not."""
+    async with nodes(minutely()) as c:
+        await c.client(1).schedules.delete("s")
+        for release in (0, 1):
+            await c.stop(1)
+            await c.start(1, app=app_with(minutely(), release=release))
+            assert len(await c.client(1).schedules.list()) == release
+
+
+async def test_jitter_queues_and_refusals(autojump_clock, nodes):
+    """Jitter stays before the next time. A start that is refused does not stop the schedule."""
+    queued = evolve(minutely(jitter=600), start=fa.call(Report.run, queue="q"))
+    async with nodes(queued, evolve(minutely("bad"), start=fa.call("Gone"))) as c:
+        client, zero = c.client(1), await until_next(c, later=239.99)
+        late = [second - 60 * minute for minute, second in await starts(client, "s", zero)]
+        assert len(late) == 4 == await client.select(queue="q").count()
+        assert 0 <= min(late) < max(late) < 60
+        bad = await client.schedules.describe("bad")
+        assert bad.refused == 4
+        assert "Gone" in bad.recent[-1].detail
+
+
+@pytest.mark.parametrize(
+    ("cron", "after", "expected"),
+    [
+        ("30 2 * * *", "2026-03-28T00:00Z", "28 01:30, 29 01:00, 30 00:30"),
+        ("30 2 * * *", "2026-10-24T00:00Z", "24 00:30, 25 00:30, 26 01:30"),
+        ("30 2 * * *", "2026-10-25T01:10Z", "26 01:30, 27 01:30, 28 01:30"),
+        ("30 * * * *", "2026-10-25T00:00Z", "25 00:30, 25 01:30, 25 02:30"),
+        ("30 * * * *", "2026-03-29T00:00Z", "29 00:30, 29 01:30, 29 02:30"),
+        (["@daily", "0 0,6 * * *"], "2026-01-01T12:00Z", "01 23:00, 02 05:00, 02 23:00"),
+    ],
+)
+def test_daylight_saving(cron, after, expected):
+    """The same times at once and one by one, as the actor takes them."""
+    schedule, time = evolve(minutely(timezone="Europe/Paris"), cron=cron), at(after)
+    times = list(islice(schedule.times_after(time), 3))
+    assert ", ".join(f"{each:%d %H:%M}" for each in times) == expected
+    assert times == [next(schedule.times_after(before)) for before in (time, *times[:-1])]
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        ({"cron": "61 * * * *"}, "bad minute"),
+        ({"cron": "0 0 30 2 *"}, "bad day"),
+        ({"every": 5}, "either"),
+        ({"timezone": "Paris"}, "Europe/Paris"),
+        ({"overlap": "queue"}, "buffer_one"),
+        ({"jitter": -1}, "jitter"),
+        ({"start": Report.run}, "fa.call"),
+        ({"name": "a/b"}, "no name"),
+    ],
+)
+def test_mistakes_are_refused_where_they_are_written(change, text):
+    """Before any node has seen them."""
+    with pytest.raises(fa.InvalidInput, match=text):
+        evolve(minutely(), **change)

@@ -1,0 +1,101 @@
+"""Queues and schedules in the sync client, commands, pages, metrics, rights and the plugin."""
+
+import pytest
+
+import flowactor as fa
+from flowactor.security import Account, Role
+from tests.cli.conftest import Commands
+from tests.queues.jobs import Echo, Job, Report, app, app_with
+from tests.security.test_access import access
+from tests.web.conftest import Visitor
+
+
+@pytest.fixture
+def node(tmp_path):
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
+    with fa.sync.Node(app, config) as running:
+        yield running
+
+
+def test_commands(node):
+    """Each one, and a mistake of each kind."""
+    command = Commands(node.address)
+    assert command.json("queues", "pause", "q", "--note", "wait")["changed"]
+    command.json("start", "Job", "0", "--id", "j", "--queue", "q", "--key", "k", "--priority", "-2")
+    assert "queue q" in command("show", "j").output
+    changed = command.json("queues", "change", "q", "--rate", "5/m", "--per-key", "none")
+    assert (changed["rate"], changed["per_key"]) == ({"count": 5, "per": 60}, None)
+    assert (changed["waiting"], changed["concurrency"]) == (1, 3)
+    assert command.json("queues", "list") == {"queues": [changed]}
+    assert "paused: wait" in command("queues", "list").output
+    assert "100/60s" in command("queues", "change", "q", "--rate", "5").output
+    assert command("queues", "resume", "q").output == "q: resumed\n"
+
+    made = command.json("schedules", "put", "s", "Report", "0", "--cron", "@yearly", "--paused")
+    assert (made["type"], made["arguments"], made["next"]) == ("Report", [0], None)
+    run = command.json("schedules", "trigger", "s")
+    assert run["id"] in command("schedules", "show", "s").output
+    assert command.json("schedules", "backfill", "s", "2020-01-01", "2021-01-01")["times"] == 2
+    for action in ("resume", "pause", "delete"):
+        assert command.json("schedules", action, "s")["changed"]
+    assert command.json("schedules", "list") == {"schedules": []}
+    assert "30s, 5m" in command("schedules", "put", "s", "Report", "--every", "often").output
+
+
+def test_pages_and_metrics(node):
+    """What the forms do is seen by the sync client."""
+    client = node.client
+    client.schedules.put(fa.Schedule("s", fa.call(Report.run, queue="q"), cron="@yearly"))
+    with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+        for page in ("/queues?name=q", "/schedules?name=s"):
+            assert "&lt;why&gt;" in visitor.send_form(page, action="pause", note="<why>").text
+        visitor.send_form("/queues?name=q", action="change", concurrency="7", per_key="")
+        assert client.queues.describe("q").queue == fa.Queue("q", concurrency=7)
+        assert "queue q" in visitor.send_form("/schedules?name=s", action="trigger").text
+        assert client.queues.describe("q").waiting == 1
+        metrics = visitor.get("/metrics").text
+        assert 'flowactor_queue_runs{queue="q",state="waiting"} 1' in metrics
+        assert 'flowactor_schedule_times_total{schedule="s",outcome="started"} 1' in metrics
+        for page in ("/queues?name=q", "/schedules?name=s"):
+            assert ">active<" in visitor.send_form(page, action="resume").text
+        for text in ("early", "late"):
+            run = client.debounce(Echo.run, text, id="x", quiet=600)
+        assert "<pre>&#34;late&#34;</pre>" in visitor.get(f"/run?id={run.id}").text
+
+
+async def test_an_account_starts_only_its_own_types(autojump_clock, nodes):
+    """Not through a queue, a debounce or a schedule. A reader only looks."""
+    schedule = fa.Schedule("s", fa.call(Report.run), cron="@yearly")
+    async with nodes(schedule) as c:
+        types = ("Echo", "flowactor.Schedule", "flowactor.Debounce")
+        clerk = fa.Client(access(c.node(1), account=Account("clerk", Role.OPERATOR, types)))
+        reader = fa.Client(access(c.node(1), account=Account("reader", Role.READER)))
+        assert (await clerk.execute(Echo.run, "a", queue="q"))[0] == "a"
+        assert (await (await clerk.debounce(Echo.run, "b", id="x", quiet=1)).result())[0] == "b"
+        assert len(await reader.queues.list() + await reader.schedules.list()) == 2
+        job = fa.call(Job.run).to_bytes()
+        for client in (clerk, reader):
+            for attempt in (
+                client.start(Job.run, queue="q"),
+                client.debounce(Job.run, id="x", quiet=1),
+                client.queues.pause("q"),
+                client.schedules.put(schedule),
+                client.schedules.trigger("s"),
+            ):
+                with pytest.raises(fa.Forbidden):
+                    await attempt
+        with pytest.raises(fa.UpdateFailed, match="cannot start Job"):
+            await clerk.get_actor("flowactor.Debounce", "Echo/x").update("call", job, 0, None)
+        assert await reader.select(type=[Job, Report]).count() == 0
+
+
+@pytest.fixture
+def flowactor_app():
+    start = fa.call(Report.run, queue="q")
+    return app_with(fa.Schedule("s", start, cron="0 2 * * *", timezone="Europe/Paris"))
+
+
+async def test_three_nights_in_the_plugin(simulated_cluster):
+    """Skipped time misses nothing."""
+    await simulated_cluster.sleep(days=3)
+    assert await simulated_cluster.client.search("schedule=s status=completed").count() == 3
