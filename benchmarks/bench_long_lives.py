@@ -1,8 +1,9 @@
 """What lives long, on one node with real files: a run of 200,000 steps, and 100,000 actors.
 
-The run takes its steps one after another. Its recovery is timed from the start of a new node to the
-answer of a query, while a client asks how far the replay is. Each actor gets an update that sets a
-reminder; the memory of the process is read after each fifth of them.
+The steps are written one after another through interpreter, log and machine, without a node. The
+recovery is timed from the start of a new node to the answer of a query, while a client asks how far
+the replay is. Each actor gets an update that sets a reminder; the memory of the process is read
+after each fifth of them.
 
     python benchmarks/bench_long_lives.py [--quick] [--json]
 """
@@ -11,13 +12,18 @@ import json
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 
 import trio
 from bench_memory import resident_bytes
 from common import machine, options, progress, versions
+from past import past
 
 import flowactor as fa
+from flowactor.cluster.group.compaction import Compaction
+from flowactor.workflow import definition_of
 
 CALLERS = 64
 Figures = dict[str, int | list[int]]
@@ -61,10 +67,10 @@ def node_in(folder: str) -> fa.Node:
 
 async def long_run(folder: str, steps: int) -> Figures:
     async with node_in(folder) as node:
-        run = await node.client.start(Long.run, steps, id="long")
-        while (position := (await run.describe()).position) <= steps:
-            progress(f"{position:,} of {steps:,} steps")
-            await trio.sleep(5)
+        await node.client.start(Long.run, 0)
+    progress(f"writing {steps:,} steps")
+    with past(Path(folder), Compaction()) as written:
+        written.long_run("long", definition_of(Long), steps)
     waits: list[float] = []
 
     async def watch() -> None:
@@ -79,7 +85,10 @@ async def long_run(folder: str, steps: int) -> Figures:
     async with node_in(folder) as node, trio.open_nursery() as nursery:
         run = node.client.get_handle("long")
         nursery.start_soon(watch)
-        assert await run.query(Long.counted) == steps
+        counted = 0
+        while counted != steps:
+            with suppress(fa.DeadlineExceeded, fa.Unavailable):  # on a busy machine
+                counted = await run.query(Long.counted)
         figures: Figures = {
             "steps": steps,
             "recovered steps per second": round(steps / (time.perf_counter() - begun)),

@@ -14,9 +14,10 @@ from flowactor.codec.records import encode
 from flowactor.errors import StorageError
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.machine import TABLES, Machine
+from flowactor.machine.commands import ScheduleStep
 from flowactor.machine.entries import ClientOperation, Operation, decode_batch, encode_batch
-from flowactor.machine.events import RunStarted
-from flowactor.machine.operations import Advance, InboxRef, OpenSession
+from flowactor.machine.events import RunStarted, StepCompleted
+from flowactor.machine.operations import Advance, Consumed, InboxRef, OpenSession
 from flowactor.machine.replies import Moved, Rejected
 from flowactor.machine.requests import ClientRequest, StartRun, WriteVariable
 from flowactor.raft import Entry, EntryKind, LogWrite
@@ -74,6 +75,25 @@ class Past:
             commands = interpreter.activate(now_ns, [RunStarted(arguments)]).commands
             self._add(Advance(run_id, 1, 0, now_ns, (InboxRef(1),), commands))
             interpreter.close()
+
+    def long_run(self, workflow_id: str, definition: WorkflowDefinition, steps: int) -> None:
+        """A run with the argument ``steps`` after so many in a row, which returned 1, 2, ..."""
+        run_id, arguments = RunId("f" * 32), definition.run.encode((steps,), {})
+        ids = (workflow_id, run_id, definition.name, definition.version)
+        self._request(StartRun(*ids, arguments, NODE))
+        self._bring()
+        run = self._machine.runs[run_id]
+        interpreter = Interpreter(definition, RunInfo(*ids, run.started_ns))
+        consumed: Consumed = InboxRef(1)
+        event = run.inbox[1]
+        for position in range(steps + 1):
+            commands = interpreter.activate(self._now_ns, [event]).commands
+            self._add(Advance(run_id, run.epoch, position, self._now_ns, (consumed,), commands))
+            for command in commands:
+                assert isinstance(command, ScheduleStep)
+                result = encode_payload(position + 1, int, "result")
+                consumed = event = StepCompleted(command.step, 1, result)
+        interpreter.close()
 
     def close(self) -> None:
         """Store all of it."""

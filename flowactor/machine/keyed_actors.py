@@ -22,7 +22,14 @@ from flowactor.limits import (
 )
 from flowactor.machine.actor_rows import PAST_ALL, REMINDER, ActorRows, reminder_key
 from flowactor.machine.advance import commit_advance
-from flowactor.machine.commands import AnswerUpdate, BeginMessage, Command, EndMessage
+from flowactor.machine.commands import (
+    AnswerUpdate,
+    BeginMessage,
+    CancelStep,
+    CancelTimer,
+    Command,
+    EndMessage,
+)
 from flowactor.machine.events import (
     Failure,
     Reminder,
@@ -302,7 +309,11 @@ class KeyedActors:
         if message is None:
             return False
         consumed = () if state.current else (InboxRef(message.number),)
-        commands = self._skipping(run, message, reason)
+        commands: tuple[Command, ...] = (
+            *(CancelStep(key) for key in sorted(run.steps)),
+            *(CancelTimer(key) for key in sorted(run.timers)),
+            *self._skipping(run, message, reason),
+        )
         advance = Advance(run.run_id, run.epoch, run.position, run.now_ns, consumed, commands)
         self.advanced(advance, commit_advance(self._live, run, advance, None))
         self._ownership.resume(run)

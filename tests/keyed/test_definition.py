@@ -38,6 +38,7 @@ class UpsideDown(Base):
         (lambda: fa.actor(idle=0)(Base), "more than 0 seconds"),
         (lambda: fa.actor(idle="1h")(Base), "more than 0 seconds"),
         (lambda: fa.actor(name="a/b")(Base), "separates type and key"),
+        (lambda: fa.App([fa.actor(type("Shared", (Base,), {"items": []}))]), "annotate it"),
         (lambda: fa.actor(print), "decorates a class"),
         (lambda: fa.App([UpsideDown]), "above its other decorators"),
     ],

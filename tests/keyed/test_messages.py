@@ -149,3 +149,22 @@ async def test_history_and_answers_do_not_grow(autojump_clock, tmp_path):
         assert (await c.client(1).get_handle(counter.id).history())[
             -1
         ].detail == "add changed count"
+
+
+@fa.actor
+class Plain:
+    words: list[str] = []  # noqa: RUF012
+    seen: fa.Map[str, Item] = fa.Map()
+
+    @fa.update
+    def add(self, word: str) -> list[str]:
+        self.words.append(word)
+        self.seen[word] = Item(word, 1)
+        return self.words + [item.name for item in self.seen.values()]
+
+
+async def test_keys_do_not_share_the_defaults_of_their_class(autojump_clock, tmp_path):
+    """Each gets a copy, which is stored."""
+    async with cluster(tmp_path, fa.App([Plain]), 1) as c:
+        for key, word, words in (("1", "a", "aa"), ("2", "b", "bb"), ("1", "c", "acac")):
+            assert await c.client(1).get_actor(Plain, key).update(Plain.add, word) == list(words)

@@ -18,6 +18,7 @@ from flowactor.workflow.definition import (
     handler_of,
     handlers_of,
 )
+from flowactor.workflow.keyed.collections import Log, Map
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.signatures import Signature
@@ -64,6 +65,12 @@ class ActorDefinition(WorkflowDefinition):
         for name, hint in hints.items():
             if ClassVar not in (hint, typing.get_origin(hint)) and not isinstance(hint, InitVar):
                 self.hints[name] = hint
+        for name, value in vars(self.cls).items():
+            is_empty = isinstance(value, list | dict | set | Map | Log) and not value
+            if is_empty and name not in hints and not name.startswith("__"):
+                raise ConfigurationError(
+                    f"all keys would share {self.name}.{name}: annotate it with its type"
+                )
 
 
 @overload

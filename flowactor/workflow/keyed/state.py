@@ -6,6 +6,7 @@ been in memory, and a message that fails leaves nothing behind.
 
 import typing
 from collections.abc import Mapping
+from copy import deepcopy
 from typing import Any, Final
 
 from flowactor.codec import payloads
@@ -34,6 +35,9 @@ class ActorObject:
         self._definition: Final = definition
         self._rows: Final = rows
         self._initial: Final = fields_of(self.instance)
+        for name in sorted(definition.hints.keys() - self._initial.keys()):
+            if hasattr(self.instance, name):  # all keys would share the default of the class
+                object.__setattr__(self.instance, name, deepcopy(getattr(self.instance, name)))
         self._names: Final = {*self._initial, *definition.hints}
         # Rows of other attributes stay as they are: newer code may have written them.
         for name in sorted(self._names):
