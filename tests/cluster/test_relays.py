@@ -1,6 +1,6 @@
 """Requests at a node that has no replica of their group."""
 
-from contextlib import suppress
+import trio
 
 import flowactor as fa
 from tests.cluster.harness import cluster
@@ -15,12 +15,13 @@ async def test_a_member_that_is_cut_off_is_not_asked_for_ever(tmp_path, autojump
         c.node(c.leader()).group.transfer_leadership(2)
         await c.until(lambda: c.leader() == 2)
         router = c.client(3)._sender._channel
-        router._services = dict  # as in a cluster with more nodes than a group has
+        router._service = {}.get  # as in a cluster with more nodes than a group has
         variable = c.client(3).variable("x", int)
         await variable.set(1)
         c.silence([2], [1])
         c.silence([1], [2])
-        with suppress(fa.DeadlineExceeded, fa.Unavailable):
-            await variable.set(2)
-        await variable.set(3)
-        assert await variable.get() == 3
+        with trio.move_on_after(1) as first:
+            await variable.get()
+        assert first.cancelled_caught
+        with trio.fail_after(1):
+            assert await variable.get() == 1
