@@ -29,6 +29,8 @@ class Times(TypedDict):
 class Line:
     item: Item
     times: Times
+    extras: dict[str, int]
+    tags: set[str]
     replaces: "Line | None"
 
 

@@ -238,8 +238,10 @@ def _plain_value(hint: Any, chance: Random) -> Any:
         return chance.choice("abc")
     if hint is type(None):
         return None
-    if origin in (list, tuple) or hint is list:
+    if origin in (list, tuple, set, frozenset) or hint is list:
         return []
+    if dict in (origin, hint):
+        return {}
     if isinstance(hint, type) and issubclass(hint, enum.Enum):
         return chance.choice([member.value for member in hint])
     raise InvalidInput(f"no value can be generated for {hint}")
