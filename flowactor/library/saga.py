@@ -6,7 +6,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, TypeVarTuple
 
-from flowactor.errors import AlreadyClosed, InvalidInput, WorkflowMisuse
+from flowactor.errors import AlreadyClosed, InvalidInput, NotFound, WorkflowMisuse
 from flowactor.workflow import Cancelled, CancelScope, checkpoint, logger, must_await, sleep
 
 __all__ = ["Saga", "saga"]
@@ -128,7 +128,7 @@ async def _until_done(undo: Callable[..., Awaitable[object]], args: tuple[Any, .
             undoing: object = undo(*args)
             if inspect.isawaitable(undoing):  # a lambda may have done its work already
                 await undoing
-        except AlreadyClosed as error:
+        except (AlreadyClosed, NotFound) as error:
             logger.warning("undo %s is left out: %s", _name_of(undo), error)
             return
         except (InvalidInput, WorkflowMisuse):

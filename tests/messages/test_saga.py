@@ -90,6 +90,7 @@ class Delegates:
                 saga.on_failure(lambda: notes.append("undone"))
                 child = await fa.start_child(Books.run, [4])
                 saga.on_failure(child.cancel)
+                saga.on_failure(fa.get_handle("deleted").cancel)
                 await child.result()
         except fa.WorkflowFailed:
             notes.append("failed")
