@@ -177,7 +177,7 @@ def _slots(where: str, slots: object) -> int:
 
 def _check_function(function: Any) -> None:
     inner = inspect.unwrap(function)
-    if not inspect.isroutine(inner) or isinstance(inner, functools.partial):
+    if isinstance(inner, functools.partial) or not inspect.isroutine(inner):
         raise ConfigurationError(f"@step needs a function, not {function!r}")
     if inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
         raise ConfigurationError(

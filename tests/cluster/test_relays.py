@@ -2,7 +2,6 @@
 
 import trio
 
-import flowactor as fa
 from tests.cluster.harness import cluster
 from tests.user_code.careless import app
 
