@@ -9,6 +9,8 @@ import flowactor.startup  # noqa: F401
 from flowactor import flows, sync, web
 from flowactor.client import (
     ActorHandle,
+    BulkOperation,
+    BulkReport,
     Call,
     Client,
     Cluster,
@@ -137,6 +139,8 @@ __all__ = [
     "AlreadyClosed",
     "AlreadyExists",
     "App",
+    "BulkOperation",
+    "BulkReport",
     "Call",
     "CallerError",
     "CancelScope",

@@ -305,6 +305,18 @@ LINK_QUEUE_BYTES_MAX: Final = 32 * 1024 * 1024
 """Messages that wait for one peer. Beyond it the oldest are dropped; Raft sends them again."""
 LINK_CONNECTIONS_MAX: Final = 1000
 """Inbound connections of one node."""
+BULK_RUNS_MAX: Final = 200_000
+"""The runs of one action on a selection. Its workflow has their ids in memory."""
+
+BULK_AT_ONCE: Final = 50
+"""The runs that it acts on in one step."""
+
+BULK_REFUSALS_MAX: Final = 1000
+"""The refusals that its report names. More are counted."""
+
+BULK_KEPT_SECONDS: Final = 30 * 86_400
+"""How long its report is kept."""
+
 FORK_BYTES_MAX: Final = OPERATION_BYTES_MAX - PAYLOAD_BYTES_MAX - 64 * 1024
 """The history that a fork keeps. It is one operation, together with the input of the run."""
 

@@ -11,6 +11,7 @@ import flowactor as fa
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import (
     Act,
+    Bulk,
     Depth,
     Fork,
     Pause,
@@ -78,7 +79,11 @@ WORKFLOWS: Final = (Glaze, Pottery)
 def check_repairs(world: World) -> None:
     """Whatever was done to a pottery, it has its result, has cracked, or was terminated."""
     for name, end in world.results.items():
-        is_right = end in (110, fa.RunStatus.TERMINATED) or isinstance(end, Cracked)
+        if name.startswith("bulk-") and not (
+            isinstance(end, fa.BulkReport) and end.done == end.total
+        ):
+            raise CheckFailed("results", f"{name} ended with {end!r}")
+        is_right = end in (110, fa.RunStatus.TERMINATED) or "Cracked" in repr(end)
         if name.startswith(PREFIX) and not is_right:
             raise CheckFailed("results", f"{name} ended with {end!r}")
 
@@ -94,6 +99,8 @@ def with_repairs(scenario: Scenario, depth: Depth) -> Scenario:
             return round(min(begins + after, scenario.seconds), 3)
 
         acts += _pottery(chance, f"{PREFIX}{number}", moment)
+    for action in ("pause", "resume", "fork") if depth is Depth.NODE else ():
+        acts.append(Bulk(chance.choice(acts).at, PREFIX, action, 2))
     moves = moves_near(chance, acts, scenario.seconds) if depth is Depth.NODE else []
     return evolve(
         scenario,

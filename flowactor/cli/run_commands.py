@@ -1,9 +1,12 @@
 """Commands about runs: start, result, show, signal, query, and those that control a run."""
 
+from typing import get_args
+
 import attrs
 import click
 
 from flowactor.cli import run_tables
+from flowactor.cli.bulk_commands import act_on_all, one_or_all
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.family_tables import print_family
 from flowactor.cli.graph_drawing import draw_graph, graph_of
@@ -13,6 +16,7 @@ from flowactor.cli.queue_commands import place_options
 from flowactor.client import Client, WorkflowHandle
 from flowactor.client.family import read_tree
 from flowactor.client.search_terms import parse_span
+from flowactor.client.start_policy import IfClosed, IfRunning
 from flowactor.cluster.protocol.requests import Ended
 from flowactor.errors import InvalidInput
 from flowactor.identity import ACTOR_VERSION, actor_of
@@ -75,6 +79,13 @@ wait_seconds = click.option(
     help="Delete the run so long after its end: 7d. With 7d,90d, the second is for bad ends.",
 )
 @place_options
+@click.option(
+    "--if-running", type=click.Choice(get_args(IfRunning)), help="If the id has an open run."
+)
+@click.option(
+    "--if-closed", type=click.Choice(get_args(IfClosed)), help="If the id has a closed run."
+)
+@click.option("--delay", type=Seconds(finite=True), help="Let the run begin so many seconds later.")
 @click.option("--wait", is_flag=True, help="Wait for the result, like the command 'result'.")
 @wait_seconds
 @client_command
@@ -86,6 +97,9 @@ async def start(
     workflow_id: str | None,
     version: int,
     run_timeout: float | None,
+    if_running: IfRunning | None,
+    if_closed: IfClosed | None,
+    delay: float | None,
     attributes: tuple[str, ...],
     retention: str | None,
     queue: str | None,
@@ -105,6 +119,9 @@ async def start(
         id=workflow_id,
         version=version,
         timeout=run_timeout,
+        if_running=if_running,
+        if_closed=if_closed,
+        delay=delay,
         attributes=_attributes(attributes),
         retention=None if retention is None else _retention(retention),
         queue=queue,
@@ -244,8 +261,18 @@ def control_command(control: type[RunControl]) -> click.Command:
     takes_reason = "reason" in attrs.fields_dict(control)
 
     async def command(
-        client: Client, output: Output, workflow_id: str, run_id: str, **given: str
-    ) -> None:
+        client: Client,
+        output: Output,
+        workflow_id: str,
+        run_id: str,
+        where: str | None,
+        yes: bool,
+        **given: str,
+    ) -> Exit:
+        if where is not None:
+            if run_id:
+                raise InvalidInput("--run is for one run, not for --where")
+            return await act_on_all(client, output, control.command, where, yes, **given)
         handle, (name, key) = client.get_handle(workflow_id, run_id), actor_of(workflow_id)
         if control is DeleteRun and key and (await handle.describe()).version == ACTOR_VERSION:
             changed = await client.get_actor(name, key).delete()
@@ -255,7 +282,8 @@ def control_command(control: type[RunControl]) -> click.Command:
             output.document({"id": workflow_id, "changed": changed})
         else:
             output.text(f"{workflow_id}: {control.done if changed else control.otherwise}")
+        return Exit.OK
 
     made = client_command(command)
-    made = run_option(reason(made) if takes_reason else made)
-    return click.command(name=control.command, help=control.__doc__)(workflow_id(made))
+    made = one_or_all(reason(made) if takes_reason else made)
+    return click.command(name=control.command, help=control.__doc__)(made)

@@ -56,7 +56,7 @@ def run_row(view: RunView) -> Sequence[object]:
     return (
         view.workflow_id,
         _type_of(view),
-        view.status.value,
+        view.status.value + ", paused" * view.paused,
         owner(view),
         day_and_time(view.started_ns),
         day_and_time(view.closed_ns),
@@ -121,6 +121,14 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
         output.text(f"expires   {time(view.expires_ns)}")
     if view.filing and view.filing.attributes:
         output.text(f"found by  {describe_attributes(view.filing.attributes)}")
+    if view.paused:
+        output.text(f"paused    {view.repair.note or 'until it is resumed'}")
+    if view.repair.delayed_until_ns:
+        output.text(f"begins    {time(view.repair.delayed_until_ns)}")
+    if origin := view.repair.forked_from:
+        output.text(f"fork of   {origin.workflow_id}, run {origin.run_id}")
+    if view.repair.replaced_by:
+        output.text(f"replaced  by run {view.repair.replaced_by}")
     if view.family.parent:
         output.text(f"parent    {view.family.parent}")
     if view.replay_total:

@@ -8,6 +8,8 @@ process, ``remote`` over the network. ``docs/design/client.md`` describes the de
 """
 
 from flowactor.client.actor_handle import ActorHandle
+from flowactor.client.bulk import BulkOperation
+from flowactor.client.bulk_run import BulkReport
 from flowactor.client.channel import Channel
 from flowactor.client.client import Client
 from flowactor.client.cluster import Cluster
@@ -22,6 +24,8 @@ from flowactor.client.versions import Versioned
 
 __all__ = [
     "ActorHandle",
+    "BulkOperation",
+    "BulkReport",
     "Call",
     "Channel",
     "Client",

@@ -9,6 +9,8 @@ from flowactor.bridge import Home
 from flowactor.client import typed_calls
 from flowactor.client.actor_handle import ActorHandle
 from flowactor.client.built_in_actors import BuiltInActors
+from flowactor.client.bulk import BulkOperation
+from flowactor.client.bulk_run import BulkReport
 from flowactor.client.channel import Channel
 from flowactor.client.cluster import Cluster
 from flowactor.client.cluster_variable import ClusterVariable
@@ -295,6 +297,7 @@ class Client:
         attributes: Mapping[str, Attribute] | None = None,
         version: int = 0,
         queue: Queue | str | None = None,
+        paused: bool | None = None,
     ) -> Selection:
         """The runs that are all of this, to count them or to go through them. Sends no request.
 
@@ -314,8 +317,13 @@ class Client:
             moment_ns("closed_before", closed_before),
             () if attributes is None else encode_attributes(attributes),
             version,
+            paused=paused,
         )
         return Selection(self._sender, criteria)
+
+    def get_bulk(self, id: str) -> BulkOperation:  # noqa: A002 - the name in the public API
+        """An action on a selection that any client has begun. Sends no request."""
+        return BulkOperation(self.get_handle(id, result_type=BulkReport))
 
     def search(self, terms: str, *, now: datetime | None = None) -> Selection:
         """``select`` as on the command line: ``"status=failed tenant=acme since=2h"``. Ages count

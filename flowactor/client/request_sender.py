@@ -184,6 +184,11 @@ class RequestSender:
             return await self._change_in(self._management_session(), body, deadline)
         return await self._change_until(body, deadline, trace)
 
+    async def send_as_it_is(self, request: Request) -> Answer:
+        """Like ``send_change``, for a caller that keeps its own session."""
+        request = attrs.evolve(request, timeout_ms=self._attempt_ms)
+        return await self._send_until_answered(request, trio.current_time() + self._timeout)
+
     async def _change_until(self, body: Mutation, deadline: float, trace: str) -> Answer:
         while True:
             session = self._session

@@ -16,7 +16,7 @@ _MOMENTS: Final = {
     "closed_since": "closed_since",
     "closed_before": "closed_before",
 }
-_FLAGS: Final = ("failing",)
+_FLAGS: Final = ("failing", "paused")
 _NAMES: Final = ("type", "status", "version", "id_prefix", *_FLAGS, *_MOMENTS)
 _ATTRIBUTE: Final = "attr."
 _STATUSES: Final = {

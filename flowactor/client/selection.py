@@ -1,16 +1,27 @@
-"""``Selection``: runs by what they are, to list and to count them."""
+"""``Selection``: runs by what they are, to list them, count them and act on them."""
 
+import logging
 from collections import deque
-from collections.abc import AsyncIterator
-from typing import Final
+from collections.abc import AsyncIterator, Callable, Coroutine
+from typing import Any, Final, TypeVarTuple, overload
 
 from flowactor.bridge import checkpoint
+from flowactor.client import typed_calls
+from flowactor.client.bulk import BulkOperation, Progress
+from flowactor.client.bulk_run import BulkReport
+from flowactor.client.forks import Before, step_name
+from flowactor.client.handle import WorkflowHandle
 from flowactor.client.request_sender import RequestSender, expect
+from flowactor.cluster.protocol.bulk import StartBulk, reached_by
 from flowactor.cluster.protocol.requests import RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import Criteria, ListPlace, Placed, SelectRuns
+from flowactor.identity import RunId
 from flowactor.limits import COUNTED_RUNS_MAX, REQUEST_NUMBER_MAX
+from flowactor.workflow import HandlerKind
 
 __all__ = ["Selection"]
+
+Ts = TypeVarTuple("Ts")
 
 _PAGE_RUNS: Final = 100
 
@@ -20,6 +31,9 @@ class Selection:
 
     Each call sees all changes that were acknowledged before it. A loop over a selection gets each
     run once that matches all the time, whatever starts or ends meanwhile.
+
+    An action reaches each run once, and goes on in the cluster if this client dies. It returns how
+    many runs it has changed, and logs a warning if some refused; ``begin`` gives the whole report.
     """
 
     def __init__(self, sender: RequestSender, criteria: Criteria) -> None:
@@ -51,6 +65,99 @@ class Selection:
         place = ListPlace(after.started_ns, after.workflow_id, after.run_id) if after else None
         body = SelectRuns(self._criteria, limit, count_max, place)
         return expect(await self._sender.read(body), SelectedRuns)
+
+    def reached_by(self, action: str) -> "Selection":
+        """The runs that an action reaches. Without ``status`` these are the failed ones for
+        ``"fork"``, the closed ones for ``"delete"``, and the open ones for all others.
+        """
+        return Selection(self._sender, reached_by(self._criteria, action))
+
+    async def begin(
+        self,
+        action: str,
+        *,
+        reason: str = "",
+        name: str = "",
+        arguments: str | bytes = "[]",
+        version: int = 0,
+    ) -> BulkOperation:
+        """Begin an action, and return without waiting.
+
+        Args:
+            action: the name of its command, such as ``"fork"`` or ``"retry-now"``.
+            reason: for the histories.
+            name: of the signal, or of the step before which to fork.
+            arguments: of the signal, as JSON.
+            version: of the forks.
+        """
+        run_id = RunId(self._sender.entropy.token_hex(16))
+        ids, criteria = (f"bulk-{run_id}", run_id), reached_by(self._criteria, action)
+        given = (arguments, "") if isinstance(arguments, bytes) else (b"", arguments)
+        await self._sender.change(StartBulk(*ids, criteria, action, reason, name, *given, version))
+        return BulkOperation(WorkflowHandle(self._sender, *ids, BulkReport))
+
+    async def cancel(self, reason: str = "", *, progress: Progress | None = None) -> int:
+        """Request the cancellation of the runs."""
+        return await _changed(await self.begin("cancel", reason=reason), progress)
+
+    async def terminate(self, reason: str = "", *, progress: Progress | None = None) -> int:
+        """End the runs immediately."""
+        return await _changed(await self.begin("terminate", reason=reason), progress)
+
+    async def pause(self, note: str = "", *, progress: Progress | None = None) -> int:
+        """Pause the runs."""
+        return await _changed(await self.begin("pause", reason=note), progress)
+
+    async def resume(self, *, progress: Progress | None = None) -> int:
+        """Continue those that are paused or parked."""
+        return await _changed(await self.begin("resume"), progress)
+
+    async def retry_now(self, *, progress: Progress | None = None) -> int:
+        """End the back-off of their steps."""
+        return await _changed(await self.begin("retry-now"), progress)
+
+    async def delete(self, *, progress: Progress | None = None) -> int:
+        """Delete the runs, which must have ended."""
+        return await _changed(await self.begin("delete"), progress)
+
+    async def fork(
+        self, before: Before = None, *, version: int = 0, progress: Progress | None = None
+    ) -> int:
+        """Fork each run under its own id. One whose id has passed on stays as it is."""
+        return await _changed(
+            await self.begin("fork", name=step_name(before), version=version), progress
+        )
+
+    @overload
+    async def signal(
+        self,
+        signal: Callable[[Any, *Ts], Coroutine[Any, Any, None] | None],
+        /,
+        *args: *Ts,
+        progress: Progress | None = None,
+    ) -> int: ...
+    @overload
+    async def signal(
+        self, signal: str, /, *args: object, progress: Progress | None = None
+    ) -> int: ...
+    async def signal(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
+        self, signal: Callable[..., Any] | str, /, *args: Any, progress: Progress | None = None
+    ) -> int:
+        """Send a signal to each run."""
+        call = typed_calls.handler_call(HandlerKind.SIGNAL, signal, args)
+        operation = await self.begin("signal", name=call.name, arguments=call.arguments)
+        return await _changed(operation, progress)
+
+
+async def _changed(operation: BulkOperation, progress: Progress | None) -> int:
+    report = await operation.wait(progress)
+    if report.refused:
+        text = "%d runs refused to %s; see client.get_bulk(%r).report(). The first: %s"
+        logging.getLogger("flowactor").warning(
+            text, report.refused, report.action, operation.id, report.refusals[0]
+        )
+    await operation.run.result()  # raises if somebody has stopped it
+    return report.changed
 
 
 class _Runs(AsyncIterator[RunView]):

@@ -34,6 +34,7 @@ __all__ = [
     "NODES_MAX",
     "Act",
     "AskQuery",
+    "Bulk",
     "Cancel",
     "CompareAndSet",
     "Depth",
@@ -182,6 +183,16 @@ class Fork:
 
 
 @frozen
+class Bulk:
+    """Begin an action, such as ``"fork"``, on all runs whose ids begin with ``id``. Node depth."""
+
+    at: float
+    id: str
+    action: str
+    client: int = 1
+
+
+@frozen
 class Write:
     """Set a stand-alone variable. The value None deletes it."""
 
@@ -221,6 +232,7 @@ Act = (
     | Pause
     | Resume
     | Fork
+    | Bulk
     | Write
     | CompareAndSet
     | Read

@@ -14,6 +14,7 @@ from flowactor.raft import (
 from flowactor.simulation.scenario import (
     Act,
     AskQuery,
+    Bulk,
     Cancel,
     CompareAndSet,
     Fork,
@@ -67,7 +68,7 @@ def word_of_act(act: Act) -> str:
             return f"cancel {workflow_id}"
         case Terminate(id=workflow_id):
             return f"terminate {workflow_id}"
-        case Pause() | Resume() | Fork():
+        case Pause() | Resume() | Fork() | Bulk():
             return f"{type(act).__name__.lower()} {act.id}"
         case Write(name=name, value=value):
             return f"write {name} {value}"

@@ -5,6 +5,7 @@ Any thread may use them. Most of this package is generated from ``flowactor.clie
 """
 
 from flowactor.sync.actor_handle import ActorHandle
+from flowactor.sync.bulk import BulkOperation
 from flowactor.sync.client import Client
 from flowactor.sync.cluster import Cluster
 from flowactor.sync.cluster_variable import ClusterVariable
@@ -16,6 +17,7 @@ from flowactor.sync.streams import StreamReader
 
 __all__ = [
     "ActorHandle",
+    "BulkOperation",
     "Client",
     "Cluster",
     "ClusterVariable",

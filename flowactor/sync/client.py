@@ -9,6 +9,7 @@ from typing import Any, TypeVar, TypeVarTuple, Unpack, overload
 from urllib.parse import quote
 
 from flowactor.client import typed_calls
+from flowactor.client.bulk_run import BulkReport
 from flowactor.client.criteria import Statuses, Types, moment_ns, status_names, type_names
 from flowactor.client.request_sender import expect
 from flowactor.client.search_terms import parse_terms
@@ -38,6 +39,7 @@ from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.placement.operations import ManagementBody
 from flowactor.sync.actor_handle import ActorHandle
 from flowactor.sync.built_in_actors import BuiltInActors
+from flowactor.sync.bulk import BulkOperation
 from flowactor.sync.cluster import Cluster
 from flowactor.sync.cluster_variable import ClusterVariable
 from flowactor.sync.handle import WorkflowHandle
@@ -286,6 +288,7 @@ class Client:
         attributes: Mapping[str, Attribute] | None = None,
         version: int = 0,
         queue: Queue | str | None = None,
+        paused: bool | None = None,
     ) -> Selection:
         """The runs that are all of this, to count them or to go through them. Sends no request.
 
@@ -305,8 +308,13 @@ class Client:
             moment_ns("closed_before", closed_before),
             () if attributes is None else encode_attributes(attributes),
             version,
+            paused=paused,
         )
         return Selection(self._sender, criteria)
+
+    def get_bulk(self, id: str) -> BulkOperation:  # noqa: A002 - the name in the public API
+        """An action on a selection that any client has begun. Sends no request."""
+        return BulkOperation(self.get_handle(id, result_type=BulkReport))
 
     def search(self, terms: str, *, now: datetime | None = None) -> Selection:
         """``select`` as on the command line: ``"status=failed tenant=acme since=2h"``. Ages count

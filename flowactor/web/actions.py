@@ -19,6 +19,7 @@ from flowactor.machine.requests import (
     CONTROLS,
     CancelRun,
     DeleteRun,
+    PauseRun,
     ResumeRun,
     RetryRun,
     RunControl,
@@ -119,19 +120,37 @@ UPDATE: Final = Action(
     fields=(Field("update", "Name", is_required=True), SIGNAL.fields[1]),
 )
 
+
+async def _fork(handle: WorkflowHandle[Any], form: Form) -> bool:
+    handle.run_id = (await handle.fork(form.get("before", "").strip() or None)).run_id
+    return True
+
+
+FORK: Final = Action(
+    "fork",
+    "Fork",
+    "Go on from the step that failed, in a new run that keeps the results before it.",
+    _fork,
+    "forked",
+    "forked or replaced before",
+    lambda run: not run.status.is_open and not run.repair.replaced_by,
+    (Field("before", "Before step", "leave it empty for the one that failed"),),
+    statuses=(RunStatus.FAILED,),
+)
+
 _TITLES: Final[Mapping[type, str]] = {RetryRun: "Retry now", SkipMessage: "Skip message"}
 _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
     CancelRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
     TerminateRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
     SkipMessage: lambda run: run.version == ACTOR_VERSION and run.reason not in ("", IDLE),
     DeleteRun: lambda run: not run.status.is_open,
-    ResumeRun: lambda run: run.status is RunStatus.PARKED,
+    PauseRun: lambda run: run.status.is_open and not run.paused,
+    ResumeRun: lambda run: run.status is RunStatus.PARKED or run.paused,
     RetryRun: lambda run: (
         run.status is RunStatus.RUNNING and any(step.due_ns for step in run.steps)
     ),
 }
 _REACHES: Final[Mapping[type, tuple[RunStatus, ...]]] = {
-    ResumeRun: (RunStatus.PARKED,),
     SkipMessage: (RunStatus.PARKED,),
     DeleteRun: tuple(status for status in RunStatus if not status.is_open),
 }
@@ -168,6 +187,7 @@ def _of_control(control: type[RunControl]) -> Action:
 ACTIONS: Final = (
     SIGNAL,
     UPDATE,
+    FORK,
     *sorted(map(_of_control, CONTROLS), key=lambda each: each.is_harsh),
 )
 

@@ -40,6 +40,7 @@ PAGES: Final = (
     Page("/history", run.history),
     Page("/apply", apply.confirm),
     Page("/apply", apply.act, "POST"),
+    Page("/applied", apply.progress),
     Page("/login", login.show, needs=None),
     Page("/login", login.log_in, "POST", None),
     Page("/logout", login.log_out, "POST", None),

@@ -6,7 +6,18 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.client.forks import fork_request
-from tests.repair.workflows import BROKEN, Careful, Dice, Fan, Line, Parent, Talker, counts, work
+from tests.repair.workflows import (
+    BROKEN,
+    Careful,
+    Dice,
+    Fan,
+    Line,
+    Parent,
+    Rounds,
+    Talker,
+    counts,
+    work,
+)
 
 
 async def failed(client, broken, *call, **options):
@@ -150,3 +161,12 @@ async def test_wrong_forks_are_explained(nodes, autojump_clock):
         for plan in (evolve(fork.plan, kept=()), evolve(fork.plan, kept=fork.plan.kept * 2)):
             with pytest.raises(fa.InvalidInput, match="from its start"):
                 await c.client(1)._sender.change(evolve(fork, plan=plan))
+
+
+@pytest.mark.parametrize("broken", ["b", "b0"])
+async def test_a_run_that_has_continued_as_new_is_forked(nodes, autojump_clock, broken):
+    """The fork continues as new in its turn."""
+    async with nodes() as c:
+        run = await failed(c.client(1), broken, Rounds.run, list("abc"))
+        assert await (await run.fork()).result() == "done"
+        assert sorted(counts(["a0", "a", "b0", "b", "c0", "c"])) == [1, 1, 1, 1, 1, 2]

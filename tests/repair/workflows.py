@@ -135,4 +135,14 @@ class Talker:
         return [str(total), await early.wait(), await late.wait(), *sorted(await child.result())]
 
 
-APP = fa.App([Line, MendedLine, Fan, Queue, Careful, Dice, Parent, Tally, Talker])
+@fa.workflow
+class Rounds:
+    async def run(self, names: list[str]) -> str:
+        await work(f"{names[0]}0")
+        await work(names[0])
+        if names[1:]:
+            fa.continue_as_new(self.run, names[1:])
+        return "done"
+
+
+APP = fa.App([Line, MendedLine, Fan, Queue, Careful, Dice, Parent, Tally, Talker, Rounds])

@@ -10,6 +10,7 @@ import trio
 import flowactor as fa
 from flowactor.cluster.api.access import Access
 from flowactor.cluster.protocol.requests import Body, DescribeRun, Request
+from flowactor.cluster.protocol.selection import Criteria
 from flowactor.identity import slot_of
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.observability import ignore
@@ -63,6 +64,8 @@ async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock
         for kind in (k for k in get_args(Body) if k.__name__ not in filtered | harmless):
             for workflow_id, run_id in (("pay", ""), ("", pay.run_id)):
                 known = {"workflow_id": workflow_id, "run_id": run_id, "workflow_type": "Payroll"}
+                known["start"] = StartRun(workflow_id, run_id, "Payroll", 1, b"", 0)
+                known["criteria"] = Criteria(("Payroll",))
                 names = [each.name for each in attrs.fields(kind) if each.default is attrs.NOTHING]
                 body = kind(**{name: known.get(name, "") for name in names})
                 answer = await access(group.node(2)).request(Request(0, 5000, "s", 1, 0, body))

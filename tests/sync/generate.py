@@ -13,6 +13,7 @@ ROOT = Path(__file__).parents[2]
 MODULES = (
     "actor_handle",
     "built_in_actors",
+    "bulk",
     "client",
     "cluster",
     "cluster_variable",

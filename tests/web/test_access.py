@@ -126,7 +126,7 @@ def test_an_operator_of_some_types_meets_no_others(site):
         assert "Done: 1 of 1" in visitor.send_form("/", "/apply", action="terminate").text
     assert site.secret.describe().status.is_open
     assert not order.describe().status.is_open
-    assert audited(site, AccountActed, "otto", "terminate run")
+    assert audited(site, AccountActed, "otto", "start bulk")
 
 
 def test_a_token_counts_until_it_is_taken_back(site):

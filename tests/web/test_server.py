@@ -65,7 +65,10 @@ def test_a_service_mounts_the_dashboard(tmp_path):
                 for link in links:
                     assert (await http.get(link.replace("&amp;", "&"))).status_code == 200, link
                 form = {"action": "cancel", "form_token": http.cookies["flowactor_form"]}
-                assert "Done: 0 of 0" in (await http.post("/flows/apply", data=form)).text
+                assert (
+                    "Done: 0 of 0"
+                    in (await http.post("/flows/apply", data=form, follow_redirects=True)).text
+                )
 
     asyncio.run(visit())
 

@@ -11,6 +11,7 @@ from typing import Final
 import attrs
 
 from flowactor.cluster.api.type_rights import TypeRights
+from flowactor.cluster.protocol.bulk import StartBulk
 from flowactor.cluster.protocol.requests import (
     Answer,
     Body,
@@ -103,5 +104,8 @@ def _target_of(body: Body) -> str:
     if body.needs.includes(Role.ADMIN):
         fields = attrs.asdict(body, recurse=False)
         return " ".join(f"{name}={value}" for name, value in fields.items())
+    if isinstance(body, StartBulk):
+        criteria = attrs.asdict(body.criteria, filter=lambda _, value: bool(value))
+        return f"{body.workflow_id} {body.action} {body.name} {criteria}"
     run = getattr(body, "workflow_id", "") or getattr(body, "run_id", "")
     return f"{run} {getattr(body, 'name', '')}".strip()

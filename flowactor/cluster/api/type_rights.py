@@ -10,6 +10,7 @@ from urllib.parse import unquote
 from attrs import evolve
 
 from flowactor.cluster.api.run_lists import join_pages
+from flowactor.cluster.protocol.bulk import BULK_TYPE, StartBulk
 from flowactor.cluster.protocol.calls import GetUpdate
 from flowactor.cluster.protocol.inspection import DescribeHosts
 from flowactor.cluster.protocol.requests import (
@@ -57,7 +58,7 @@ class TypeRights:
         """
         body, types = request.body, self._account.types
         match body:
-            case SelectRuns():
+            case SelectRuns() | StartBulk():
                 self._check(request, *body.criteria.types)
                 criteria = evolve(body.criteria, types=body.criteria.types or types)
                 request = evolve(request, body=evolve(body, criteria=criteria))
@@ -112,7 +113,8 @@ class TypeRights:
             return await self._serve(request)  # the first message creates a keyed actor
         if not isinstance(found, RunView):
             return found
-        self._check(request, found.workflow_type)
+        if found.workflow_type != BULK_TYPE:  # only who has begun it knows its random id
+            self._check(request, found.workflow_type)
         if start:
             return await self._serve(request)
         # The id may belong to another run by the time the request is applied.

@@ -12,6 +12,7 @@ from typing import get_args
 
 from attrs import evolve, frozen
 
+from flowactor.cluster.protocol.bulk import StartBulk
 from flowactor.cluster.protocol.calls import (
     CallAnswer,
     CallRead,
@@ -323,6 +324,7 @@ Mutation = (
     OpenSession
     | ClientRequest
     | StartJson
+    | StartBulk
     | SignalJson
     | UpdateRunJson
     | SettlePromiseJson

@@ -44,6 +44,7 @@ class Criteria:
     closed_before_ns: int = 0
     attributes: Attributes = ()
     version: int = 0
+    paused: bool | None = None
 
     def order(self, run: Placed) -> tuple[str, int, str]:
         """The sort key of a list: newest first, but a search by id is in the order of ids."""

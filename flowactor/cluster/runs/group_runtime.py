@@ -85,7 +85,7 @@ class GroupRuntime:
         self.incarnation: Final = incarnation
         self.variables: Final = VariableActors(replica, self._variable)
         self._spans: Final = RunSpans(group, node, incarnation, clock, spans)
-        runner = StepRunner(group, observer, steps, calls, self._spans)
+        runner = StepRunner(group, observer, steps, calls, self._spans, others.request)
         make = _actor_factory(group, app, node, incarnation, runner, calls, clock, observer, code)
         self.run_actors: Final = RunActors(
             replica,

@@ -14,6 +14,7 @@ from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.cluster.protocol import requests, validation
+from flowactor.cluster.protocol.bulk import StartBulk
 from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.runs.actor_service import ActorService
@@ -244,7 +245,7 @@ class GroupService:
                 return reply if isinstance(reply, Rejected) else requests.SessionOpened(opened_ns)
             case StartRun() | requests.StartJson():
                 return await self._start(request, body)
-            case ForkRun():
+            case ForkRun() | StartBulk():
                 return await self._repairs.answer(request, body)
             case SignalRun() | requests.SignalJson():
                 return await self._signal(request, body)

@@ -10,7 +10,7 @@ To add a criterion, append a field to ``Criteria`` and its condition to ``_condi
 import heapq
 from collections import Counter
 from collections.abc import Iterator
-from itertools import islice, starmap
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from attrs import evolve
@@ -96,7 +96,7 @@ def select_runs(asked: SelectRuns, offset: int, select: Select) -> SelectedRuns:
 
 
 def _versions(select: Select) -> Iterator[VersionCount]:
-    yield from starmap(VersionCount, select(_VERSIONS, {}))
+    yield from (VersionCount(*row) for row in select(_VERSIONS, {}) if row[0] not in BUILT_IN_TYPES)
     for node, workflows in select(_CODE, {}):
         for name, version in records.decode_plain(workflows):
             yield VersionCount(name, version, node)
@@ -125,6 +125,9 @@ def _conditions(criteria: Criteria) -> Iterator[str]:
         yield _PREFIX
     if criteria.version:
         yield "version = :version"
+    if criteria.paused is not None:
+        pause = "SELECT 1 FROM holds WHERE holds.run_id = runs.run_id AND holds.name = 'pause'"
+        yield f"{'' if criteria.paused else 'NOT '}EXISTS ({pause})"
     yield from _started(criteria)
     yield from _closed(criteria)
     yield from map(_has_attribute, range(len(criteria.attributes)))
@@ -218,7 +221,7 @@ class _Listing:
                 for name, status, count in self._select(sql, {})
                 if (name in criteria.types if criteria.types else name not in BUILT_IN_TYPES)
                 and (not criteria.statuses or status in criteria.statuses)
-                and (not criteria.failing or RunStatus(status).is_open)
+                and (not (criteria.failing or criteria.paused) or RunStatus(status).is_open)
             }
         )
 

@@ -55,6 +55,10 @@ class RoutedGroups:
         self._tasks.start_soon(self._ask, request, promise, name=f"deliver to group {group}")
         return promise
 
+    async def request(self, request: Request) -> Answer:
+        """Pass any request to the router."""
+        return await self._serve()(request)
+
     async def _ask(self, request: Request, promise: Promise[Delivered]) -> None:
         with trio.move_on_after(DELIVER_SECONDS), suppress(FlowactorError):
             answer = await self._answer(request)

@@ -1,4 +1,4 @@
-"""Checks and starts forks."""
+"""Checks and starts forks and bulk operations."""
 
 from functools import partial
 
@@ -6,13 +6,19 @@ from attrs import evolve, frozen
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol import validation
+from flowactor.cluster.protocol.bulk import BULK_TYPE, StartBulk
 from flowactor.cluster.protocol.requests import Answer, Request
+from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.runs.call_service import ServiceParts
+from flowactor.cluster.runs.listing import check_selection
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import UserCode
+from flowactor.codec import records
 from flowactor.errors import DeterminismViolation
 from flowactor.identity import NodeId
-from flowactor.machine.requests import ForkRun
+from flowactor.limits import BULK_KEPT_SECONDS, NANOSECONDS
+from flowactor.machine.filing import Filing, Keep
+from flowactor.machine.requests import ForkRun, StartRun
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.workflow import Activated, App, RunInfo, WorkflowDefinition, replay
 
@@ -29,11 +35,23 @@ class RepairService:
     _code: UserCode
     _parts: ServiceParts
 
-    async def answer(self, request: Request, body: ForkRun) -> Answer:
+    async def answer(self, request: Request, body: ForkRun | StartBulk) -> Answer:
         """Return the answer."""
         await self._parts.announced()
         validation.check_level(body, self._group.machine.level, self._group.name)
+        if isinstance(body, StartBulk):
+            return await self._parts.change(request, self._start_of(body))
         return body.malformed() or await self._fork(request, body)
+
+    def _start_of(self, bulk: StartBulk) -> StartRun:
+        bulk.check()
+        check_selection(SelectRuns(bulk.criteria, 0, 0))
+        arguments = self._app.get(BULK_TYPE, 1).run.encode((bulk.action, records.encode(bulk)), {})
+        kept_ns = BULK_KEPT_SECONDS * NANOSECONDS
+        filing = Filing(keep=Keep(kept_ns, kept_ns))
+        return StartRun(
+            bulk.workflow_id, bulk.run_id, BULK_TYPE, 1, arguments, self._node, filing=filing
+        )
 
     async def _fork(self, request: Request, fork: ForkRun) -> Answer:
         """A fork whose code disagrees with its history would take the id only to be parked."""

@@ -562,11 +562,7 @@ class RunActor:
             if isinstance(key, tuple):
                 step, attempt = key
                 pending = run.steps.get(step)
-                if (
-                    pending is None
-                    or pending.attempt != attempt
-                    or pending.state is not StepState.RUNNING
-                ):
+                if not pending or (pending.attempt, pending.state) != (attempt, StepState.RUNNING):
                     self._proposals.settle(key)
 
     # -- queries ----------------------------------------------------------------------------------

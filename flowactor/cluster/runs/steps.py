@@ -12,6 +12,8 @@ import trio
 
 from flowactor.actors import single_error
 from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.protocol.validation import Serve
+from flowactor.cluster.runs.engine_steps import ENGINE_STEPS, run_in_engine
 from flowactor.cluster.runs.noted_calls import NotedCalls
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.trials import Trial
@@ -49,6 +51,7 @@ class StepRunner:
         executor: runs the bodies, and has the slots of the node.
         calls: notes which bodies are at work.
         spans: gives each attempt a span.
+        serve: answers the requests of ``engine_steps``.
     """
 
     def __init__(
@@ -58,10 +61,12 @@ class StepRunner:
         executor: StepExecutor | None = None,
         calls: NotedCalls | None = None,
         spans: RunSpans | None = None,
+        serve: Serve | None = None,
     ) -> None:
         self._group: Final = group
         self._observer: Final = observer
         self._spans: Final = spans
+        self._serve: Final = serve
         self._executor: Final = executor or InlineSteps()
         self._slots: Final = self._executor.slots
         self._calls: Final = calls or NotedCalls(GroupId(0))
@@ -72,6 +77,12 @@ class StepRunner:
         """Run one attempt. Return the encoded result of the body or its encoded failure, or None if
         the attempt is no longer due when there are free slots.
         """
+        if (
+            self._serve is not None
+            and call.name.startswith("flowactor.")
+            and call.function in ENGINE_STEPS
+        ):
+            return await self._in_engine(call, due(), self._serve)
         begun = await self._take_slots(call, due)
         if begun is None:
             return None
@@ -82,6 +93,20 @@ class StepRunner:
         async with self._calls.trials.of(run.run_id) as trial:
             begun = await self._take_slots(call, due)
             return None if begun is None else await self._execute(call, *begun, trial, reports)
+
+    async def _in_engine(
+        self, call: StepCall, due: DueAttempt | None, serve: Serve
+    ) -> bytes | Failure | None:
+        if due is None:
+            return None
+        run, pending = due
+        attempt, outcome = (run.run_id, describe_key(pending.command.step), pending.attempt), None
+        self._observer(StepStarted(*attempt))
+        try:
+            outcome = await run_in_engine(call, serve)
+        finally:
+            self._observer(StepFinished(*attempt, _outcome_name(outcome)))
+        return outcome
 
     async def _take_slots(
         self, call: StepCall, due: Callable[[], DueAttempt | None]

@@ -26,6 +26,7 @@ from flowactor.simulation.runtime import Runtime, SeededEntropy
 from flowactor.simulation.scenario import (
     Act,
     AskQuery,
+    Bulk,
     Cancel,
     CompareAndSet,
     Fork,
@@ -55,7 +56,9 @@ VARIABLE_SECONDS: Final = 5.0
 """Time limit for a call on a variable. After that its outcome is recorded as unknown."""
 RETRY_SECONDS: Final = 0.1
 
-_RunAct = Start | Signal | Update | Resolve | AskQuery | Cancel | Terminate | Pause | Resume | Fork
+_RunAct = (
+    Start | Signal | Update | Resolve | AskQuery | Cancel | Terminate | Pause | Resume | Fork | Bulk
+)
 _Known = Held | Wrote | Deleted | Mismatched
 
 
@@ -322,6 +325,8 @@ class _Client:
                 return str(await handle.pause())
             case Resume():
                 return str(await handle.resume())
+            case Bulk():
+                return (await self._client.select(id_prefix=act.id).begin(act.action)).id
             case Fork():
                 return f"started {(await handle.fork(act.before, id=act.new_id)).run_id}"
             case Terminate():

@@ -1,32 +1,28 @@
 """An action on all runs of a filter: first how many they are, then the progress.
 
-The progress is one long response, which every browser shows while it arrives. To stop it, stop
-loading.
+The cluster carries it out, so the page of the progress may be left, and visited again.
 """
 
-from collections.abc import AsyncIterator, Sequence
-from functools import partial
+from contextlib import suppress
 from typing import Final
 
-import anyio
-from attrs import Factory, define
-from starlette.responses import Response, StreamingResponse
+from starlette.responses import Response
 
-from flowactor.cluster.protocol.requests import RunView
-from flowactor.errors import AlreadyClosed, FlowactorError, Forbidden, InvalidInput
+from flowactor.errors import (
+    DeadlineExceeded,
+    InvalidInput,
+)
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.replies import RunStatus
 from flowactor.web.actions import OPEN, Action, action_named
 from flowactor.web.run_filter import RunFilter
 from flowactor.web.visit import Visit
 
-__all__ = ["act", "confirm"]
+__all__ = ["act", "confirm", "progress"]
 
-_AT_ONCE: Final = 32
 _SHOWN: Final = 5
-_ERRORS_SHOWN: Final = 10
-_PLACE: Final = "<!-- progress -->"
-"""Where the template has the progress."""
+_WAIT_SECONDS: Final = 3.0
+"""A short action is over before its page is shown."""
 
 
 async def confirm(visit: Visit) -> Response:
@@ -43,33 +39,29 @@ async def confirm(visit: Visit) -> Response:
 
 
 async def act(visit: Visit) -> Response:
-    """Do it, and tell how far it is."""
+    """Begin it, and go to its progress."""
     action, wanted = await _asked(visit, visit.form.get("action", ""))
     selection = wanted.select(visit, action.statuses, visit.number("until"))
-    progress = _Progress(await selection.count())
-    before, _, after = visit.render("applied.html", action=action, wanted=wanted).partition(_PLACE)
-    tell = partial(visit.render, "progress.html", progress=progress, action=action)
-
-    async def parts() -> AsyncIterator[str]:
-        yield before + tell(end="")
-        waiting, end = aiter(selection), "Done"
-        try:
-            while runs := await _next_runs(waiting):
-                if visit.site.visitors.account_of(visit.request) != visit.account:
-                    raise Forbidden("the token was taken back")
-                await _act_on(visit, action, runs, progress)
-                yield tell(end="")
-            progress.missed += max(0, progress.total - progress.done)
-        except FlowactorError as error:
-            end = "Stopped"
-            progress.errors.append(str(error))
-        yield tell(end=end) + after
-
-    return StreamingResponse(parts(), media_type="text/html", headers={"x-accel-buffering": "no"})
+    form = {name: value.strip() for name, value in visit.form.items()}
+    operation = await selection.begin(
+        action.name,
+        reason=form.get("reason", ""),
+        name=form.get("before" if action.name == "fork" else action.name, ""),
+        arguments=form.get("arguments") or "[]",
+    )
+    with suppress(DeadlineExceeded):
+        await operation.run.wait(_WAIT_SECONDS)
+    return visit.redirect("/applied", id=operation.id, action=action.name, **wanted.query)
 
 
-async def _next_runs(waiting: AsyncIterator[RunView]) -> list[RunView]:
-    return [run for _ in range(_AT_ONCE) if (run := await anext(waiting, None))]
+async def progress(visit: Visit) -> Response:
+    """How far it is, and which runs have refused."""
+    operation = visit.client.get_bulk(visit.asked("id"))
+    report = await operation.report()
+    action, wanted = action_named(report.action or visit.asked("action")), RunFilter.of(visit)
+    return visit.page(
+        "applied.html", action=action, wanted=wanted, operation=operation, report=report
+    )
 
 
 async def _asked(visit: Visit, name: str) -> tuple[Action, RunFilter]:
@@ -86,41 +78,3 @@ def _kind_of(action: Action) -> str:
     if {*action.statuses} == {*RunStatus} - {*OPEN}:
         return "closed"
     return "open" if action.statuses == OPEN else " or ".join(s.value for s in action.statuses)
-
-
-@define
-class _Progress:
-    """``missed`` runs had ended or left the filter before it was their turn."""
-
-    total: int
-    changed: int = 0
-    unchanged: int = 0
-    missed: int = 0
-    failed: int = 0
-    errors: list[str] = Factory(list)
-
-    @property
-    def done(self) -> int:
-        return self.changed + self.unchanged + self.missed + self.failed
-
-
-async def _act_on(
-    visit: Visit, action: Action, runs: Sequence[RunView], progress: _Progress
-) -> None:
-    async def one(run: RunView) -> None:
-        handle = visit.client.get_handle(run.workflow_id, run.run_id)
-        try:
-            changed = await action.do(handle, visit.form)
-        except AlreadyClosed:
-            progress.missed += 1
-        except FlowactorError as error:
-            progress.failed += 1
-            if len(progress.errors) < _ERRORS_SHOWN:
-                progress.errors.append(f"{run.workflow_id}: {error}")
-        else:
-            progress.changed += changed
-            progress.unchanged += not changed
-
-    async with anyio.create_task_group() as tasks:
-        for run in runs:
-            tasks.start_soon(one, run)

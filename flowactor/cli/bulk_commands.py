@@ -1,0 +1,142 @@
+"""Commands that act on all runs of a search, and ``fork``."""
+
+import sys
+from collections.abc import Callable
+from typing import Any, Final
+
+import attrs
+import click
+import trio
+
+from flowactor.cli.exit_codes import Exit
+from flowactor.cli.options import check_json, client_command, run_option
+from flowactor.cli.output import Output, is_terminal
+from flowactor.cli.run_tables import one_line
+from flowactor.client import BulkOperation, Client
+from flowactor.errors import InvalidInput
+
+__all__ = ["act_on_all", "bulk", "fork", "one_or_all", "signal_all"]
+
+_SHOWN: Final = 3
+_yes = click.option("--yes", is_flag=True, help="Act on the runs of the search without asking.")
+
+
+def _check_target(context: click.Context, _: click.Parameter, value: str | None) -> str | None:
+    if (value is None) == (context.params.get("where") is None):
+        raise click.UsageError("Missing argument 'ID'." if value is None else "Give ID or --where.")
+    return value
+
+
+def one_or_all(command: Callable[..., None]) -> Callable[..., None]:
+    """``ID`` and ``--run`` for one run, or ``--where`` and ``--yes`` for many."""
+    where = click.option(
+        "--where",
+        metavar="TERMS",
+        is_eager=True,
+        callback=lambda _, __, value: value,
+        help="In place of ID: all runs of a search, such as 'type=Order since=2h'.",
+    )
+    target = click.argument("workflow_id", metavar="ID", required=False, callback=_check_target)
+    return target(run_option(where(_yes(command))))
+
+
+async def act_on_all(
+    client: Client, output: Output, action: str, where: str, yes: bool, **given: Any
+) -> Exit:
+    """Count the runs, ask, and follow the operation."""
+    if not where.strip():
+        raise InvalidInput("the search is empty: to reach all open runs, write status=open")
+    selection = client.search(where).reached_by(action)
+    count = await selection.count()
+    if count and not yes:
+        names = ", ".join(run.workflow_id for run in (await selection.page(_SHOWN)).runs)
+        what = f"{action} {count:,} run{'s' * (count > 1)} ({names}{', ...' * (count > _SHOWN)})"
+        if not is_terminal(sys.stdin):
+            raise InvalidInput(f"this would {what}: add --yes to do it")
+        output.complain(f"{what}? [y/N]")
+        answer = await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)
+        if answer.strip().lower() not in ("y", "yes"):
+            raise InvalidInput("not confirmed: nothing was changed")
+    operation = await selection.begin(action, **given)
+    if not output.as_json:
+        output.complain(f"It goes on without this command. See: flowactor bulk {operation.id}")
+    return await _follow(output, operation)
+
+
+async def _follow(output: Output, operation: BulkOperation) -> Exit:
+    told = {0}
+
+    def tell(done: int, total: int) -> None:
+        if done not in told and done < total:
+            told.add(done)
+            output.complain(f"{done:,} of {total:,}")
+
+    report = await operation.wait(None if output.as_json else tell)
+    if output.as_json:
+        output.document({"operation": operation.id, **attrs.asdict(report)})
+    else:
+        output.text(
+            f"{report.action} {report.status}: {report.changed:,} of {report.total:,} runs changed,"
+            f" {report.unchanged:,} unchanged, {report.missed:,} had ended,"
+            f" {report.refused:,} refused"
+        )
+        if rows := [(each.workflow_id, one_line(each.error)) for each in report.refusals]:
+            output.table("", ("id", "refused because"), rows)
+    if report.status != "completed":
+        return Exit.RUN_ENDED_BADLY
+    return Exit.REFUSED if report.refused else Exit.OK
+
+
+@click.command()
+@click.argument("workflow_id", metavar="ID")
+@client_command
+async def bulk(client: Client, output: Output, workflow_id: str) -> Exit:
+    """Follow an action on many runs to its end, and print its report."""
+    return await _follow(output, client.get_bulk(workflow_id))
+
+
+@click.command(name="signal-all")
+@click.argument("terms")
+@click.argument("name")
+@click.argument("arguments", metavar="[JSON]", callback=check_json, default="[]")
+@_yes
+@client_command
+async def signal_all(client: Client, output: Output, terms: str, yes: bool, **given: str) -> Exit:
+    """Send the signal NAME to all open runs of a search, once each."""
+    return await act_on_all(client, output, "signal", terms, yes, **given)
+
+
+@click.command()
+@one_or_all
+@click.option(
+    "--before", metavar="STEP", help="Before the last call of this step, not the failure."
+)
+@click.option("--id", "new_id", help="Workflow id of the fork. Default: it takes over that of ID.")
+@click.option(
+    "--version", type=click.IntRange(min=0), default=0, help="Of the code; 0 is that of the run."
+)
+@client_command
+async def fork(
+    client: Client,
+    output: Output,
+    workflow_id: str,
+    run_id: str,
+    where: str | None,
+    yes: bool,
+    before: str | None,
+    new_id: str | None,
+    version: int,
+) -> Exit:
+    """Go on from the step that failed, in a new run that keeps the results before it."""
+    if where is not None:
+        if new_id is not None or run_id:
+            raise InvalidInput("--id and --run are for one run, not for --where")
+        return await act_on_all(
+            client, output, "fork", where, yes, name=before or "", version=version
+        )
+    new = await client.get_handle(workflow_id, run_id).fork(before, id=new_id, version=version)
+    if output.as_json:
+        output.document({"id": new.id, "run_id": new.run_id})
+    else:
+        output.text(f"{new.id} forked (run {new.run_id})")
+    return Exit.OK

@@ -1,0 +1,60 @@
+"""``BulkOperation``: an action on many runs, which the cluster carries out by itself."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from flowactor.client.bulk_run import BulkReport, BulkRun
+from flowactor.client.handle import WorkflowHandle
+from flowactor.cluster.protocol.bulk import BULK_TYPE
+from flowactor.errors import DeadlineExceeded, NotFound, Unavailable
+from flowactor.machine.replies import RunStatus
+
+__all__ = ["BulkOperation", "Progress"]
+
+Progress = Callable[[int, int], object]
+"""Called with the number of runs that are done, and of all."""
+
+_LOOK_SECONDS: Final = 0.5
+
+
+class BulkOperation:
+    """It goes on if its client or a node dies.
+
+    Attributes:
+        id: for ``Client.get_bulk``.
+        run: the run that carries it out. Pause or cancel that to stop it.
+    """
+
+    def __init__(self, run: WorkflowHandle[Any]) -> None:
+        self.id = run.id
+        self.run = run
+
+    async def report(self) -> BulkReport:
+        """How far it is, and what was refused.
+
+        Raises:
+            NotFound: there is no such operation.
+            WorkflowFailed: it has selected too many runs, and changed none.
+        """
+        view = await self.run.describe()
+        if view.workflow_type != BULK_TYPE:
+            raise NotFound(f"{self.id!r} is a run of {view.workflow_type}, and no bulk operation")
+        report = BulkReport()
+        if view.status in (RunStatus.COMPLETED, RunStatus.FAILED):
+            report = await self.run.result()
+        elif view.position:
+            report = await self.run.query(BulkRun.report)
+        report.status = view.status.value
+        return report
+
+    async def wait(self, progress: Progress | None = None) -> BulkReport:
+        """Wait until it has ended. Raises like ``report``."""
+        while True:
+            with suppress(DeadlineExceeded, Unavailable):
+                await self.run.wait(_LOOK_SECONDS)
+            report = await self.report()
+            if progress is not None and report.total:
+                progress(report.done, report.total)
+            if report.is_over:
+                return report

@@ -1,0 +1,195 @@
+"""The workflow that carries out an action on a selection. Every node has it.
+
+It first lists the runs, so that what it does cannot change which they are. Each run then has a
+fixed sequence in one session, so a step that is repeated has no second effect.
+
+Open operations are replayed by later versions: what ``run`` asks for must not change.
+"""
+
+from typing import Any, Final
+
+import attrs
+import trio
+from attrs import Factory, define, frozen
+
+from flowactor.client.forks import check_forkable, fork_request
+from flowactor.client.handle import WorkflowHandle
+from flowactor.client.request_sender import RequestSender, expect
+from flowactor.client.system import SystemEntropy
+from flowactor.cluster.protocol.bulk import BULK_TYPE, StartBulk
+from flowactor.cluster.protocol.calls import UpdateRunJson, UpdateState
+from flowactor.cluster.protocol.requests import Answer, Mutation, Request, SelectedRuns, SignalJson
+from flowactor.cluster.protocol.selection import ListPlace, SelectRuns
+from flowactor.cluster.runs.engine_steps import ENGINE_STEPS, SERVE
+from flowactor.codec import records
+from flowactor.errors import (
+    AlreadyClosed,
+    DeadlineExceeded,
+    FlowactorError,
+    InvalidInput,
+    Unavailable,
+)
+from flowactor.identity import SessionId
+from flowactor.limits import BULK_AT_ONCE, BULK_REFUSALS_MAX, BULK_RUNS_MAX, PAGE_ITEMS_MAX
+from flowactor.machine.message_kinds import id_of_message
+from flowactor.machine.replies import Done
+from flowactor.machine.requests import CONTROLS, SignalRun
+from flowactor.workflow import RetryPolicy, query, step, summary, time_ns, workflow
+from flowactor.workflow.app import built_in
+
+__all__ = ["BulkRefusal", "BulkReport", "BulkRun"]
+
+_Listed = tuple[int, str, str]
+"""The fields of a ``ListPlace``."""
+_RETRY: Final = RetryPolicy(maximum_interval=10)
+
+
+@frozen
+class BulkRefusal:
+    """A run that has refused the action, and the error."""
+
+    workflow_id: str
+    run_id: str
+    error: str
+
+
+@define
+class BulkReport:
+    """How far an action on a selection is.
+
+    Attributes:
+        status: that of the operation's own run.
+        total: the runs that it has selected.
+        unchanged: those that were as wanted already.
+        missed: those that had ended before their turn.
+        refusals: the first 1,000 of those that have ``refused``.
+    """
+
+    action: str = ""
+    status: str = "running"
+    total: int = 0
+    changed: int = 0
+    unchanged: int = 0
+    missed: int = 0
+    refused: int = 0
+    refusals: list[BulkRefusal] = Factory(list)
+
+    @property
+    def done(self) -> int:
+        """The runs that have had their turn."""
+        return self.changed + self.unchanged + self.missed + self.refused
+
+    @property
+    def is_over(self) -> bool:
+        """True if the operation has ended, in any way."""
+        return self.status not in ("running", "parked")
+
+
+class _OwnNode:
+    """A ``Channel``."""
+
+    async def request(self, request: Request) -> Answer:
+        return await SERVE.get()(request)
+
+
+@step(name="flowactor.list_runs", retry=_RETRY)
+async def list_runs(order: bytes, after: _Listed | None) -> list[_Listed]:
+    """The next page of the selection."""
+    place = None if after is None else ListPlace(*after)
+    body = SelectRuns(records.decode(order).criteria, PAGE_ITEMS_MAX, 0, place)
+    page = expect(await RequestSender(_OwnNode(), SystemEntropy()).send_read(body, 0), SelectedRuns)
+    return [(run.started_ns, run.workflow_id, run.run_id) for run in page.runs]
+
+
+@step(name="flowactor.act_on_runs", retry=_RETRY)
+async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]) -> list[str]:
+    """For each run the name of a counter of the report, or its error."""
+    bulk: StartBulk = records.decode(order)
+    sender, outcomes = RequestSender(_OwnNode(), SystemEntropy()), ["unchanged"] * len(runs)
+    session = SessionId(f"bulk {bulk.run_id}")
+
+    async def act(at: int, workflow_id: str, run_id: str) -> None:
+        try:
+            if body := await _request(bulk, WorkflowHandle(sender, workflow_id, run_id, Any)):
+                request = Request(0, 0, session, first + at, first, body, opened_ns=now_ns)
+                outcomes[at] = _outcome(await sender.send_as_it_is(request))
+        except AlreadyClosed:
+            outcomes[at] = "missed"
+        except (Unavailable, DeadlineExceeded):
+            raise
+        except FlowactorError as error:
+            outcomes[at] = f"{type(error).__name__}: {error!s:.600}"
+
+    async with trio.open_nursery() as nursery:
+        for at, (_, workflow_id, run_id) in enumerate(runs):
+            nursery.start_soon(act, at, workflow_id, run_id)
+    return outcomes
+
+
+async def _request(bulk: StartBulk, run: WorkflowHandle[Any]) -> Mutation | None:
+    """None if there is nothing to do."""
+    ids = (run.id, run.run_id)
+    if run.run_id == bulk.run_id:
+        return None
+    if bulk.action == "fork":
+        view, new_id = await run.describe(), id_of_message(bulk.run_id, ((), run.run_id, 0))
+        if view.repair.replaced_by not in ("", new_id):
+            return None
+        check_forkable(view)
+        origin = await run.export()
+        return fork_request(origin, bulk.name, run.id, new_id, bulk.version, view.filing)
+    if bulk.action == "update":
+        return UpdateRunJson(*ids, bulk.run_id, bulk.name, bulk.arguments)
+    if bulk.action == "signal" and bulk.payload:
+        return SignalRun(*ids, bulk.name, bulk.payload)
+    if bulk.action == "signal":
+        return SignalJson(*ids, bulk.name, bulk.arguments)
+    control = next(control for control in CONTROLS if control.command == bulk.action)
+    return control(
+        *ids, **{"reason": bulk.reason} if "reason" in attrs.fields_dict(control) else {}
+    )
+
+
+def _outcome(answer: Answer) -> str:
+    if isinstance(answer, UpdateState) and answer.answer is None:
+        return "unchanged"
+    if isinstance(answer, UpdateState) and answer.answer and answer.answer.failure:
+        return f"UpdateFailed: {summary(answer.answer.failure):.600}"
+    return "unchanged" if isinstance(answer, Done) and not answer.changed else "changed"
+
+
+@workflow(name=BULK_TYPE)
+class BulkRun:
+    """Its input is an encoded ``StartBulk``."""
+
+    def __init__(self) -> None:
+        self.so_far = BulkReport()
+
+    async def run(self, action: str, order: bytes) -> BulkReport:
+        self.so_far.action = action
+        runs: list[_Listed] = []
+        while page := await list_runs(order, runs[-1] if runs else None):
+            runs += page
+            if len(runs) > BULK_RUNS_MAX:
+                raise InvalidInput(f"more than {BULK_RUNS_MAX} runs: narrow the selection")
+        self.so_far.total = len(runs)
+        for first in range(0, len(runs), BULK_AT_ONCE):
+            part = runs[first : first + BULK_AT_ONCE]
+            self._count(part, await act_on_runs(order, first + 1, time_ns(), part))
+        return self.so_far
+
+    def _count(self, runs: list[_Listed], outcomes: list[str]) -> None:
+        report = self.so_far
+        for (_, workflow_id, run_id), outcome in zip(runs, outcomes, strict=True):
+            counter = outcome if outcome in ("changed", "unchanged", "missed") else "refused"
+            setattr(report, counter, getattr(report, counter) + 1)
+            if counter == "refused" and report.refused <= BULK_REFUSALS_MAX:
+                report.refusals.append(BulkRefusal(workflow_id, run_id, outcome))
+
+    @query
+    def report(self) -> BulkReport:
+        return self.so_far
+
+
+built_in(BulkRun)
+ENGINE_STEPS.update((list_runs.function, act_on_runs.function))

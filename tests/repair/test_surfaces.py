@@ -1,0 +1,63 @@
+"""Repair on the command line and in the dashboard."""
+
+import pytest
+
+import flowactor as fa
+from tests.cli.conftest import Commands
+from tests.repair.workflows import APP, BROKEN, Line
+from tests.web.conftest import Visitor
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    config = fa.NodeConfig(
+        data=tmp_path_factory.mktemp("node"),
+        listen="127.0.0.1:0",
+        bootstrap=True,
+        web="127.0.0.1:0",
+    )
+    with fa.sync.Node(APP, config) as running:
+        yield running
+
+
+def fail(node, *ids):
+    BROKEN.add("b")
+    for name in ids:
+        node.client.start(Line.run, ["a", "b"], id=name, attributes={"tenant": "acme"}).wait(30)
+    BROKEN.clear()
+
+
+def test_commands_count_ask_and_report(node):
+    """Without a terminal, nothing happens until ``--yes``. Forks keep their attributes."""
+    command = Commands(node.address)
+    fail(node, "cli-1", "cli-2", "cli-3")
+    assert command.json("fork", "cli-1")["id"] == "cli-1"
+    assert "fork of   cli-1" in command("show", "cli-1").stdout
+    assert "would fork 3 runs" in command("fork", "--where", "id_prefix=cli").stderr
+    report = command.json("fork", "--where", "id_prefix=cli", "--yes")
+    assert (report["changed"], report["unchanged"]) == (2, 1)
+    assert "2 of 3 runs changed" in command("bulk", report["operation"]).stdout
+    assert node.client.search("id_prefix=cli tenant=acme").count() == 6
+    command.json("start", "Line", "[[]]", "--id", "late", "--version", "1", "--delay", "600")
+    assert command.json("pause", "--where", "id_prefix=late", "--reason", "why", "--yes")["changed"]
+    assert command.json("show", "late")["pause_note"] == "why"
+    refused = command("signal-all", "paused=true", "nope", "--yes")
+    assert (refused.exit_code, "1 refused" in refused.stdout) == (4, True)
+    assert command.json("start", "Line", "[[]]", "--id", "late", "--if-running", "replace")[
+        "created"
+    ]
+    assert [command("pause", *more).exit_code for more in ((), ("x", "--where", "a=b"))] == [2, 2]
+    assert "empty" in command("terminate", "--where", "", "--yes").stderr
+
+
+def test_the_dashboard_forks_pauses_and_resumes(node):
+    """The report of an action has an address of its own."""
+    fail(node, "web-1", "web-2")
+    node.client.start(Line.run, [], id="held", delay=600)
+    with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+        assert "Fork of" in visitor.send_form("/run?id=web-1", action="fork").text
+        done = visitor.send_form("/apply?action=fork&q=web", action="fork")
+        node.client.get_bulk(done.url.params["id"]).wait()
+        assert "Done: 2 of 2" in visitor.get(done.url).text
+        assert ">paused</span>" in visitor.send_form("/run?id=held", action="pause").text
+        assert "held: resumed" in visitor.send_form("/run?id=held", action="resume").text
