@@ -84,6 +84,8 @@ def check_repairs(world: World) -> None:
         ):
             raise CheckFailed("results", f"{name} ended with {end!r}")
         is_right = end in (110, fa.RunStatus.TERMINATED) or "Cracked" in repr(end)
+        # A fork under another id shares the child that is under way, which its origin may cancel.
+        is_right |= name.count("/") > 1 and "WorkflowCancelled" in repr(end)
         if name.startswith(PREFIX) and not is_right:
             raise CheckFailed("results", f"{name} ended with {end!r}")
 

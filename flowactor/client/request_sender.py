@@ -187,7 +187,7 @@ class RequestSender:
     async def send_as_it_is(self, request: Request) -> Answer:
         """Like ``send_change``, for a caller that keeps its own session."""
         request = attrs.evolve(request, timeout_ms=self._attempt_ms)
-        return await self._send_until_answered(request, trio.current_time() + self._timeout)
+        return await self._send_until_answered(request, trio.current_time() + self.timeout)
 
     async def _change_until(self, body: Mutation, deadline: float, trace: str) -> Answer:
         while True:

@@ -17,6 +17,7 @@ from flowactor.machine.message_kinds import (
     Address,
     Admit,
     AwaitEnd,
+    ParentClose,
     Postpone,
     SendCancel,
     SendReply,
@@ -93,7 +94,17 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
 def _start(state: MachineState, parent: Address, send: Send, start: StartChild) -> Reply:
     other = state.live.find(send.target, "")
     if other is not None and start.of_fork and other.workflow_type == start.workflow_type:
-        if not other.status.is_open and other.status is not RunStatus.COMPLETED:
+        encoded = state.live.outbox.relations.of((slot_of(send.target), other.run_id)).parent
+        starter = Address("", RunId(""), send.key) if encoded is None else records.decode(encoded)
+        is_abandoned = start.on_parent_close is ParentClose.ABANDON
+        if starter.run_id == parent.run_id:
+            pass  # its own child
+        elif (
+            other.status.is_open and starter.workflow_id == parent.workflow_id and not is_abandoned
+        ):
+            # The origin has ended, so this child will, even if it has not heard of it yet.
+            return Rejected("Overloaded", f"the earlier run of {send.target!r} has not ended yet")
+        elif not other.status.is_open and other.status is not RunStatus.COMPLETED:
             other = None
         elif other.input_digest == input_digest(start.arguments, state.live.level):
             return _attach(state, parent, send, other)
