@@ -27,6 +27,10 @@ async def standing_of(sender: RequestSender, workflow_id: str, run_id: str) -> s
 
 def describe_waits(view: RunView) -> str:
     """What an open run waits for: steps that have failed come first."""
+    if view.paused:
+        return "it is paused until somebody resumes it"
+    if view.repair.delayed_until_ns:
+        return f"its start is delayed until {_time(view.repair.delayed_until_ns)}"
     steps = sorted(view.steps, key=lambda step: step.last_failure is None)
     count = sum(1 for _ in _waits(steps, view))
     waits = [*islice(_waits(steps, view), _NAMED_MAX)]

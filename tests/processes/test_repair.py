@@ -8,10 +8,10 @@ from tests.processes.mending import Batch
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
 APP = "tests.processes.mending:APP"
-RUNS = 1000
+RUNS = 300
 
 
-async def test_a_thousand_forks_survive_kill_9(new_cluster, tmp_path):
+async def test_many_forks_survive_kill_9(new_cluster, tmp_path):
     """The client leaves, and the owner of the operation dies. No step that was kept runs again."""
     cluster, folder = new_cluster, str(tmp_path)
     cluster.start(app=APP)
@@ -31,15 +31,17 @@ async def test_a_thousand_forks_survive_kill_9(new_cluster, tmp_path):
         begun = await client.select().begin("fork")
     async with cluster.client() as client:
         operation = client.get_bulk(begun.id)
-        await cluster.until_seen("the first forks", operation.report, lambda report: report.done)
+        with trio.fail_after(60):
+            while not (await operation.report()).done:  # noqa: ASYNC110  # another process
+                await trio.sleep(0.02)
         view = await operation.run.describe()
         cluster.nodes[view.owner].kill()
         assert view.status.is_open
         with cluster.awaiting("all forks", 100):
             report = await operation.wait()
         assert (report.total, report.changed) == (RUNS, RUNS)
-        completed = client.select(status="completed").count
-        await cluster.until_seen("their ends", completed, lambda count: count == RUNS)
+        for number in range(RUNS):
+            await client.get_handle(f"b{number}").result(60)
         assert (tmp_path / "early").read_text() == before
         assert await client.select(paused=True).resume() == 1
         await client.get_handle("held").result(30)

@@ -45,6 +45,8 @@ async def test_timers_retries_and_updates_wait_through_a_move(nodes, autojump_cl
             await run.pause()
         with pytest.raises(fa.DeadlineExceeded):
             await runs[4].update(Line.add, "u", id="u", timeout=10)
+        with pytest.raises(fa.DeadlineExceeded, match="it is paused"):
+            await runs[0].result(1)
         await add_group(c)
         BROKEN.clear()
         assert not await runs[4].retry_now()
