@@ -215,3 +215,16 @@ def test_large_messages_are_delivered_a_few_at_a_time():
     walk.exchange()
     assert len(answers(walk.groups[0])) == 2
     walk.drain()
+
+
+def test_a_busy_lane_does_not_starve_others_to_the_same_target():
+    """Each delivery is full after two of its messages."""
+    walk, route = Walk(), Route()
+    here, there = walk.groups
+    here.start("c")
+    for _ in range(3):
+        walk.send(here, "a", "b", SendSignal("note", bytes(300_000)))
+    walk.send(here, "c", "b", SendCancel(""))
+    route.use(there.apply(Deliver("s", ())).replies[0][2].stamp)
+    rounds = [route.deliveries(here.machine.outbox, [slot_of("b")], 0) for _ in range(2)]
+    assert [found[0].lane.sender for found in rounds] == ["a", "c"]

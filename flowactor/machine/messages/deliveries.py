@@ -32,11 +32,12 @@ class _Pause(NamedTuple):
 
 
 class Route:
-    """The way to one group. Its slots take turns, and a lane that has to wait holds up no other."""
+    """The way to one group. Slots and lanes take turns, and a lane that waits holds up none."""
 
     def __init__(self) -> None:
         self._stamp = Stamp()
         self._last_slot = -1
+        self._last_lanes: dict[Slot, Lane] = {}
         self._pauses: dict[Lane, _Pause] = {}
 
     def is_news(self, stamp: Stamp) -> bool:
@@ -73,7 +74,7 @@ class Route:
             found.append(Delivery(lane, move, self._stamp.time_ns, floor, tuple(messages)))
             count -= len(messages) or 1
             if count <= 0 or size <= 0:
-                self._last_slot = slot
+                self._last_slot, self._last_lanes[slot] = slot, lane
                 break
         return tuple(found)
 
@@ -81,10 +82,13 @@ class Route:
         self, outbox: Outbox, slots: Sequence[Slot], now_ns: int
     ) -> Iterator[tuple[Slot, Lane, Mapping[int, Waiting]]]:
         for slot in sorted(slots, key=lambda slot: (slot <= self._last_slot, slot)):
-            for lane, rows in outbox.lanes[slot].items():
+            lanes, last = outbox.lanes[slot], self._last_lanes.pop(slot, None)
+            order = list(lanes)
+            first = order.index(last) + 1 if last is not None and last in lanes else 0
+            for lane in order[first:] + order[:first]:
                 pause = self._pauses.get(lane)
                 if pause is None or pause.until_ns <= now_ns:
-                    yield slot, lane, rows
+                    yield slot, lane, lanes[lane]
 
     def progress(
         self, sent: Sequence[Delivery], settlements: Sequence[Settlement], now_ns: int
