@@ -243,6 +243,11 @@ ACTOR_IDLE_SECONDS: Final = 60
 """By default, a keyed actor leaves memory after this long without a message."""
 ACTORS_RESTING_MAX: Final = 2000
 """Keyed actors that a group keeps in memory while they wait for a message."""
+REMINDERS_AT_ONCE_MAX: Final = 32
+REMINDER_PAUSE_NS: Final = 1_000_000
+"""A log entry fires so many reminders before its operations, and as many after them: a rule of
+level 4. If more are due, the group asks for its next entry after this pause.
+"""
 ACTOR_MESSAGES_MAX: Final = 256
 """Messages in one activation of a keyed actor. They share a commit, so the first waits for all."""
 ACTOR_HISTORY_ROWS: Final = 100

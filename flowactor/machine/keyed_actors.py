@@ -19,6 +19,8 @@ from flowactor.limits import (
     ACTOR_IDLE_SECONDS,
     ACTORS_RESTING_MAX,
     NANOSECONDS,
+    REMINDER_PAUSE_NS,
+    REMINDERS_AT_ONCE_MAX,
 )
 from flowactor.machine.actor_rows import PAST_ALL, REMINDER, ActorRows, reminder_key
 from flowactor.machine.advance import commit_advance
@@ -197,12 +199,17 @@ class KeyedActors:
     @property
     def next_due_ns(self) -> int | None:
         """When the next reminder falls due, or the next actor becomes idle."""
-        return earliest(self._resting.next_ns, self._reminders.next_ns)
+        due_ns, clock_ns = self._reminders.next_ns, self._live.clock_ns
+        if due_ns is not None and due_ns <= clock_ns:
+            due_ns = clock_ns + REMINDER_PAUSE_NS
+        return earliest(self._resting.next_ns, due_ns)
 
     def fire_due(self) -> None:
-        """Deliver the reminders that are due, and let actors become idle."""
+        """Deliver the first reminders that are due, and let actors become idle."""
         live, resting = self._live, self._resting
-        while reminder := self._reminders.pop(live.clock_ns):
+        left = REMINDERS_AT_ONCE_MAX
+        while left and (reminder := self._reminders.pop(live.clock_ns)):
+            left -= 1
             run_id, key = reminder
             run = live.open.get(run_id) or self.wake(run_id)
             live.enqueue(run, records.decode(self.rows.get(run_id, key)))

@@ -12,6 +12,7 @@ from attrs import Factory, define
 
 from flowactor.codec import records
 from flowactor.errors import FlowactorError
+from flowactor.limits import REMINDER_PAUSE_NS
 from flowactor.machine import Machine
 from flowactor.machine.actor_rows import PAST_ALL, REMINDER, StatePage, subject_of
 from flowactor.machine.commands import AnswerUpdate, BeginMessage, EndMessage
@@ -143,6 +144,8 @@ def check_state(book: ActorBook, machine: Machine) -> None:
         fired = [*run.inbox.values(), *([current.event] if current else [])]
     next_ns = machine.actors.next_due_ns
     for reminder in (records.decode(rows[key]) for key in rows if key.startswith(REMINDER)):
-        will_fire = next_ns is not None and machine.clock_ns < next_ns <= reminder.due_ns
+        is_overdue = reminder.due_ns <= machine.clock_ns  # more were due than one entry fires
+        latest_ns = machine.clock_ns + REMINDER_PAUSE_NS if is_overdue else reminder.due_ns
+        will_fire = next_ns is not None and machine.clock_ns < next_ns <= latest_ns
         if not will_fire and reminder not in fired:
             raise book.failure("I71", f"is not reminded of {reminder.name} in time")
