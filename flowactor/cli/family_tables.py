@@ -16,6 +16,9 @@ def print_family(output: Output, run: RunView, tree: Sequence[Branch]) -> None:
     if tree:
         rows = [_row(lines, branch) for lines, branch in tree_rows(run, tree)]
         output.table("children", ("id", "type", "status", "on parent close"), rows)
+    if family.awaited:
+        rows = [(each.target, each.message, day_and_time(each.since_ns)) for each in family.awaited]
+        output.table("waits for other runs", ("run", "for", "since"), rows)
     if family.messages:
         rows = [
             (each.target, each.message, day_and_time(each.since_ns)) for each in family.messages

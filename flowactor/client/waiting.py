@@ -48,6 +48,7 @@ def _waits(steps: list[StepView], view: RunView) -> Iterator[str]:
     yield from map(_step, steps)
     yield from (f"the delivery of a message to {each.target!r}" for each in view.family.messages)
     yield from (f"child {each.workflow_id!r}" for each in view.family.children if each.pending)
+    yield from (f"{each.message} of {each.target!r}" for each in view.family.awaited)
     yield from (f"a promise of {each.expects}" for each in view.calls.promises)
     yield from (f"{name} until {_time(due_ns)}" for name, due_ns in view.timers)
 

@@ -200,6 +200,7 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
             live.begin_attempt(run, PendingStep(command, 1, StepState.RUNNING, live.clock_ns))
         case Send():
             send = _of_fork(command) if live.lineage.is_open_fork(run.run_id) else command
+            live.awaited.add(run.run_id, send, live.clock_ns)
             live.outbox.send(run, _with_trace(live, run, send))
         case SetAttributes(changes):
             live.archive.set_attributes(run, changes)

@@ -17,6 +17,7 @@ from flowactor.machine.history import Arrived, Closed, HistoryRecord, Journal, O
 from flowactor.machine.history_rows import HistoryRows
 from flowactor.machine.level import SIGNALS_BEFORE_THE_END, Level
 from flowactor.machine.lineage import Lineage
+from flowactor.machine.messages.awaited import Awaited
 from flowactor.machine.messages.lanes import Lanes
 from flowactor.machine.messages.outbox import Outbox
 from flowactor.machine.messages.rows import ChainedRows
@@ -84,6 +85,7 @@ class LiveState:
         self.queued = QueueNews(self.records, self.outbox)
         self.updates = Updates(self.records)
         self.promises = Promises(self.records)
+        self.awaited = Awaited(self.records)
         self.streams = Streams(self.records)
         self.progress = StepProgress(self.records, self.streams)
         self.archive = Archive(rows, chained, self.records.stored["filings"], slots)
@@ -288,7 +290,8 @@ class LiveState:
         self.outbox.closed(run)
 
     def drop_waits(self, run: RunState) -> None:
-        """Remove all steps and timers of a run."""
+        """Remove all steps, timers and awaited replies of a run."""
+        self.awaited.drop(run.run_id)
         for step in list(run.steps):
             self.drop_step(run, step)
         for timer in list(run.timers):

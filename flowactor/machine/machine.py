@@ -137,6 +137,7 @@ class Machine:
         self.records = self._live.records
         self.updates = self._live.updates
         self.promises = self._live.promises
+        self.awaited = self._live.awaited
         self.streams = self._live.streams
         self.progress = self._live.progress
         """What runs and their steps exchange with the outside world, read-only."""

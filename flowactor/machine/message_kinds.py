@@ -119,7 +119,11 @@ class SendTerminate:
 @record(509)
 @frozen
 class AwaitEnd:
-    """Ask for the outcome of a run as the reply."""
+    """Ask for the outcome of a run as the reply. It replaces the sender's requests of a lower
+    ``era``: those of an earlier history, or of an actor's earlier message.
+    """
+
+    era: int = 0
 
 
 @record(510)

@@ -85,6 +85,7 @@ RESIDENT_RECORDS: Final = (
     "holds",
     "queued_runs",
     "open_forks",
+    "awaited",
 )
 STORED_RECORDS: Final = (
     "actors",

@@ -74,6 +74,10 @@ async def _family(page: RunPage) -> Values | None:
     return {"rows": list(tree_rows(page.run, tree))} if tree or page.run.family.parent else None
 
 
+async def _awaited(page: RunPage) -> Values | None:
+    return {"awaited": page.run.family.awaited} if page.run.family.awaited else None
+
+
 async def _messages(page: RunPage) -> Values | None:
     return {"messages": page.run.family.messages} if page.run.family.messages else None
 
@@ -150,6 +154,7 @@ PANELS: Final = (
     Panel("promises", "Open promises", _promises),
     Panel("updates", "Pending updates", _updates),
     Panel("failure", "Failure", _failure),
+    Panel("awaited", "Waits for other runs", _awaited),
     Panel("messages", "Undelivered messages", _messages),
     Panel("family", "Parent and children", _family),
     Panel("timeline", "Timeline", _timeline),

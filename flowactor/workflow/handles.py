@@ -151,7 +151,7 @@ class RunHandle(Generic[R]):
         ends = scheduler.mail.ends
         sent = self._start or ends.get(self._to)
         if sent is None or isinstance(sent.answer, Rejected):
-            sent = ends[self._to] = await send(self._to, AwaitEnd(), has_reply=True)
+            sent = ends[self._to] = await send(self._to, AwaitEnd(scheduler.era), has_reply=True)
         try:
             result: R = result_of(await reply_to(sent), self._result_type)
         finally:

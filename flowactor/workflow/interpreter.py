@@ -137,7 +137,7 @@ class Interpreter:
         self._strict: Final = strict
         self._call_user_code = call_user_code
         self._events: list[RunEvent] = []
-        self._unread = 0  # messages that came after continue_as_new
+        self._unread: list[RunEvent] = []  # messages that came after continue_as_new
         # Coroutines and the scheduler refer to each other, but not to the interpreter. The
         # interpreter is therefore collected first and can close them in order (see __del__).
         self._scheduler: Final = Scheduler(info)
@@ -356,6 +356,8 @@ class Interpreter:
         try:
             while not root.done and (work.rest is Rest.PAUSED or self._deliver_next(work)):
                 work.rest = scheduler.settle()
+                if self._unread and (work.rest is Rest.IDLE or root.done) and self._release():
+                    work.rest = scheduler.settle()
                 if work.rest is Rest.IDLE and self._updates and self._updates.cancel_unfinished():
                     work.rest = scheduler.settle()
                 if work.rest is Rest.IDLE and self._updates and scheduler.full:
@@ -372,6 +374,16 @@ class Interpreter:
             if is_ctrl_c(error):
                 raise
             root.exit(error)  # recorded as the run's end
+
+    def _release(self) -> bool:
+        """Deliver the signals that were kept for a new object, if the run ends instead."""
+        if self._root.error is None and not self._scheduler.root.called:
+            return False
+        unread, self._unread = self._unread, []
+        for event in unread:
+            if isinstance(event, SignalReceived):
+                self._signal(event)
+        return True
 
     def _deliver_next(self, work: "_Work") -> bool:
         """Deliver the events of the next turn. Returns False if none is left."""
@@ -396,12 +408,15 @@ class Interpreter:
                 self._step_done(event.step, event.result)
             case StepEnded():
                 self._step_done(event.step, event.failure)
-            case MessageAnswered() | ReplyReceived():
+            case MessageAnswered():
+                scheduler.mail.receive(event)
+            case ReplyReceived():
+                scheduler.event_bytes += len(event.outcome.result)
                 scheduler.mail.receive(event)
             case TimerFired():
                 scheduler.fire_timer(event.timer)
             case SignalReceived() | UpdateReceived() if scheduler.continuation:
-                self._unread += 1
+                self._unread.append(event)
             case SignalReceived():
                 scheduler.event_bytes += len(event.arguments)
                 self._signal(event)
@@ -409,6 +424,7 @@ class Interpreter:
                 scheduler.event_bytes += len(event.arguments)
                 self._update(event, work)
             case PromiseSettled():
+                scheduler.event_bytes += len(event.value)
                 settle_promise(scheduler, event)
             case RunStarted():
                 self._start(event)
@@ -496,7 +512,7 @@ class Interpreter:
         if asked is None or self._root.error is not None or self._scheduler.root.called:
             return None
         left = sum(isinstance(event, SignalReceived | UpdateReceived) for event in self._events)
-        return evolve(asked, unread=self._unread + left)
+        return evolve(asked, unread=len(self._unread) + left)
 
     def _last_command(self) -> Command:
         root = self._root

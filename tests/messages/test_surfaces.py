@@ -58,6 +58,22 @@ def test_the_metrics_count_each_kind_of_message(node):
     assert 'flowactor_messages_total{kind="start",outcome="accepted"} 65' in page
 
 
+def test_the_dashboard_lists_undelivered_messages_and_waits(node, monkeypatch):
+    """The inbox of the target has no room."""
+    monkeypatch.setattr("flowactor.machine.requests.signal.INBOX_ITEMS_MAX", 0)
+    node.client.start(family.Listens.run, id="full")
+    sender = node.client.start(family.Tells.run, "full", 1, 3, id="sender")
+    watcher = node.client.start(family.Watches.run, "full", id="watcher")
+    for run, texts in (
+        (sender, ("Undelivered messages", "full</a><td>signal note, sent", "3 in all")),
+        (watcher, ("Waits for other runs", "full</a><td>the result, asked")),
+    ):
+        next(event for event in run.events() if event.kind == "message_sent")
+        page = httpx.get(f"http://{node.web_address}/run?id={run.id}", timeout=30).text
+        assert all(text in page for text in texts)
+        run.terminate()
+
+
 def test_simulate_runs_a_workflow_with_children(monkeypatch):
     """Children and updates pass all checkers under faults."""
     monkeypatch.setenv("PYTHONHASHSEED", "0")  # or the command would replace this process

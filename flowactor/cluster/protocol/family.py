@@ -21,7 +21,7 @@ class ChildView:
 @record(531)
 @frozen
 class MessageView:
-    """A message that has not reached its target, as far as its sender knows."""
+    """A message whose answer or reply its sender lacks."""
 
     target: str
     message: str
@@ -38,6 +38,7 @@ class FamilyView:
         children: in the order of their starts. Of many, the pending ones and the latest.
         children_total: how many starts it has asked for.
         messages: the oldest of its ``undelivered`` messages.
+        awaited: the oldest results and updates of other runs for which it has no reply.
     """
 
     parent: str = ""
@@ -45,3 +46,4 @@ class FamilyView:
     children_total: int = 0
     messages: tuple[MessageView, ...] = ()
     undelivered: int = 0
+    awaited: tuple[MessageView, ...] = ()

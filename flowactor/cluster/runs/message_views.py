@@ -7,11 +7,10 @@ from flowactor.cluster.protocol.family import ChildView, FamilyView, MessageView
 from flowactor.codec import records
 from flowactor.identity import StepKey, slot_of
 from flowactor.limits import CHILDREN_SHOWN_MAX
-from flowactor.machine import RunSummary
+from flowactor.machine import Machine, RunSummary
 from flowactor.machine.commands import Send
 from flowactor.machine.events import MessageAnswered, ReplyReceived
 from flowactor.machine.message_kinds import StartChild, describe_message, payload_of
-from flowactor.machine.messages.outbox import Outbox
 from flowactor.machine.replies import Rejected
 from flowactor.workflow import summary
 
@@ -21,8 +20,9 @@ __all__ = ["family_view", "message_fact"]
 _MESSAGES_MAX: Final = 20
 
 
-def family_view(outbox: Outbox, run: RunSummary) -> FamilyView:
+def family_view(machine: Machine, run: RunSummary) -> FamilyView:
     """The family of an open or closed run."""
+    outbox = machine.outbox
     key, relations = (slot_of(run.workflow_id), run.run_id), outbox.relations
     related = relations.of(key)
     parent = "" if related.parent is None else records.decode(related.parent).workflow_id
@@ -38,7 +38,11 @@ def family_view(outbox: Outbox, run: RunSummary) -> FamilyView:
         MessageView(send.target, describe_message(send.message), since_ns)
         for _, send, since_ns in waiting[:_MESSAGES_MAX]
     )
-    return FamilyView(parent, children, related.started, messages, len(waiting))
+    awaited = tuple(
+        MessageView(each.target, each.what, each.since_ns)
+        for each in machine.awaited.of(run.run_id)[:_MESSAGES_MAX]
+    )
+    return FamilyView(parent, children, related.started, messages, len(waiting), awaited)
 
 
 def message_fact(fact: Send | MessageAnswered | ReplyReceived) -> tuple[str, str, bytes]:

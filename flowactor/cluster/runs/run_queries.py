@@ -100,7 +100,7 @@ class RunQueries:
         view = evolve(
             with_lineage(self._group.machine, view),
             calls=calls_view(self._group.machine, summary),
-            family=family_view(self._group.machine.outbox, summary),
+            family=family_view(self._group.machine, summary),
             filing=self._group.machine.archive.filing_of(summary.run_id),
         )
         done, total = self._run_actors.replay_progress(summary.run_id)

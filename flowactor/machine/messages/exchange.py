@@ -118,6 +118,8 @@ class Exchange:
         if isinstance(send.message, StartChild) and answer != Done():
             parent = (slot_of(lane.sender), lane.run_id)
             self._outbox.relations.remove_child(parent, RunId(send.run_id), existed=False)
+        if is_refused:
+            self._live.awaited.remove(lane.run_id, send.key)
         if send.wanted is Wanted.ANY or (is_refused and send.wanted is Wanted.REFUSAL):
             run = self._state.open_run(lane.sender, lane.run_id)
             if not isinstance(run, Rejected):

@@ -3,7 +3,7 @@
 A message does what a client's request of the same kind does.
 """
 
-from typing import assert_never
+from typing import Final, assert_never
 
 from attrs import evolve
 
@@ -37,6 +37,9 @@ from flowactor.machine.start_policy import IfTaken, StartPolicy
 from flowactor.machine.state import RunState, RunSummary
 
 __all__ = ["receive"]
+
+_ANY_ERA: Final = -1
+"""A start does not tell its era, so its wait is never replaced."""
 
 
 def receive(
@@ -85,8 +88,8 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
                 return Done(holds.admit(state.live, run, message))
             digest = input_digest(message.arguments, state.live.level)
             return Done(holds.postpone(state.live, run, message, digest))
-        case AwaitEnd():
-            return _watch(state, sender, send)
+        case AwaitEnd(era):
+            return _watch(state, sender, send, era)
         case _:
             assert_never(message)
 
@@ -138,7 +141,7 @@ def _attach(state: MachineState, fork: Address, send: Send, child: RunState | Ru
     """Give a fork the outcome of a child that its origin has started."""
     if isinstance(child, RunState) and child.cancel_requested:  # replaced once it has ended
         return Rejected("Overloaded", f"the earlier run of {send.target!r} is still cleaning up")
-    _watch(state, fork, evolve(send, run_id=child.run_id))
+    _watch(state, fork, evolve(send, run_id=child.run_id), _ANY_ERA)
     return Done(changed=False)
 
 
@@ -157,6 +160,7 @@ def _reply(state: MachineState, sender: Address, send: Send, reply: SendReply) -
     if sender.run_id == id_of_message(run.run_id, send.key):  # it replies to its own start
         state.live.outbox.relations.remove_child((run.slot, run.run_id), sender.run_id)
     event = ReplyReceived(send.key, sender.workflow_id, sender.run_id, reply.outcome, reply.on_end)
+    state.live.awaited.remove(run.run_id, send.key)
     state.live.enqueue(run, event)
     return Done()
 
@@ -177,14 +181,14 @@ def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate
     return Done(reply.changed)
 
 
-def _watch(state: MachineState, watcher: Address, send: Send) -> Reply:
+def _watch(state: MachineState, watcher: Address, send: Send, era: int) -> Reply:
     run, outbox = state.live.find(send.target, send.run_id), state.live.outbox
     if run is None:
         return Rejected("NotFound", f"there is no workflow {send.target!r}")
     if run.version == ACTOR_VERSION:
         return Rejected("InvalidInput", NEVER_ENDS.format(send.target))
     if run.status.is_open:
-        outbox.relations.add_watcher((slot_of(run.workflow_id), run.run_id), watcher)
+        outbox.relations.add_watcher((slot_of(run.workflow_id), run.run_id), watcher, era)
     else:
         outbox.reply(run, watcher, outcome_of(run))
     return Done()

@@ -21,7 +21,7 @@ class Related(NamedTuple):
         sent: the number of its last message, to any target.
         started: how many children it has asked for.
         children: how many of them have not ended, as far as it knows.
-        watchers: how many other runs wait for its end.
+        watchers: how often other runs have asked for its end.
         parent: an encoded ``Address``.
     """
 
@@ -95,10 +95,15 @@ class Relations:
         """The latest of its other children, in no order."""
         return [Child(*row[3:]) for row in self._rows.scan("past_children", run)]
 
-    def add_watcher(self, run: RunKey, watcher: Address) -> None:
+    def add_watcher(self, run: RunKey, watcher: Address, era: int) -> None:
+        """Note who waits for the end of the run. See ``AwaitEnd`` for ``era``."""
+        prefix = (*run, watcher.run_id)
+        for *_, earlier, number, _ in self._rows.scan("watchers", prefix):
+            if 0 <= earlier < era:
+                self._rows.put("watchers", (*prefix, earlier, number), None)
         related = self.of(run)
         self._put(run, related._replace(watchers=related.watchers + 1))
-        self._rows.put("watchers", (*run, related.watchers), (records.encode(watcher),))
+        self._rows.put("watchers", (*prefix, era, related.watchers), (records.encode(watcher),))
 
     def take_watchers(self, run: RunKey) -> list[Address]:
         """Remove and return all who wait for the end of the run, except its parent."""

@@ -47,7 +47,11 @@ BY_SLOT: Final = (
             ("policy", "TEXT"),
         ),
     ),
-    Table("watchers", (*_RUN, ("number", "INTEGER")), (("address", "BLOB"),)),
+    Table(
+        "watchers",
+        (*_RUN, ("watcher_run_id", "TEXT"), ("era", "INTEGER"), ("number", "INTEGER")),
+        (("address", "BLOB"),),
+    ),
 )
 
 TABLES: Final = (

@@ -1,0 +1,53 @@
+"""What a run has asked other runs for: their results, and those of their updates.
+
+It only tells people what a run waits for. No rule depends on it.
+"""
+
+from typing import Final
+
+from attrs import frozen
+
+from flowactor.codec.records import record
+from flowactor.identity import RunId, StepKey
+from flowactor.machine.commands import Send
+from flowactor.machine.message_kinds import AwaitEnd, SendUpdate, describe_message
+from flowactor.machine.run_records import RunRecords
+from flowactor.machine.tables import pack_key
+
+__all__ = ["Awaited", "AwaitedReply"]
+
+
+@record(533)
+@frozen(order=True)
+class AwaitedReply:
+    since_ns: int
+    target: str
+    what: str
+
+
+class Awaited:
+    """The replies that a group's open runs lack. A cancelled wait stays until its reply comes."""
+
+    def __init__(self, records: RunRecords) -> None:
+        self._table: Final = records.resident["awaited"]
+
+    def of(self, run_id: RunId) -> list[AwaitedReply]:
+        """Those of one run, oldest first."""
+        return sorted(self._table.of(run_id).values())
+
+    def add(self, run_id: RunId, send: Send, now_ns: int) -> None:
+        """Note a message, if it asks for such a reply."""
+        if isinstance(message := send.message, AwaitEnd | SendUpdate):
+            what = "the result" if isinstance(message, AwaitEnd) else describe_message(message)
+            reply = AwaitedReply(now_ns, send.target, what)
+            self._table.put(run_id, pack_key(send.key).hex(), reply)
+
+    def remove(self, run_id: RunId, key: StepKey) -> None:
+        """The message has its reply, or was refused."""
+        if run_id in self._table.by_run:
+            self._table.delete(run_id, pack_key(key).hex())
+
+    def drop(self, run_id: RunId) -> None:
+        """The code that has asked is gone."""
+        for key in sorted(self._table.of(run_id)):
+            self._table.delete(run_id, key)
