@@ -39,7 +39,7 @@ from flowactor.machine.commands import (
 from flowactor.machine.continuation import continue_run
 from flowactor.machine.events import RunEvent, StepCompleted
 from flowactor.machine.live_state import LiveState, waiting_signals
-from flowactor.machine.message_kinds import SendSignal, SendUpdate, StartChild
+from flowactor.machine.message_kinds import SendSignal, SendUpdate, StartChild, Wanted
 from flowactor.machine.notices import Advanced
 from flowactor.machine.operations import Advance, Consumed, InboxRef
 from flowactor.machine.replies import RunStatus
@@ -199,7 +199,8 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
         case ScheduleStep():
             live.begin_attempt(run, PendingStep(command, 1, StepState.RUNNING, live.clock_ns))
         case Send():
-            send = _of_fork(command) if live.lineage.is_open_fork(run.run_id) else command
+            is_fork = live.lineage.is_open_fork(run.run_id)
+            send = _of_fork(live, run, command) if is_fork else command
             live.awaited.add(run.run_id, send, live.clock_ns)
             live.outbox.send(run, _with_trace(live, run, send))
         case SetAttributes(changes):
@@ -234,12 +235,16 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
             assert_never(command)
 
 
-def _of_fork(send: Send) -> Send:
+def _of_fork(live: LiveState, run: RunState, send: Send) -> Send:
     """A fork may find the children of its origin, or replace them. So the run ids in its handles
     mean nothing, and its messages go to the current run of a workflow id.
     """
     if isinstance(send.message, StartChild):
         return attrs.evolve(send, message=attrs.evolve(send.message, of_fork=True))
+    if send.wanted is Wanted.NONE:  # a cancelled start: the id may belong to a stranger
+        children = live.outbox.relations.children((run.slot, run.run_id))
+        own = (child.run_id for child in children if child.workflow_id == send.target)
+        return attrs.evolve(send, run_id=next(own, send.run_id))
     return attrs.evolve(send, run_id="")
 
 

@@ -16,7 +16,7 @@ class Polls:
         other = fa.get_handle("target")
         with fa.move_on_after(1 if turns else 1000):
             return list(await fa.gather(other.result(), other.result()))
-        fa.continue_as_new(self.run, turns - 1)
+        return fa.continue_as_new(self.run, turns - 1)
 
 
 @fa.workflow
@@ -74,7 +74,19 @@ class Calls:
         )
 
 
-APP = fa.App([Polls, Lingers, Regrets, Collects, Calls, Claims, Listens, Square])
+@fa.step
+async def prepare() -> None:
+    pass
+
+
+@fa.workflow
+class Retries(Claims):
+    async def run(self, taken: str) -> str:
+        await prepare()
+        return await super().run(taken)
+
+
+APP = fa.App([Polls, Lingers, Regrets, Collects, Calls, Retries, Listens, Square])
 
 
 async def test_waits_of_earlier_histories_do_not_pile_up(nodes, autojump_clock):
@@ -141,7 +153,7 @@ async def test_a_fork_does_not_cancel_a_run_that_has_the_id_of_its_child(nodes, 
     """It stops waiting before it learns that the start is refused."""
     async with nodes(app=APP) as c:
         other = await c.client(1).start(Square.run, 3, 100, id="taken")
-        run = await c.client(1).start(Claims.run, "taken")
+        run = await c.client(1).start(Retries.run, "taken")
         await run.result()
-        await (await run.fork(at=0)).result()
+        await (await run.fork(prepare)).result()
         assert await other.result() == 9

@@ -3,11 +3,13 @@
 import trio
 
 from flowactor.observability.events import SnapshotInstalled, StorageFailed
+from tests.cluster.harness import InlineDisk
 from tests.cluster.test_snapshots import EAGER
-from tests.cluster.test_storage import InlineDisk, faulty_vfs, on_node
+from tests.cluster.test_storage import on_node
 from tests.messages import family
 from tests.messages.conftest import add_group
 from tests.messages.test_scenarios import drained, name_in
+from tests.storage.faulty_vfs import faulty_vfs
 
 
 async def assert_all_arrive(c, sender, target, count):
