@@ -12,7 +12,7 @@ from flowactor.machine.state import RunState
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
-from simulations.mutants.workload import CHANGING_CLUSTER, Workload
+from simulations.mutants.workload import Workload
 from simulations.repairs import with_repairs
 from simulations.workflows import app
 
@@ -23,7 +23,8 @@ def _only_repairs(scenario: Scenario, depth: Depth) -> Scenario:
 
 REPAIRS: Final = Workload(lambda seed: _only_repairs(swarm.draw(seed), Depth.CORE))
 MOVING_REPAIRS: Final = Workload(
-    lambda seed: _only_repairs(CHANGING_CLUSTER.draw(seed), Depth.NODE), Depth.NODE
+    lambda seed: _only_repairs(Scenario(app=app, nodes=3, seed=seed, seconds=6.0), Depth.NODE),
+    Depth.NODE,
 )
 
 

@@ -437,7 +437,7 @@ WRONG = (
     ("I9", another_state),
     ("I9", another_state_at_the_end),
     ("I19", run_that_is_opened_twice),
-    ("I19", second_run_of_a_workflow),
+    ("I92", second_run_of_a_workflow),
     ("I19", request_with_two_outcomes),
     ("I21", epoch_left_out),
     ("I21", epoch_used_twice),
