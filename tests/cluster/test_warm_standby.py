@@ -89,3 +89,14 @@ async def test_a_sample_of_short_runs_is_compared(tmp_path, autojump_clock):
         await c.converge()
         assert 1 <= len(c.seen(RunDiverged, follower(c))) <= 12
         assert [len(c.node(number).instances) for number in c.running] == [0, 0, 0]
+
+
+async def test_a_result_needs_no_heartbeat(tmp_path, autojump_clock):
+    """A node that neither leads nor owns the run hears of its end at once."""
+    async with cluster(tmp_path, APP, warm_seconds=NEVER) as c:
+        run = await c.client(c.leader()).start(Hot.run)
+        await c.converge()
+        await trio.sleep(1.234)
+        await run.terminate("enough")
+        await trio.testing.wait_all_tasks_blocked()
+        assert [len(c.node(number).group.machine.runs) for number in c.running] == [0, 0, 0]

@@ -9,7 +9,7 @@ from flowactor.machine import InboxGrew, Machine, MoveWentOn, OwnerChanged, Step
 from flowactor.machine.commands import AnswerUpdate, SendValue
 from flowactor.machine.entries import Batch, ClientOperation, decode_batch
 from flowactor.machine.messages.operations import Deliver, Settle
-from flowactor.machine.notices import Advanced, ProgressRecorded
+from flowactor.machine.notices import Advanced, ProgressRecorded, RunClosed
 from flowactor.machine.operations import OpenSession
 from flowactor.placement import ManagementMachine
 from flowactor.placement.notices import MovesChanged
@@ -107,7 +107,7 @@ def nodes_with_work(
 
 def _owners(machine: Machine, notices: Sequence[Any]) -> Iterator[NodeId]:
     """The owners of affected runs. For a slot migration, all voters: any may have to fetch rows.
-    The same for answers of updates and values of streams: a client may wait at any of them.
+    The same for results, answers of updates and values of streams: a client may wait at any.
     """
     for notice in notices:
         kind = type(notice)
@@ -116,6 +116,7 @@ def _owners(machine: Machine, notices: Sequence[Any]) -> Iterator[NodeId]:
                 yield run.owner
         elif (
             kind is MoveWentOn
+            or kind is RunClosed
             or (kind is ProgressRecorded and notice.values)
             or (kind is Advanced and not _AWAITED.isdisjoint(map(type, notice.advance.commands)))
         ):
