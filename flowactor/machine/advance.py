@@ -236,16 +236,17 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
 
 
 def _of_fork(live: LiveState, run: RunState, send: Send) -> Send:
-    """A fork may find the children of its origin, or replace them. So the run ids in its handles
-    mean nothing, and its messages go to the current run of a workflow id.
+    """A fork may find the children of its origin, or replace them. So the run ids in the handles
+    of its children mean nothing, and messages to them go to the current run of a workflow id.
     """
     if isinstance(send.message, StartChild):
+        live.lineage.add_child(run.run_id, send)
         return attrs.evolve(send, message=attrs.evolve(send.message, of_fork=True))
-    if send.wanted is Wanted.NONE:  # a cancelled start: the id may belong to a stranger
-        children = live.outbox.relations.children((run.slot, run.run_id))
-        own = (child.run_id for child in children if child.workflow_id == send.target)
-        return attrs.evolve(send, run_id=next(own, send.run_id))
-    return attrs.evolve(send, run_id="")
+    own = live.lineage.own_child(run.run_id, send.run_id)
+    if own is None:
+        return send
+    # Only a cancelled start wants no answer. Its workflow id may belong to a stranger.
+    return attrs.evolve(send, run_id=own if send.wanted is Wanted.NONE else "")
 
 
 def _with_trace(live: LiveState, run: RunState, send: Send) -> Send:

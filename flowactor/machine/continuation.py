@@ -8,7 +8,7 @@ from flowactor.machine.events import (
     SignalReceived,
     UpdateReceived,
 )
-from flowactor.machine.history import Arrived
+from flowactor.machine.history import Arrived, Held, Released
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.state import RunState
 
@@ -27,6 +27,9 @@ def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None
     live.history.forget(run.run_id, range(live.history.first(run.run_id), run.history_length + 1))
     for event in (RunStarted(command.arguments, live.level, run.position), *unread):
         live.enqueue(run, event)
+    if queued := live.queued.of(run):  # a fork finds its queue in the history
+        live.record(run, Held("", 0, queued.place, queued.timeout_ns))
+        live.record(run, Released(by_queue=queued.place.queue))
 
 
 def _unread(live: LiveState, run: RunState, consumed: int) -> list[RunEvent]:

@@ -4,10 +4,10 @@ from attrs import frozen
 
 from flowactor.codec.records import record
 from flowactor.identity import RunId, StepKey, TimerKey
-from flowactor.machine.commands import Command
+from flowactor.machine.commands import Command, Send
 from flowactor.machine.events import RunEvent, RunStarted
 
-__all__ = ["ForkPlan", "ForkedFrom", "KeptActivation"]
+__all__ = ["ForkPlan", "ForkStart", "ForkedFrom", "KeptActivation"]
 
 
 @record(740)
@@ -63,3 +63,12 @@ class ForkPlan:
         """That of its first activation: 0, unless the origin has continued as new."""
         first = self.events[0]
         return first.position if isinstance(first, RunStarted) else 0
+
+
+@record(790)
+@frozen
+class ForkStart:
+    """What a fork sets going once it may begin: deadlines with their spans, and messages."""
+
+    deadlines: tuple[tuple[TimerKey, int], ...]
+    sends: tuple[Send, ...]

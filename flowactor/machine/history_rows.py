@@ -6,7 +6,7 @@ from attrs import frozen
 
 from flowactor.codec import records
 from flowactor.identity import RunId
-from flowactor.machine.history import HistoryRecord, Journal
+from flowactor.machine.history import Held, HistoryRecord, Journal
 from flowactor.machine.row_overlay import RowOverlay
 from flowactor.machine.state import RunState
 from flowactor.ports import RowWrite
@@ -36,6 +36,14 @@ class HistoryRows:
         while row := rows.get("history", (run.run_id, number)):
             yield records.decode(row[-1])
             number -= 1
+
+    def delayed_timeout_ns(self, run_id: RunId) -> int:
+        """The time-out of a run whose history begins with a delay; else 0."""
+        rows = [self._rows().get("history", (run_id, number)) for number in (1, 3)]
+        opened, held = (records.decode(row[-1]) if row else None for row in rows)
+        if opened and isinstance(held, Held) and held.until_ns:
+            return int(opened.deadline_ns - held.until_ns)
+        return 0
 
     def forget(self, run_id: RunId, numbers: range) -> None:
         """Delete rows."""

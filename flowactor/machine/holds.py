@@ -8,7 +8,10 @@ from typing import Final
 
 from attrs import evolve
 
+from flowactor.identity import TimerKey
+from flowactor.machine.advance import perform_command
 from flowactor.machine.events import RunStarted
+from flowactor.machine.fork_plan import ForkStart
 from flowactor.machine.history import Held, Released
 from flowactor.machine.live_state import INTEGER_MAX, LiveState
 from flowactor.machine.message_kinds import Admit, Postpone
@@ -22,6 +25,7 @@ from flowactor.machine.timers import DueKind
 
 __all__ = [
     "admit",
+    "begin_fork",
     "delay",
     "end_delay",
     "keep_result",
@@ -32,6 +36,7 @@ __all__ = [
 ]
 
 _NONE: Final = Hold()
+_Timers = tuple[tuple[TimerKey, int], ...]
 
 
 def pause(live: LiveState, run: RunState, note: str) -> bool:
@@ -94,21 +99,34 @@ def admit(live: LiveState, run: RunState, message: Admit) -> bool:
     hold, queued = live.hold_of(run.run_id) or _NONE, live.queued.of(run)
     if queued is None or not hold.is_in_line or queued.ticket != message.ticket:
         return False
-    if message.reports:
-        live.queued.put(run, evolve(queued, reports=True))
+    if message.reports or queued.fork:
+        live.queued.put(run, evolve(queued, reports=message.reports, fork=None))
+    timers = begin_fork(live, run, queued.fork) if queued.fork else ()
     if queued.timeout_ns:
         run.deadline_ns = min(live.clock_ns + queued.timeout_ns, INTEGER_MAX)
-    _change(live, run, evolve(hold, queue=""), Released(by_queue=hold.queue))
+    _change(live, run, evolve(hold, queue=""), Released(by_queue=hold.queue), timers)
     return True
 
 
-def _change(live: LiveState, run: RunState, hold: Hold, fact: Held | Released) -> None:
+def begin_fork(live: LiveState, run: RunState, start: ForkStart) -> _Timers:
+    """Arm the deadlines of a fork, and send its messages. Returns when the deadlines fall due."""
+    for timer, span_ns in start.deadlines:
+        live.disarm(run, timer)
+        live.arm(run, timer, live.clock_ns + max(span_ns, 0))
+    for send in start.sends:
+        perform_command(live, run, send)
+    return tuple((timer, run.timers[timer]) for timer, _ in start.deadlines)
+
+
+def _change(
+    live: LiveState, run: RunState, hold: Hold, fact: Held | Released, timers: _Timers = ()
+) -> None:
     is_held = hold.paused or bool(hold.until_ns or hold.queue)
     if hold.queue and hold.is_in_line != (live.hold_of(run.run_id) or _NONE).is_in_line:
         (live.queued.joined if hold.is_in_line else live.queued.left)(run)
     live.set_hold(run, hold if is_held else None)
     live.record(run, fact)
-    live.notices.append(HoldChanged(run.run_id, is_held))
+    live.notices.append(HoldChanged(run.run_id, is_held, timers))
     if not is_held and hold.has_new_owner and run.status is RunStatus.RUNNING:
         restart_steps(live, run)
 

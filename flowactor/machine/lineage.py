@@ -2,12 +2,25 @@
 
 from typing import Final
 
+from attrs import frozen
+
+from flowactor.codec.records import record
 from flowactor.identity import RunId, slot_of
+from flowactor.machine.commands import Send
 from flowactor.machine.fork_plan import ForkedFrom
+from flowactor.machine.message_kinds import id_of_message
 from flowactor.machine.messages.rows import ChainedRows
 from flowactor.machine.run_records import RunRecords
 
 __all__ = ["Lineage"]
+
+
+@record(791)
+@frozen
+class NamedChild:
+    """The run id that a child has if the fork itself starts it."""
+
+    own: RunId
 
 
 class Lineage:
@@ -40,3 +53,12 @@ class Lineage:
     def is_open_fork(self, run_id: RunId) -> bool:
         """Reads no row, as every message of every run asks this."""
         return run_id in self._open_forks.by_run
+
+    def add_child(self, fork: RunId, start: Send) -> None:
+        """Note a child under the run id in its handle, which the origin may have chosen."""
+        self._origins.put(fork, f"child {start.run_id}", NamedChild(id_of_message(fork, start.key)))
+
+    def own_child(self, fork: RunId, named: str) -> RunId | None:
+        """See ``NamedChild``. None if ``named`` is in the handle of no child."""
+        child: NamedChild | None = self._origins.get(fork, f"child {named}")
+        return None if child is None else child.own

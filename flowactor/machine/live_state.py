@@ -314,7 +314,9 @@ class LiveState:
 
     def time_out(self, run: RunState) -> None:
         """End a run at its deadline, even if this is noticed later."""
-        seconds = (run.deadline_ns - run.started_ns) / 1_000_000_000
+        queued = self.queued.of(run)
+        span_ns = queued.timeout_ns if queued else self.history.delayed_timeout_ns(run.run_id)
+        seconds = (span_ns or run.deadline_ns - run.started_ns) / 1_000_000_000
         reason = f"not done within its time-out of {seconds:g} s"
         self.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
 

@@ -114,10 +114,11 @@ class RunResumed:
 
 @frozen
 class HoldChanged:
-    """A pause or a delay has begun or ended."""
+    """A pause or a delay has begun or ended. ``timers`` were armed by the admission of a fork."""
 
     run_id: RunId
     is_held: bool
+    timers: tuple[tuple[TimerKey, int], ...] = ()
 
 
 @frozen

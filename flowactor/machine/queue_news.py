@@ -9,6 +9,7 @@ from attrs import evolve, frozen
 
 from flowactor.codec.records import record
 from flowactor.machine.commands import Send
+from flowactor.machine.fork_plan import ForkStart
 from flowactor.machine.message_kinds import TellQueue, Wanted
 from flowactor.machine.messages.outbox import Outbox
 from flowactor.machine.run_records import RunRecords
@@ -28,6 +29,7 @@ class QueuedRun:
         timeout_ns: begins when it is admitted.
         ticket: how often it has joined. An admission for an earlier ticket is void.
         reports: the queue wants to hear of its next activation.
+        fork: waits for the admission, too.
     """
 
     actor: str
@@ -35,6 +37,7 @@ class QueuedRun:
     timeout_ns: int
     ticket: int = 0
     reports: bool = False
+    fork: ForkStart | None = None
 
 
 class QueueNews:

@@ -34,7 +34,7 @@ from flowactor.cluster.protocol.requests import (
 from flowactor.cluster.protocol.selection import Criteria, ListPlace
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.codec.payloads import at_level
-from flowactor.codec.records import encode
+from flowactor.codec.records import encode, to_plain
 from flowactor.errors import (
     FlowactorError,
     InternalError,
@@ -53,10 +53,12 @@ from flowactor.limits import (
 )
 from flowactor.machine.events import Failure
 from flowactor.machine.filing import Filing, check_filing
+from flowactor.machine.fork_plan import ForkPlan
 from flowactor.machine.keyed_actors import NOT_STARTED
 from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
+from flowactor.machine.start_policy import StartPolicy
 from flowactor.observability.events import Observer, RequestFailed
 from flowactor.workflow import Signature, WorkflowDefinition, encode_failure
 
@@ -88,6 +90,10 @@ _WITH_PAYLOADS: Final = (
 )
 _TEXT_LIMITS: Final = {"reason": TEXT_BYTES_MAX, "arguments": OPERATION_BYTES_MAX}
 """Limits for texts that are not names."""
+_NESTING_MAX: Final = 40
+"""Log entries and answers add levels of their own, and must still be decodable."""
+_BITS_MAX: Final = 128
+"""No sum of times has more, and a float can hold it."""
 
 
 def check_level(body: Body, known: int, node: str) -> None:
@@ -157,7 +163,10 @@ def _check(name: str, value: Any, kind: type) -> None:
                 f"{name}: {len(value)} bytes are more than the {PAYLOAD_BYTES_MAX} allowed"
             )
     elif isinstance(value, Failure):
+        _check_nested(name, to_plain(value))
         _check(name, encode(value), bytes)
+    elif isinstance(value, ForkPlan | Filing | StartPolicy):
+        _check_nested(name, to_plain(value))
     elif isinstance(value, tuple | StartRun):
         items = value if isinstance(value, tuple) else (value,)
         for item in filter(lambda item: attrs.has(type(item)), items):
@@ -172,6 +181,16 @@ def _check(name: str, value: Any, kind: type) -> None:
             raise InvalidInput(
                 f"{name} is {value}, requests allow only {least} to {REQUEST_NUMBER_MAX}"
             )
+
+
+def _check_nested(name: str, plain: tuple[Any, ...], depth: int = 1) -> None:
+    if depth > _NESTING_MAX:
+        raise InvalidInput(f"{name} is nested more than {_NESTING_MAX} levels deep")
+    for item in plain:
+        if type(item) is tuple:
+            _check_nested(name, item, depth + 1)
+        elif type(item) is int and item.bit_length() > _BITS_MAX:
+            raise InvalidInput(f"{name} has a number of more than {_BITS_MAX} bits")
 
 
 def _utf8_bytes(name: str, text: str) -> int:

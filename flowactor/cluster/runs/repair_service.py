@@ -16,11 +16,13 @@ from flowactor.cluster.user_code import UserCode
 from flowactor.codec import records
 from flowactor.errors import DeterminismViolation
 from flowactor.identity import NodeId
-from flowactor.limits import BULK_KEPT_SECONDS, NANOSECONDS
+from flowactor.limits import ATTRIBUTES_MAX, BULK_KEPT_SECONDS, NANOSECONDS
+from flowactor.machine.commands import Send
 from flowactor.machine.filing import Filing, Keep
+from flowactor.machine.message_kinds import StartChild
 from flowactor.machine.requests import ForkRun, StartRun
 from flowactor.machine.start_policy import StartPolicy
-from flowactor.workflow import Activated, App, RunInfo, WorkflowDefinition, replay
+from flowactor.workflow import Activated, App, Call, RunInfo, WorkflowDefinition, replay
 
 __all__ = ["RepairService"]
 
@@ -59,7 +61,19 @@ class RepairService:
         definition = self._app.find(*code)
         if definition is None:
             return await self._parts.relay(request, *code, NodeId(0))
-        validation.check_startable(definition, fork.start.filing)
+        filing = fork.start.filing or Filing()
+        # Its start, its queue and its code may each have given the origin attributes.
+        for first in range(0, len(filing.attributes) or 1, ATTRIBUTES_MAX):
+            part = filing.attributes[first : first + ATTRIBUTES_MAX]
+            validation.check_startable(definition, evolve(filing, attributes=part))
+        again = dict(fork.plan.again)
+        for send in fork.plan.commands:  # no replay compares the options of a child
+            if (
+                isinstance(send, Send)
+                and send.key in again
+                and isinstance(send.message, StartChild)
+            ):
+                Call.from_bytes(records.encode(send.message))
         await self._code.call(partial(_replay, definition, fork))
         start = evolve(fork.start, origin=NodeId(0), policy=StartPolicy(place=fork.start.place))
         return await self._parts.change(request, evolve(fork, start=start))

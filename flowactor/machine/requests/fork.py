@@ -6,8 +6,9 @@ from flowactor.codec.records import record
 from flowactor.identity import RunId
 from flowactor.machine import events
 from flowactor.machine.advance import Terminal, perform_command
-from flowactor.machine.commands import BeginMessage, ContinueAsNew, EndMessage, Send
-from flowactor.machine.fork_plan import ForkPlan, KeptActivation
+from flowactor.machine.commands import ArmTimer, BeginMessage, ContinueAsNew, EndMessage, Send
+from flowactor.machine.fork_plan import ForkPlan, ForkStart, KeptActivation
+from flowactor.machine.holds import begin_fork
 from flowactor.machine.level import REPAIR
 from flowactor.machine.live_state import INTEGER_MAX, LiveState
 from flowactor.machine.message_kinds import SendUpdate, StartChild, id_of_message
@@ -76,15 +77,19 @@ class ForkRun:
             _copy(live, run, kept)
         for event in plan.inbox:
             arrive(live, run, event)
-        for timer, span_ns in plan.deadlines:
+        for timer, _ in plan.deadlines:
             live.disarm(run, timer)
-            live.arm(run, timer, live.clock_ns + max(span_ns, 0))
-        live.notices.append(RunForked(run.run_id, plan, tuple(run.timers.items())))
         again = dict(plan.again)
-        for command in plan.commands:
-            if isinstance(command, Send) and command.key in again:
-                perform_command(live, run, _again(run, command, again.pop(command.key)))
-        self.start.join_queue(state, run)
+        sends = (
+            _again(run, command, again.pop(command.key))
+            for command in plan.commands
+            if isinstance(command, Send) and command.key in again
+        )
+        start = ForkStart(plan.deadlines, tuple(sends))
+        if self.start.place is None:
+            begin_fork(live, run, start)
+        live.notices.append(RunForked(run.run_id, plan, tuple(run.timers.items())))
+        self.start.join_queue(state, run, start)
         return Started(run.workflow_id, run.run_id, run.version, created=True)
 
     def _conflict(self, current: RunState | RunSummary | None) -> Rejected | None:
@@ -114,8 +119,12 @@ def _copy(live: LiveState, run: RunState, kept: KeptActivation) -> None:
     live.record(run, advance, 1 + len(consumed) + len(kept.commands))
     run.position += 1
     for command in kept.commands:
+        if isinstance(command, ArmTimer):
+            live.disarm(run, command.timer)  # nothing has checked that it is armed only once
         if not isinstance(command, Send):
             perform_command(live, run, command)
+        elif isinstance(command.message, StartChild):
+            live.lineage.add_child(run.run_id, command)
 
 
 def arrive(live: LiveState, run: RunState, event: events.RunEvent) -> None:

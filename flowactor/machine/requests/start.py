@@ -12,6 +12,7 @@ from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId, RunId
 from flowactor.machine import holds
 from flowactor.machine.events import RunStarted
 from flowactor.machine.filing import Filing
+from flowactor.machine.fork_plan import ForkStart
 from flowactor.machine.keyed_actors import NOT_STARTED
 from flowactor.machine.level import EXACT_VALUES, FILINGS, KEYED_ACTORS, REPAIR
 from flowactor.machine.live_state import INTEGER_MAX
@@ -88,11 +89,13 @@ class StartRun:
         """Its place in a queue, if it has one."""
         return None if self.policy is None else self.policy.place
 
-    def join_queue(self, state: MachineState, run: RunState) -> None:
+    def join_queue(self, state: MachineState, run: RunState, fork: ForkStart | None = None) -> None:
         """Let the run that was opened wait for its queue, if it has one."""
         if place := self.place:
             actor = state.declarations.shard_for(place, run.run_id)
-            holds.wait_in_queue(state.live, run, QueuedRun(actor, place, self.timeout_ns))
+            holds.wait_in_queue(
+                state.live, run, QueuedRun(actor, place, self.timeout_ns, fork=fork)
+            )
 
     @property
     def _is_malformed(self) -> bool:

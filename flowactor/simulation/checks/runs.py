@@ -291,6 +291,7 @@ class RunsChecker:
                 self.runs[run_id].owner = NodeId(owner)
             case notices.HoldChanged(is_held=is_held):
                 self._marks["run paused or delayed"] += is_held
+                self.runs[notice.run_id].timers.update(notice.timers)
             case notices.RunForked():
                 self._forked(notice)
             case notices.RunResumed(run_id=run_id):
