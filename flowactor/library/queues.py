@@ -129,7 +129,9 @@ class QueueActor:
     async def hear(self, news: list[News]) -> None:
         """Runs have joined, begun or left."""
         for what, workflow_id, run_id, ticket, key, priority in news:
-            if what == "joined":
+            if what == "joined" and self._need_not_wait(key):
+                await self._let_begin(key, workflow_id, run_id, ticket)
+            elif what == "joined":
                 self.number += 1
                 self.places[run_id] = place = (key, -priority, self.number)
                 self.lines[place] = (workflow_id, run_id, ticket)
@@ -157,13 +159,21 @@ class QueueActor:
             admitted, _ = self.keys[key]
             self.keys[key] = (admitted, None)
             if place := self._next_of(key, admitted):
-                workflow_id, run_id, ticket = self._remove(place)
-                reports = queue.rate is not None
-                self.running[run_id] = (key, reports)
-                self.starting += reports
-                self._line_up(key, +1)
-                await admit(workflow_id, run_id, ticket, reports=reports)
+                await self._let_begin(key, *self._remove(place))
         remind(self.admit, after=0)
+
+    async def _let_begin(self, key: str, workflow_id: str, run_id: str, ticket: int) -> None:
+        reports = self.queue is not None and self.queue.rate is not None
+        self.running[run_id] = (key, reports)
+        self.starting += reports
+        self._line_up(key, +1)
+        await admit(workflow_id, run_id, ticket, reports=reports)
+
+    def _need_not_wait(self, key: str) -> bool:
+        """True if a new run would be next anyway. It then costs no rows in the lines."""
+        if self.queue is None or self.pause_note is not None or self.turns:
+            return False
+        return not (key and key in self.keys) and self._has_room(self.queue)
 
     def _has_room(self, queue: Queue) -> bool:
         """If only time is lacking, this sets the reminder."""
@@ -202,7 +212,7 @@ class QueueActor:
         """The first waiting run of a key, unless the key is at its limit."""
         if key and self.queue and self.queue.per_key and admitted >= self.queue.per_key:
             return None
-        place = next(self.lines.keys_from((key,)), None)
+        place = next(self.lines.keys_from((key,)), None) if self.lines else None
         return place if place and place[0] == key else None
 
     def _line_up(self, key: str, change: int = 0) -> None:

@@ -23,6 +23,7 @@ __all__ = [
     "CertificateProblem",
     "ClocksDiffer",
     "ConnectionRefused",
+    "DeclarationIgnored",
     "ForeignCluster",
     "JoinIgnored",
     "LeaderChanged",
@@ -210,6 +211,14 @@ class AccountRefused:
 
 
 @frozen
+class DeclarationIgnored:
+    """The app declares a queue or schedule otherwise than the cluster knows it."""
+
+    name: str
+    reason: str
+
+
+@frozen
 class CertificateChanged:
     """The node uses another certificate from now on."""
 
@@ -380,6 +389,7 @@ ObservedEvent = (
     | ConnectionRefused
     | AccountActed
     | AccountRefused
+    | DeclarationIgnored
     | CertificateChanged
     | CertificateProblem
     | ForeignCluster

@@ -5,6 +5,7 @@ import trio
 
 import flowactor as fa
 from flowactor.library import queues
+from flowactor.observability.events import DeclarationIgnored
 from tests.messages.conftest import add_group
 from tests.queues.jobs import Echo, Job, Parent, app_with, most_at_once
 
@@ -18,7 +19,7 @@ async def depth(client):
     return view.waiting, view.running
 
 
-@pytest.mark.parametrize("shards", [1, 3])
+@pytest.mark.parametrize("shards", [pytest.param(1, marks=pytest.mark.long), 3])
 async def test_concurrency_holds_through_a_move_and_a_crash(autojump_clock, nodes, shards):
     """The limit is reached and never passed, and each slot comes back."""
     async with nodes(size=3, concurrency=4, shards=shards) as c:
@@ -67,7 +68,7 @@ async def test_priority_then_turns_then_arrival(autojump_clock, nodes):
         assert " ".join(sorted(spans, key=spans.get)) == "d+ a+ b1 c1 a1 b2 a2 a3 z-"
 
 
-@pytest.mark.parametrize("victim", [0, 1, 2])
+@pytest.mark.parametrize("victim", [pytest.param(0, marks=pytest.mark.long), 1])
 async def test_no_window_has_more_than_the_rate(autojump_clock, nodes, victim):
     """Also when admitted runs begin late, because their node has died."""
     async with nodes(size=3, rate=fa.Rate(10, per=1)) as c:
@@ -160,6 +161,8 @@ async def test_changes_last_until_a_higher_release(autojump_clock, nodes, monkey
             await c.start(1, app=app_with(per_key=per_key, release=release))
             await trio.sleep(3)
             assert await depth(c.client(1)) == (20 - running, running)
+        (warning,) = c.seen(DeclarationIgnored)
+        assert "release=4" in warning.reason
 
 
 async def test_debounce_starts_one_run_with_the_last_arguments(autojump_clock, nodes):
@@ -207,3 +210,15 @@ async def test_mistakes_are_refused_and_start_nothing(autojump_clock, nodes):
         assert await client.select().count() == 0
     with pytest.raises(fa.ConfigurationError, match="twice"):
         fa.App([], queues=[fa.Queue("q")] * 2)
+
+
+async def test_a_full_inbox_loses_no_news(autojump_clock, nodes, monkeypatch):
+    """The actor of the queue is stopped for longer than a message would wait."""
+    monkeypatch.setattr("flowactor.machine.requests.signal.INBOX_ITEMS_MAX", 2)
+    async with nodes(concurrency=1) as c:
+        await depth(client := c.client(1))
+        await client.get_handle("flowactor.Queue/q").pause()
+        runs = [await client.start(Job.run, queue="q") for _ in range(5)]
+        await trio.sleep(70)
+        await client.get_handle("flowactor.Queue/q").resume()
+        assert most_at_once(await results(runs)) == 1

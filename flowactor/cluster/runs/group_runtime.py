@@ -107,6 +107,7 @@ class GroupRuntime:
             workflows=app.registered,
             keep=app.keep,
             declarations=app.declarations,
+            observer=observer,
             lease_seconds=lease_seconds,
             level=level,
             version=version,

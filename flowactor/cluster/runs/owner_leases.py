@@ -23,6 +23,7 @@ from flowactor.machine.declarations import Declaration, Declare
 from flowactor.machine.filing import DeclareRetention, Keep
 from flowactor.machine.level import FILINGS, KEYED_ACTORS, SUSPECTS, RaiseLevel
 from flowactor.machine.operations import AnnounceNode, ReassignRuns
+from flowactor.observability.events import DeclarationIgnored, Observer, ignore
 from flowactor.placement import Topology
 from flowactor.ports import Clock
 
@@ -68,6 +69,7 @@ class OwnerLeases:
         calls: knows the runs that may have killed earlier processes of this node.
         keep: the retention of the app.
         declarations: its queues and schedules.
+        observer: learns of those that have no effect.
     """
 
     def __init__(
@@ -85,11 +87,13 @@ class OwnerLeases:
         calls: NotedCalls | None = None,
         keep: Keep | None = None,
         declarations: tuple[Declaration, ...] = (),
+        observer: Observer = ignore,
     ) -> None:
         self._group: Final = group
         self._node: Final = node
         self._keep: Final = keep
         self._declarations: Final = declarations
+        self._observer: Final = observer
         self._announcement: Final = AnnounceNode(node, incarnation, workflows, disk)
         self._lease_ticks: Final = lease_seconds / TICK_SECONDS
         self._level: Final = level
@@ -109,7 +113,8 @@ class OwnerLeases:
         elif self._undeclared:
             self._propose(_DECLARATIONS_KEY, encode(Declare(self._undeclared)))
         elif self._is_registered:
-            if not self._awaits_level():
+            if not self._awaits_level() and not self._registered.done:
+                self._report_ignored()
                 self._registered.set(None)
         elif (announcement := self._with_suspects()) is not None:
             self._propose(self._node, encode(announcement))
@@ -118,6 +123,17 @@ class OwnerLeases:
                 self._propose(_LEVEL_KEY, encode(RaiseLevel(self._level().number, self._version)))
             for peer in self._silent_peers():
                 self._propose(peer, encode(ReassignRuns(peer, self._group.status.term)))
+
+    def _report_ignored(self) -> None:
+        machine = self._group.machine
+        for ours in self._declarations:
+            known = machine.declarations.known.get(ours.actor, ours)
+            if known != ours and machine.elsewhere(ours.actor) is None:
+                reason = (
+                    f"the cluster has that of release {known.release}; to change it, write"
+                    f" fa.App(..., release={known.release + 1})"
+                )
+                self._observer(DeclarationIgnored(ours.actor, reason))
 
     def _awaits_level(self) -> bool:
         """Called in each tick in which this process could go on, but for the level of the group.

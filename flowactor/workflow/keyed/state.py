@@ -7,6 +7,7 @@ been in memory, and a message that fails leaves nothing behind.
 import typing
 from collections.abc import Mapping
 from copy import deepcopy
+from functools import lru_cache
 from typing import Any, Final
 
 from flowactor.codec import payloads
@@ -47,7 +48,7 @@ class ActorObject:
         rows, hint, where = self._rows, self._hint(name), self._where(name)
         value: Any
         if rows.get(key := HEAD + name.encode()):
-            value = self._entries(name).load(read_value(rows, key, dict[str, int], where))
+            value = self._entries(name).load(_read_head(rows.get(key)))
             declared = self._declared(name)
             if declared is dict or declared is list:  # the code was rolled back
                 value = declared(value)
@@ -95,7 +96,7 @@ class ActorObject:
         plain, head, replaces = b"", b"", True
         if isinstance(value, Map | Log):
             sizes, replaces = self._entries(name).store(value, writes)
-            head = payloads.encode_payload(sizes, dict[str, int], where)
+            head = _write_head(*sizes.items())
         elif name in fields:
             plain = payloads.encode_payload(value, self._hint(name), where)
         rows = ((ATTRIBUTE + name.encode(), plain), (HEAD + name.encode(), head))
@@ -127,3 +128,14 @@ class ActorObject:
 
     def _where(self, name: str) -> str:
         return f"{self._definition.name}.{name}"
+
+
+# Each message reads and writes the heads of all collections, and most have not changed.
+@lru_cache(1024)
+def _read_head(row: bytes) -> Mapping[str, int]:
+    return dict(payloads.decode_payload(row, dict[str, int], "head"))
+
+
+@lru_cache(1024)
+def _write_head(*sizes: tuple[str, int]) -> bytes:
+    return payloads.encode_payload(dict(sizes), dict[str, int], "head")
