@@ -7,7 +7,6 @@ from typing import Final
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.library import ScheduleActor
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, Start
 from flowactor.simulation.world import World
@@ -16,7 +15,6 @@ from simulations.families import moves_near
 __all__ = ["check_queued", "with_queued"]
 
 CONCURRENCY: Final = 2
-BEATS: Final = 3
 
 
 @fa.actor
@@ -25,7 +23,6 @@ class Door:
     """Sees who is inside at the same time, without trusting any clock."""
 
     inside: list[str] = field(default_factory=list)
-    visits: int = 0
 
     @fa.update
     def enter(self, key: str) -> list[str]:
@@ -33,10 +30,8 @@ class Door:
         return self.inside
 
     @fa.update
-    def leave(self, key: str) -> int:
+    def leave(self, key: str) -> None:
         self.inside.remove(key)
-        self.visits += 1
-        return self.visits
 
 
 @fa.workflow
@@ -45,8 +40,7 @@ class Guest:
         """Return who was inside when it came."""
         inside = await fa.get_actor(Door, door).update(Door.enter, key)
         await fa.sleep(0.6)
-        if await fa.get_actor(Door, door).update(Door.leave, key) >= BEATS and door == "beat":
-            await fa.get_actor(ScheduleActor, "beat").update(ScheduleActor.remove)
+        await fa.get_actor(Door, door).update(Door.leave, key)
         return inside
 
 

@@ -76,10 +76,11 @@ class ScheduleActor:
     # -- what users ask for -----------------------------------------------------------------------
 
     @signal
-    def declare(self, schedule: Schedule, release: int) -> None:
-        if release > self.release:
+    def declare(self, schedule: Schedule | None, release: int) -> None:
+        """With None, a simulation pauses the schedule in order to end."""
+        if release > self.release and (wanted := schedule or self.schedule):
             self.release = release
-            self.put(schedule, paused=False)
+            self.put(wanted, paused=schedule is None)
 
     @update
     def put(self, schedule: Schedule, paused: bool) -> None:

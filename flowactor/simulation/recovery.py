@@ -40,6 +40,7 @@ from flowactor.simulation.checks.queues import check_queues
 from flowactor.simulation.checks.runs import RunsChecker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Signal
+from flowactor.simulation.winding_down import WindingDown
 from flowactor.simulation.world import Unfinished, World
 from flowactor.workflow import App, decode_failure
 from flowactor.workflow.keyed.message import object_at_rest
@@ -158,6 +159,7 @@ class Recovery:
         self._terms: Final = _terms(checkers)
         self._rounds: Final = checkers.runs.books.rounds
         self._patience_ns: Final = round(patience_seconds * NANOSECONDS)
+        self._winding_down: Final = WindingDown()
         self.end_ns = time.now_ns + self._patience_ns
 
     def is_over(self) -> bool:
@@ -166,6 +168,12 @@ class Recovery:
         Raises:
             CheckFailed: the deadline has passed; names the first thing that is missing.
         """
+        leaders = list(filter(None, map(self._leading, self._cluster.replicas().values())))
+        ids = (book.info.workflow_id for book in self._checkers.runs.runs.values())
+        is_late = self._is_endless or self.end_ns - self._time.now_ns < self._patience_ns // 2
+        if self._winding_down.go_on(leaders, ids, is_late=is_late):
+            self.end_ns = self._time.now_ns + self._patience_ns
+            return False
         missing = self.missing()
         if missing is None:
             return not self._skip()

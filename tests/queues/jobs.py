@@ -29,6 +29,19 @@ class Echo:
 
 
 @fa.workflow
+class Laps:
+    async def run(self, left: int) -> float:
+        await fa.sleep(1)
+        if left:
+            await fa.continue_as_new(left - 1)
+        return fa.time_ns() / 1e9
+
+    @fa.query
+    def ping(self) -> bool:
+        return True
+
+
+@fa.workflow
 class Parent:
     async def run(self, count: int) -> list[Span]:
         return list(await fa.gather(*(fa.execute_child(Job.run, queue="q") for _ in range(count))))
@@ -48,7 +61,9 @@ class Report:
 
 def app_with(*schedules, release=0, **limits):
     queues = [fa.Queue("q", **limits)]
-    return fa.App([Job, Echo, Parent, Report], queues=queues, schedules=schedules, release=release)
+    return fa.App(
+        [Job, Echo, Laps, Parent, Report], queues=queues, schedules=schedules, release=release
+    )
 
 
 def most_at_once(spans):

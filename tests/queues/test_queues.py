@@ -7,7 +7,7 @@ import flowactor as fa
 from flowactor.library import queues
 from flowactor.observability.events import DeclarationIgnored
 from tests.messages.conftest import add_group
-from tests.queues.jobs import Echo, Job, Parent, app_with, most_at_once
+from tests.queues.jobs import Echo, Job, Laps, Parent, app_with, most_at_once
 
 
 async def results(runs):
@@ -222,3 +222,12 @@ async def test_a_full_inbox_loses_no_news(autojump_clock, nodes, monkeypatch):
         await trio.sleep(70)
         await client.get_handle("flowactor.Queue/q").resume()
         assert most_at_once(await results(runs)) == 1
+
+
+async def test_a_run_keeps_its_slot_when_it_continues_as_new(autojump_clock, nodes):
+    """One that waits has no state to query."""
+    async with nodes(concurrency=1) as c:
+        first, second = [await c.client(1).start(Laps.run, 2, queue="q") for _ in range(2)]
+        with pytest.raises(fa.FlowactorError, match="XX"):
+            await second.query(Laps.ping)
+        assert round(await second.result() - await first.result()) == 3

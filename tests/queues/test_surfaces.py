@@ -4,6 +4,7 @@ import pytest
 
 import flowactor as fa
 from flowactor.security import Account, Role
+from flowactor.testing import Scenario, check
 from tests.cli.conftest import Commands
 from tests.queues.jobs import Echo, Job, Report, app, app_with
 from tests.security.test_access import access
@@ -97,5 +98,19 @@ def flowactor_app():
 
 async def test_three_nights_in_the_plugin(simulated_cluster):
     """Skipped time misses nothing."""
+    for text in "ab":
+        run = await simulated_cluster.client.debounce(Echo.run, text, id="x", quiet=3600, queue="q")
     await simulated_cluster.sleep(days=3)
+    assert (await run.result())[0] == "b"
     assert await simulated_cluster.client.search("schedule=s status=completed").count() == 3
+
+
+def test_a_simulation_ends_although_a_schedule_keeps_it_busy():
+    """Its queue needs longer than a recovery may take without progress."""
+
+    def all_have_run(world):
+        assert len([end for end in world.results.values() if isinstance(end, tuple)]) >= 25
+
+    busy = fa.Schedule("s", fa.call(Job.run, 4, queue="q"), every=0.2, overlap="allow_all")
+    app = app_with(busy, concurrency=1)
+    check(Scenario(app=app, seed=1, nodes=1, seconds=8.0, invariants=(all_have_run,)))
