@@ -56,7 +56,7 @@ def run_row(view: RunView) -> Sequence[object]:
     return (
         view.workflow_id,
         _type_of(view),
-        view.status.value + ", paused" * view.paused,
+        view.status.value + ", queued" * bool(view.repair.queued_in) + ", paused" * view.paused,
         owner(view),
         day_and_time(view.started_ns),
         day_and_time(view.closed_ns),

@@ -126,7 +126,8 @@ def _applied(cluster: NodeCluster) -> tuple[int, ...]:
 def _is_busy(leader: ExecutionGroup) -> bool:
     """True if anything happens other than timers."""
     return bool(leader.machine.outbox.lanes) or any(
-        run.inbox or any(step.state is StepState.RUNNING for step in run.steps.values())
+        (run.inbox and not leader.machine.hold_of(run.run_id))
+        or any(step.state is StepState.RUNNING for step in run.steps.values())
         for run in leader.machine.runs.values()
         if run.status is RunStatus.RUNNING
     )

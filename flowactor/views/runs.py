@@ -88,6 +88,8 @@ def failure_line(value: Failure) -> str:
 def run(view: RunView) -> Json:
     """A run as an entry of a list."""
     document = shape(view, _RENAMED, without=(*_PENDING, "filing"))
+    if view.repair.queued_in:
+        document["queued_in"] = view.repair.queued_in
     if view.paused:
         document["paused"] = True
     if view.filing is None:

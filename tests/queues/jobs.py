@@ -33,7 +33,7 @@ class Laps:
     async def run(self, left: int) -> float:
         await fa.sleep(1)
         if left:
-            await fa.continue_as_new(left - 1)
+            fa.continue_as_new(self.run, left - 1)
         return fa.time_ns() / 1e9
 
     @fa.query

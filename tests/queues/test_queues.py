@@ -228,6 +228,6 @@ async def test_a_run_keeps_its_slot_when_it_continues_as_new(autojump_clock, nod
     """One that waits has no state to query."""
     async with nodes(concurrency=1) as c:
         first, second = [await c.client(1).start(Laps.run, 2, queue="q") for _ in range(2)]
-        with pytest.raises(fa.FlowactorError, match="XX"):
+        with pytest.raises(fa.FlowactorError, match="not started yet"):
             await second.query(Laps.ping)
         assert round(await second.result() - await first.result()) == 3

@@ -24,6 +24,8 @@ def test_commands(node):
     assert command.json("queues", "pause", "q", "--note", "wait")["changed"]
     command.json("start", "Job", "0", "--id", "j", "--queue", "q", "--key", "k", "--priority", "-2")
     assert "queue q" in command("show", "j").output
+    assert "queued" in command("list", "queue=q").output
+    assert command.json("list")["runs"][0]["queued_in"] == "q"
     changed = command.json("queues", "change", "q", "--rate", "5/m", "--per-key", "none")
     assert (changed["rate"], changed["per_key"]) == ({"count": 5, "per": 60}, None)
     assert (changed["waiting"], changed["concurrency"]) == (1, 3)

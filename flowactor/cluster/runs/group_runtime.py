@@ -79,8 +79,7 @@ class GroupRuntime:
         code: UserCode,
         spans: SpanRecorder | None = None,
     ) -> None:
-        group = replica.group
-        calls = NotedCalls(group.group, recorder)
+        group, calls = replica.group, NotedCalls(replica.group.group, recorder)
         self.group: Final = group
         self.incarnation: Final = incarnation
         self.variables: Final = VariableActors(replica, self._variable)
