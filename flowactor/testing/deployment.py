@@ -7,10 +7,12 @@ from typing import Final
 from attrs import evolve, frozen
 
 from flowactor.client import Client
+from flowactor.cluster.protocol.requests import RunView
 from flowactor.errors import NotFound
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.replies import RunStatus
 from flowactor.testing.replay import Replayed, Verdict, replay_histories
+from flowactor.testing.stored_actors import check_actor
 from flowactor.workflow import App
 
 __all__ = ["DeploymentReport", "check_deployment"]
@@ -25,7 +27,7 @@ class DeploymentReport:
     """What would happen if all nodes had this code. ``str()`` describes it.
 
     Attributes:
-        checked: the number of open runs that were replayed.
+        checked: the number of open runs that were replayed, and of actors whose state was read.
         would_park: runs that work now, and that the code cannot continue.
         stay_parked: parked runs that it cannot continue either.
         could_resume: parked runs that agree with it.
@@ -86,19 +88,12 @@ async def check_deployment(
         sizes[name] += count
     for name in list(sizes):
         newest = (await client.select(type=name, status=_OPEN).page(1)).runs
-        if newest and newest[0].version == ACTOR_VERSION:
-            count = sizes.pop(name)
-            if app.find(name, ACTOR_VERSION) is None:
-                missing[name] = count
+        if newest and newest[0].version == ACTOR_VERSION and not app.find(name, ACTOR_VERSION):
+            missing[name] = sizes.pop(name)
     checked, found = 0, []
     for name in sizes:
         async for run in client.select(type=name, status=_OPEN):
-            try:
-                history = await client.get_handle(run.workflow_id, run.run_id).export()
-            except NotFound:  # it has ended, and was deleted
-                continue
-            if history.status == "open":
-                (result,) = replay_histories(app, [history], strict=strict).results
+            if result := await _check(app, client, run, strict):
                 checked += 1
                 if result.verdict is not Verdict.OK or run.status is RunStatus.PARKED:
                     found.append(evolve(result, status=run.status.value))
@@ -112,3 +107,16 @@ async def check_deployment(
         tuple(result for result in parked if result.verdict is Verdict.OK),
         missing,
     )
+
+
+async def _check(app: App, client: Client, run: RunView, strict: bool) -> Replayed | None:
+    """None if the run has ended meanwhile."""
+    if run.version == ACTOR_VERSION:
+        return await check_actor(app, client, run)
+    try:
+        history = await client.get_handle(run.workflow_id, run.run_id).export()
+    except NotFound:  # it was deleted, too
+        return None
+    if history.status != "open":
+        return None
+    return replay_histories(app, [history], strict=strict).results[0]

@@ -79,7 +79,7 @@ def test_mistakes_are_explained(command, line, said):
 def test_check_names_what_would_park(command):
     """Only the run that has passed the changed line, and the actor without code."""
     same = command("check", "tests.search.workflows:app")
-    assert (same.exit_code, same.output) == (0, "this code would park 0 of 2 open runs\n")
+    assert (same.exit_code, same.output) == (0, "this code would park 0 of 3 open runs\n")
     report = command.json("check", "tests.search.workflows:changed", code=1)
     assert [(run["id"], run["replay"]) for run in report["would_park"]] == [("open-1", "mismatch")]
     assert report["missing_actors"] == {"Shelf": 1}

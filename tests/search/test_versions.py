@@ -49,3 +49,33 @@ async def test_an_account_reaches_only_its_types(tmp_path, autojump_clock):
         for client in (confined, reader):
             with pytest.raises(fa.Forbidden):
                 await client.get_handle("parcel").delete()
+
+
+def ledger(total_type, entry_type):
+    @fa.actor(name="Ledger", idle=1)
+    class Ledger:
+        total: total_type = 0
+        entries: fa.Map[int, entry_type]
+
+        def __init__(self) -> None:
+            self.entries = fa.Map()
+
+        @fa.update
+        def fill(self, total: int | str, last: int | str) -> None:
+            self.total = total
+            self.entries.update(enumerate([*range(100), last]))
+
+    return fa.App([Ledger])
+
+
+async def test_the_check_reads_the_state_of_idle_actors(tmp_path, autojump_clock):
+    """Their attributes, and entries beyond the first page."""
+    async with cluster(tmp_path, ledger(int | str, int | str), size=1) as c:
+        client = c.client(1)
+        for key, values in {"fits": (1, 1), "total": ("x", 1), "entry": (1, "x" * 2**21)}.items():
+            await client.get_actor("Ledger", key).update("fill", *values)
+        await trio.sleep(3)
+        report = await check_deployment(ledger(int, int), client)
+        assert {result.name for result in report.would_park} == {"Ledger/total", "Ledger/entry"}
+        assert "Ledger.entries" in str(report)
+        assert (await check_deployment(ledger(int | str, int | str), client)).is_safe

@@ -9,12 +9,14 @@ from flowactor.machine.level import UPDATES
 from flowactor.security import Role
 
 __all__ = [
+    "ActorRowsPage",
     "CallAnswer",
     "CallRead",
     "CallsView",
     "GetUpdate",
     "HeartbeatView",
     "PromiseView",
+    "ReadActorRows",
     "ReadStream",
     "SettlePromiseJson",
     "StreamPage",
@@ -159,5 +161,27 @@ class CallsView:
     heartbeats: tuple[HeartbeatView, ...] = ()
 
 
-CallRead = GetUpdate | ReadStream
-CallAnswer = UpdateState | StreamPage
+@record(792)
+@frozen
+class ReadActorRows:
+    """The stored state of a keyed actor, from the key ``first`` on. It does not wake the actor."""
+
+    needs = Role.READER
+    level = UPDATES
+
+    workflow_id: str
+    run_id: str
+    first: bytes
+
+
+@record(793)
+@frozen
+class ActorRowsPage:
+    """The fields of a ``StatePage``."""
+
+    rows: tuple[tuple[bytes, bytes], ...]
+    end: bytes
+
+
+CallRead = GetUpdate | ReadStream | ReadActorRows
+CallAnswer = UpdateState | StreamPage | ActorRowsPage

@@ -16,8 +16,10 @@ from attrs import evolve, frozen
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol import validation
 from flowactor.cluster.protocol.calls import (
+    ActorRowsPage,
     CallRead,
     GetUpdate,
+    ReadActorRows,
     ReadStream,
     SettlePromiseJson,
     StreamPage,
@@ -101,6 +103,8 @@ class CallService:
         match body:
             case ReadStream():
                 return await self._read(request, body)
+            case ReadActorRows():
+                return await self._actor_rows(request, body)
             case GetUpdate():
                 return await self._state(request, body, body.wait_ms / 1000)
             case SettlePromise() | SettlePromiseJson():
@@ -282,6 +286,16 @@ class CallService:
         return key in self._group.machine.promises.open(run.run_id)
 
     # -- streams ----------------------------------------------------------------------------------
+
+    async def _actor_rows(self, request: Request, body: ReadActorRows) -> ActorRowsPage:
+        await self._parts.barrier(request)
+        run = await self._parts.locate(body.workflow_id, body.run_id, request)
+        page, size = self._group.machine.actors.rows.page(run.run_id, body.first), 0
+        for at, (key, value) in enumerate(page.rows):
+            size += len(key) + len(value)
+            if at and size > PAGE_BYTES_MAX:
+                return ActorRowsPage(page.rows[:at], key)
+        return ActorRowsPage(page.rows, page.end)
 
     async def _read(self, request: Request, body: ReadStream) -> StreamPage:
         """Wait for values. They need no barrier, as an offset never gets another value."""

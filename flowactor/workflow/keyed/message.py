@@ -34,7 +34,7 @@ from flowactor.workflow.reminders import HANDLING, Handling
 from flowactor.workflow.run_updates import refusal_of
 from flowactor.workflow.scheduler import RunInfo, Scheduler
 
-__all__ = ["MessageInterpreter", "object_at_rest", "query_actor"]
+__all__ = ["MessageInterpreter", "object_at_rest", "query_actor", "read_all"]
 
 
 class MessageInterpreter(Interpreter):
@@ -182,6 +182,12 @@ def query_actor(
         if _attributes(actor) != before:
             raise ReadOnlyViolation(f"{caller} changed the actor; a query may only look")
         return payloads.encode_payload(answer, handler.signature.returns, f"answer of {caller}")
+
+
+def read_all(definition: ActorDefinition, info: RunInfo, rows: StateRows) -> None:
+    """Decode all that a message could read. Raises like ``ActorObject``."""
+    with ActiveRun(_observer(info, info.started_ns)):
+        _object_of(definition, info, rows).read_entries()
 
 
 def object_at_rest(definition: ActorDefinition, info: RunInfo, rows: StateRows) -> Any:

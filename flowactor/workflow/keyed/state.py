@@ -62,6 +62,12 @@ class ActorObject:
             value = read_value(rows, key, hint, where)
         object.__setattr__(self.instance, name, value)
 
+    def read_entries(self) -> None:
+        """Decode every stored entry of its collections. Raises ``UnreadableState``."""
+        for entries in map(self._entries, sorted(self._names)):
+            for packed in entries.keys(b""):
+                entries.value(packed)
+
     def changes(self) -> tuple[dict[bytes, bytes], list[bytes]]:
         """The rows to write, and the prefixes of rows to delete before.
 

@@ -1,0 +1,42 @@
+"""Tells whether new code can read what a keyed actor has stored."""
+
+from collections.abc import Sequence
+
+from flowactor.client import Client
+from flowactor.client.request_sender import expect
+from flowactor.cluster.protocol.calls import ActorRowsPage, ReadActorRows
+from flowactor.cluster.protocol.requests import RunView
+from flowactor.machine.actor_rows import PAST_ALL, StatePage
+from flowactor.testing.replay import Replayed, Verdict
+from flowactor.workflow import App, RunInfo
+from flowactor.workflow.keyed.collections import UnreadableState
+from flowactor.workflow.keyed.definition import ActorDefinition
+from flowactor.workflow.keyed.message import read_all
+from flowactor.workflow.keyed.rows import StateRows
+
+__all__ = ["check_actor"]
+
+
+async def check_actor(app: App, client: Client, run: RunView) -> Replayed:
+    """Read all attributes and entries of an active or idle actor with the types of ``app``."""
+    definition = app.get(run.workflow_type, run.version)
+    assert isinstance(definition, ActorDefinition)
+    info = RunInfo(run.workflow_id, run.run_id, run.workflow_type, run.version, run.started_ns)
+    whole = StatePage(tuple(await _rows_of(client, run)))
+    try:
+        read_all(definition, info, StateRows(lambda _: whole, whole))
+    except UnreadableState as error:
+        return Replayed("", Verdict.MISMATCH, info, problem=str(error))
+    except Exception as error:  # noqa: BLE001  # user code
+        return Replayed("", Verdict.MISMATCH, info, problem=f"__init__ raises {error!r:.200}")
+    return Replayed("", Verdict.OK, info)
+
+
+async def _rows_of(client: Client, run: RunView) -> Sequence[tuple[bytes, bytes]]:
+    rows, start = list[tuple[bytes, bytes]](), b""
+    while start < PAST_ALL:
+        body = ReadActorRows(run.workflow_id, run.run_id, start)
+        page = expect(await client._sender.read(body), ActorRowsPage)  # noqa: SLF001  # no public API
+        rows += page.rows
+        start = page.end
+    return rows
