@@ -60,6 +60,10 @@ from simulations.workloads import INVARIANTS, WORKLOADS, registers, workload
 HEALING_SECONDS = 90.0
 ORDERS_SHARE = 0.7
 """Probability that a cluster with membership changes also creates groups and moves slots."""
+PLAIN_SHARE = 0.5
+"""Share of runs with none of the workloads below. These keep groups busy and add changes, so runs
+with quiet groups or a fixed cluster would become rare. The shares below are of the other runs.
+"""
 ACCOUNTS_SHARE = 0.45
 """Share of runs that also have workloads of ``simulations.keyed`` or ``continuing``."""
 CALLS_SHARE = 0.35
@@ -121,8 +125,14 @@ def draw_at(depth: Depth) -> Callable[[int], Scenario]:
     return partial(_draw_at, depth)
 
 
+def _is_plain(seed: int) -> bool:
+    return Random(f"plain {seed}").random() < PLAIN_SHARE
+
+
 def _draw_at(depth: Depth, seed: int) -> Scenario:
     scenario = draw_reshaping(seed) if depth is Depth.CORE else draw_changing(seed)
+    if _is_plain(seed):
+        return scenario
     if Random(f"has filings {seed}").random() < FILINGS_SHARE:
         scenario = with_filings(scenario, depth)
     if (keyed := Random(f"accounts {seed}")).random() < ACCOUNTS_SHARE:
@@ -154,7 +164,7 @@ def _draw(
     if chance.random() < 0.5:
         every = chance.choice((0.05, 0.2))
         acts += registers(IDLE_AFTER_SECONDS if is_idle_soon else seconds, every=every)
-    if (calling := Random(f"calls {seed}")).random() < CALLS_SHARE:
+    if (calling := Random(f"calls {seed}")).random() < CALLS_SHARE and not _is_plain(seed):
         acts += draw_calls(calling, IDLE_AFTER_SECONDS if is_idle_soon else seconds)
     seconds = max(seconds, *(act.at for act in acts))
     changes: tuple[Change, ...] = ()
