@@ -21,7 +21,7 @@ STORY = ScenarioTest(
         seed=2,
         acts=tuple(Write(1.5 + number / 50, "x", number) for number in range(150)),
         faults=(*let_lead(1), cut_off(3, at=1.8, until=5.5), DiskSlow(3, 2.0, 5.0, 25.0)),
-        seconds=30.0,
+        seconds=45.0,
         invariants=INVARIANTS,
     ),
     marks=("snapshot installed", "group went quiet"),

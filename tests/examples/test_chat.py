@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.long]
 def test_the_answer_is_completed_after_a_crash(tmp_path):
     """The server is killed after three events, and the reader goes on after the last id."""
     web, node = free_addresses(2)
-    command = uvicorn(web, "chat", "--app-dir", str(ROOT / "docs/examples"))
+    command = uvicorn(web, "chat", "--app-dir", str(ROOT / "docs/examples/chat"))
     first = subprocess.Popen(
         [sys.executable, "-m", *command], cwd=tmp_path, env=environment(NODE=node)
     )

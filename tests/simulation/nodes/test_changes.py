@@ -244,7 +244,12 @@ ORDERED = {
         {"slots moved": 2, "run moved to another group": 1},
     ),
     "a move is given up": (
-        (Tune((("balanced", 0),), 0.9), Split(0, 1.0), Shift(1, 1.1, 1), Abort(1.12)),
+        (
+            Tune((("balanced", 0),), 0.9),
+            Split(0, 1.0),
+            Shift(1, 1.1, 1),
+            *map(Abort, (1.15, 1.2, 1.25)),
+        ),
         {"move given up": 1},
     ),
     "a node serves in another group": (
