@@ -39,7 +39,7 @@ async def check(
     """Tell which open runs new code would park.
 
     Replays the history of each open run with the App MODULE:ATTR. Executes no steps and changes
-    nothing. Exit code 1 if a run that works now could not go on.
+    nothing. Exit code 1 if a run, actor or schedule that works now could not go on.
     """
     app, is_watched = load_app(app_path), sys.stderr.isatty()
     for name in sorted(set(types) - {name for name, _ in app.registered}):
@@ -61,6 +61,7 @@ async def check(
                 "checked": report.checked,
                 **{name: list(map(document, getattr(report, name))) for name in lists},
                 "missing_actors": report.missing_actors,
+                "stopped_schedules": report.stopped_schedules,
             }
         )
     else:

@@ -135,6 +135,7 @@ class ScheduleActor:
             len(self.running),
             len(self.buffer) + len(self.backlog),
             tuple(self.recent),
+            release=self.release,
             **self.counts,
         )
 

@@ -8,8 +8,8 @@ from attrs import evolve, frozen
 
 from flowactor.client import Client
 from flowactor.cluster.protocol.requests import RunView
-from flowactor.errors import NotFound
-from flowactor.identity import ACTOR_VERSION
+from flowactor.errors import Forbidden, NotFound
+from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE
 from flowactor.machine.replies import RunStatus
 from flowactor.testing.replay import Replayed, Verdict, replay_histories
 from flowactor.testing.stored_actors import check_actor
@@ -32,6 +32,7 @@ class DeploymentReport:
         stay_parked: parked runs that it cannot continue either.
         could_resume: parked runs that agree with it.
         missing_actors: how many keyed actors exist of each type that the app lacks.
+        stopped_schedules: those that would go on asking for code that the app lacks, and for which.
     """
 
     checked: int
@@ -39,11 +40,12 @@ class DeploymentReport:
     stay_parked: tuple[Replayed, ...]
     could_resume: tuple[Replayed, ...]
     missing_actors: Mapping[str, int]
+    stopped_schedules: Mapping[str, str]
 
     @property
     def is_safe(self) -> bool:
         """True if nothing that works now would stop."""
-        return not (self.would_park or self.missing_actors)
+        return not (self.would_park or self.missing_actors or self.stopped_schedules)
 
     def __str__(self) -> str:
         return "\n".join(self._lines())
@@ -59,6 +61,11 @@ class DeploymentReport:
         yield from (f"and {n - _SHOWN:,} more of {kind}" for kind, n in alike.items() if n > _SHOWN)
         for name, count in self.missing_actors.items():
             yield f"{name}: not in this app; {count:,} actors would park at their next message"
+        for name, code in self.stopped_schedules.items():
+            yield (
+                f"schedule {name} starts {code}, which is not in this app: declare it with a"
+                " higher release, put it anew, or delete it"
+            )
         if self.stay_parked or self.could_resume:
             parked = len(self.stay_parked) + len(self.could_resume)
             yield f"{len(self.could_resume):,} of {parked:,} parked runs agree with this code"
@@ -106,6 +113,7 @@ async def check_deployment(
         tuple(result for result in parked if result.verdict is not Verdict.OK),
         tuple(result for result in parked if result.verdict is Verdict.OK),
         missing,
+        await _stopped_schedules(app, client, types),
     )
 
 
@@ -120,3 +128,20 @@ async def _check(app: App, client: Client, run: RunView, strict: bool) -> Replay
     if history.status != "open":
         return None
     return replay_histories(app, [history], strict=strict).results[0]
+
+
+async def _stopped_schedules(app: App, client: Client, types: tuple[str, ...]) -> dict[str, str]:
+    try:
+        views = await client.schedules.list()
+    except Forbidden:  # the account is limited to types
+        return {}
+    releases = {each.actor: each.release for each in app.declarations}
+    startable = {*app.registered, *((name, 0) for name, _ in app.registered)}
+    stopped = {}
+    for view in views:
+        call = view.schedule.call
+        stays = releases.get(f"{SCHEDULE_TYPE}/{view.name}", -1) <= view.release
+        is_asked = not types or call.name in types
+        if stays and is_asked and not view.paused and (call.name, call.version) not in startable:
+            stopped[view.name] = f"{call.name} v{call.version}" if call.version else call.name
+    return stopped

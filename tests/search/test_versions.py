@@ -47,6 +47,7 @@ async def test_an_account_reaches_only_its_types(tmp_path, autojump_clock):
         assert [await each.search("a=1").count() for each in (confined, reader)] == [0, 1]
         assert [use.workflow_type for use in await confined.versions()] == ["Pallet"]
         for client in (confined, reader):
+            assert (await check_deployment(app, client)).is_safe
             with pytest.raises(fa.Forbidden):
                 await client.get_handle("parcel").delete()
 
@@ -79,3 +80,23 @@ async def test_the_check_reads_the_state_of_idle_actors(tmp_path, autojump_clock
         assert {result.name for result in report.would_park} == {"Ledger/total", "Ledger/entry"}
         assert "Ledger.entries" in str(report)
         assert (await check_deployment(ledger(int | str, int | str), client)).is_safe
+
+
+def nightly(version, release):
+    @fa.workflow(name="Report", version=version)
+    class Report:
+        async def run(self) -> None:
+            pass
+
+    schedule = fa.Schedule("nightly", fa.call(Report.run), every=86400)
+    return fa.App([Report], schedules=[schedule], release=release)
+
+
+async def test_the_check_names_a_schedule_that_would_stop(tmp_path, autojump_clock):
+    """The version was raised, and the release forgotten."""
+    async with cluster(tmp_path, nightly(1, 3), size=1) as c:
+        await trio.sleep(1)
+        report = await check_deployment(nightly(2, 3), c.client(1))
+        assert (report.is_safe, report.stopped_schedules) == (False, {"nightly": "Report v1"})
+        for safe in (nightly(1, 3), nightly(2, 4)):
+            assert (await check_deployment(safe, c.client(1))).is_safe

@@ -158,6 +158,7 @@ class ScheduleView:
         buffered: how many times wait for the end of these.
         started, skipped, missed, refused: how many times had this outcome.
         recent: the latest outcomes, oldest first.
+        release: only an app of a higher one changes it.
     """
 
     name: str
@@ -172,6 +173,7 @@ class ScheduleView:
     skipped: int = 0
     missed: int = 0
     refused: int = 0
+    release: int = 0
 
 
 def schedule_name(schedule: object) -> str:
