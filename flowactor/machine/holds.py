@@ -43,6 +43,7 @@ def pause(live: LiveState, run: RunState, note: str) -> bool:
     """Pause a run. Returns False if it is paused already."""
     hold = live.hold_of(run.run_id) or _NONE
     if not hold.paused:
+        live.count_refused_end(run, 0)  # or signals could be turned away until it is resumed
         _change(live, run, evolve(hold, paused=True, note=note), Held(note))
     return not hold.paused
 

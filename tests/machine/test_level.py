@@ -12,7 +12,7 @@ from flowactor.machine.history import Closed
 from flowactor.machine.level import SIGNALS_BEFORE_THE_END, RaiseLevel
 from flowactor.machine.operations import InboxRef
 from flowactor.machine.replies import Done, Ending, Rejected, RunStatus
-from flowactor.machine.requests import CancelRun, RetryRun, SignalRun, TerminateRun
+from flowactor.machine.requests import CancelRun, PauseRun, RetryRun, SignalRun, TerminateRun
 
 KEY = ((), "s", 0)
 SIGNAL = SignalRun("w", "", "hello", b"\x80")
@@ -107,6 +107,16 @@ def test_a_run_ends_under_any_load(risen):
     assert risen.ask(SIGNAL) == Done()
     risen.advance(CompleteRun(b"\x01"))
     assert isinstance(risen.ask(SIGNAL), Rejected)
+    risen.check()
+
+
+def test_a_paused_run_accepts_signals_after_refused_ends(risen):
+    """No activation will come for which the sender could wait."""
+    for _ in range(ENDS_REFUSED_MAX):
+        risen.ask(SIGNAL)
+        risen.advance(CompleteRun(b"\x01"), consumed=())
+    risen.ask(PauseRun("w", "", "look first"))
+    assert risen.ask(SIGNAL) == Done()
     risen.check()
 
 
