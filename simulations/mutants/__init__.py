@@ -150,6 +150,7 @@ RULES: Final = (
     "held_run_stands_still",
     "fork_keeps_results",
     "one_open_run_per_id",
+    "slot_until_the_end",
     "slot_hand_off",
     "two_joiners",
     "voter_is_its_disk",

@@ -146,7 +146,7 @@ def test_an_action_reaches_the_runs_that_were_confirmed(nodes, client, tab):
     client.start(Order.run, "good", id="all-late")
     tab.press(".confirm button")
     tab.see("Done: 35 of 35 runs")
-    assert "32 of 35" in tab.evaluate("document.body.textContent")
+    assert tab.evaluate("document.querySelector('progress').value") == 35
     left = client.select(id_prefix="all-", status="running")
     assert [run.workflow_id for run in left] == ["all-late"]
 

@@ -61,8 +61,8 @@ class Sum:
         self.total += amount
 
     @fa.signal
-    def add_all(self, amounts: dict[str, int]) -> None:
-        self.total += sum(amounts.values())
+    def add_all(self, amounts: bytes) -> None:
+        self.total += sum(amounts)
 
     @fa.query
     def so_far(self) -> int:
