@@ -49,6 +49,8 @@ _PASSED_NS_MAX: Final = NANOSECONDS
 """More time between two looks does not count: the process may have been suspended."""
 _REQUEST_NS: Final = round(CODE_REQUEST_SECONDS * NANOSECONDS)
 _BLOCKED_NS: Final = round(BLOCKED_REPORT_SECONDS * NANOSECONDS)
+_CLEAN_UP_NS: Final = NANOSECONDS // 10
+"""Processor time for interrupted code to end. Another exception would hit its clean-up."""
 _CURE: Final = "Do such work in a step."
 
 
@@ -285,14 +287,14 @@ class CodeWatch:
         self._displace(thread)
         if thread.work is None or thread.turn != stay.turn:  # ``begin`` sets them the other way
             return False
-        thread.given_up = task
+        thread.given_up, stay.used_ns = task, 0
         return True
 
     def _judge(self, thread: Watched, stay: _Stay, task: Task, item: Any) -> None:
         """Report a blocked thread, and end its code after a while."""
         if thread.given_up is task:
-            if stay.is_running:
-                _interrupt(thread.thread)  # it has caught the exception, or cleans up
+            if stay.is_running and stay.used_ns >= _CLEAN_UP_NS:
+                _interrupt(thread.thread)  # it has caught the exception, or loops in its clean-up
             return
         spent_ns, used_ns = stay.spent_ns, stay.used_ns
         if spent_ns < _BLOCKED_NS:
