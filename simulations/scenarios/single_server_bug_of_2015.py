@@ -24,7 +24,7 @@ STORY = ScenarioTest(
     scenario=Scenario(
         app=app,
         nodes=4,
-        seed=5,  # node 2 is elected at 2.387 s, with the vote of node 3
+        seed=8,  # node 2 is elected at 2.044 s, with the vote of node 3
         acts=(*registers(5, begin=0.8), *workloads()),
         changes=(Reshape((1, 2, 3), 1.53, 1.7), Reshape((2, 3, 4), 1.75, 4.0)),
         faults=(
@@ -32,7 +32,7 @@ STORY = ScenarioTest(
             cut_off(1, nodes=4, at=1.5, until=4.0),
             ClockDrift(2, 2.0, 1.5, 4.0),
             DiskSlow(3, 0.2, 1.5, 4.0),
-            Crash(3, 2.4, 4.0),
+            Crash(3, 2.06, 4.0),
             cut_off(1, 3, nodes=4, at=4.0, until=6.0),
             ClockDrift(1, 2.0, 4.0, 6.0),
         ),

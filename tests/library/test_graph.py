@@ -516,12 +516,20 @@ def test_texts_in_pictures_are_escaped():
 
 
 def test_the_library_uses_public_names_only():
-    """Whatever the library imports from flowactor, users can import as ``fa``."""
-    private = []
+    """Whatever the library imports from flowactor, users can import as ``fa``. The exceptions
+    are those of ``docs/design/library.md``.
+    """
+    private = {}
     for path in FOLDER.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             if not isinstance(node, ast.ImportFrom) or not node.module.startswith("flowactor"):
                 continue
             if not node.module.startswith("flowactor.library"):
-                private += [name.name for name in node.names if name.name not in fa.__all__]
-    assert private == []
+                for name in {name.name for name in node.names} - {*fa.__all__}:
+                    private.setdefault(path.stem, set()).add(name)
+    assert private == {
+        "debounce": {"DEBOUNCE_TYPE", "built_in", "postpone"},
+        "queues": {"QUEUE_TYPE", "built_in", "admit"},
+        "schedules": {"SCHEDULE_TYPE", "built_in", "ScheduleEvent"},
+        "saga": {"must_await"},
+    }
