@@ -2,6 +2,7 @@
 of the list and of the actions on it.
 """
 
+import re
 from collections.abc import Collection, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
@@ -27,6 +28,8 @@ PERIODS: Final = {
     "24h": ("last 24 hours", timedelta(days=1)),
     "7d": ("last 7 days", timedelta(days=7)),
 }
+_TERM: Final = re.compile(r"[^\s=]+=")
+"""How a search begins. Any other text is the beginning of an id."""
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 
 
@@ -72,7 +75,7 @@ class RunFilter:
         return evolve(self, status=status)
 
     def _terms(self, now: datetime) -> dict[str, Any]:
-        return parse_terms(self.q, now) if "=" in self.q else {"id_prefix": self.q}
+        return parse_terms(self.q, now) if _TERM.match(self.q) else {"id_prefix": self.q}
 
     def among(self, statuses: Collection[RunStatus]) -> list[RunStatus]:
         """Those of the statuses that a chosen run may have."""
@@ -107,7 +110,9 @@ class RunFilter:
             "run" if found.total == 1 else "runs",
             self.type and f"of {self.type}",
             self.since and f"from the {PERIODS[self.since][0]}",
-            f"with {self.q}" if "=" in self.q else self.q and f"whose id begins with “{self.q}”",
+            f"with {self.q}"
+            if _TERM.match(self.q)
+            else self.q and f"whose id begins with “{self.q}”",
         ]
         return " ".join(filter(None, words))
 
