@@ -7,7 +7,6 @@ import trio
 from attrs import frozen
 
 import flowactor as fa
-from tests.calls.workflows import Account, Count, Purchase
 from tests.processes.outside import Outside
 from tests.workflow.flows import Fibonacci, PingPong
 
@@ -174,7 +173,6 @@ class ShippingTwo:
 
 
 WORKFLOWS = [Journey, Gated, Pause, Polls, Fibonacci, Counting, Concat, PingPong, Pay, ShippingOne]
-WORKFLOWS += [Account, Count, Purchase]
 app = fa.App(WORKFLOWS)
 upgraded = fa.App([*WORKFLOWS, ShippingTwo])
 without_shipping = fa.App([Pay])

@@ -13,8 +13,11 @@ from tests.calls.workflows import Account, Count, Decision, Purchase, words
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
 
-async def test_callers_get_their_answers_when_the_owner_is_killed(cluster):
+async def test_callers_get_their_answers_when_the_owner_is_killed(new_cluster):
     """C8 to C11, C13 and B8. The leader owns the runs, and dies in the middle of all of them."""
+    cluster = new_cluster
+    cluster.start(app="tests.calls.workflows:app")
+    await cluster.settle()
     leader = await cluster.leader()
     async with cluster.client(leader, *sorted({1, 2, 3} - {leader})) as client:
         account, slow = await client.start(Account.run), await client.start(Account.run)

@@ -15,9 +15,6 @@ from tests.processes.outside import FOLDER
 from tests.processes.upgrading import MISSED_ENTRIES, Upgrade, account, account_additions
 from tests.processes.versions import versions
 
-ERRANDS = "tests.processes.errands:APP"
-"""An app that the released version can import."""
-
 pytestmark = pytest.mark.processes
 
 HOW = (signal.SIGKILL, signal.SIGTERM, signal.SIGKILL)
@@ -149,7 +146,7 @@ async def alone(tmp_path, both, starter):
 async def test_the_released_version_refuses_a_risen_directory(alone, both, refused, how, why):
     """It would go on with rules that hold no more. Today's version finds the directory unharmed."""
     alone.stop(how)
-    refusal = refused(*alone.options, app=ERRANDS, starter=both[0].warm)
+    refusal = refused(*alone.options, starter=both[0].warm)
     assert re.search(f"error: .*({why})", refusal.stderr)
     alone.start()
 
@@ -160,7 +157,7 @@ async def test_a_risen_cluster_lets_no_released_version_join(
     """It says which level is wanted."""
     seed = alone.ready["address"]
     options = ("--listen", free_address, "--join", seed, "--data", str(tmp_path / "late"))
-    refusal = refused(*options, app=ERRANDS, starter=both[0].warm)
+    refusal = refused(*options, starter=both[0].warm)
     assert f"at feature level {LEVEL}, this node knows 1: upgrade it first" in refusal.line()
 
 

@@ -14,6 +14,7 @@ import pytest
 import trio
 import trio.testing
 
+from flowactor.observability.events import CertificateChanged
 from flowactor.ports import Transport
 from flowactor.security import Account, Role
 from flowactor.security.authority import Authority
@@ -93,9 +94,13 @@ class World(TransportWorld):
             case "streams":
                 return WebSocketTransport(self.pairs, observe=self.observed.append, **options)
             case "tls":
-                return WebSocketTransport(observe=self.observed.append, tls=node_tls(), **options)
+                return WebSocketTransport(observe=self._observe_traffic, tls=node_tls(), **options)
             case _:
                 return WebSocketTransport(observe=self.observed.append, **options)
+
+    def _observe_traffic(self, event):
+        if not isinstance(event, CertificateChanged):  # each server reports its own at its start
+            self.observed.append(event)
 
 
 @cache
