@@ -7,6 +7,7 @@ import inspect
 import pathlib
 import typing
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import cattrs
@@ -43,6 +44,7 @@ from flowactor.codec.payload_types import (
     describe,
     expected,
     first_mismatch,
+    has_choice,
     inside,
     is_any,
     is_enum,
@@ -514,11 +516,23 @@ class _Reader:
         values = self.fields({**plain, **others}, field_hints(hint))
         return rebuild(origin_of(hint), values, initialize=initialize)
 
+    def with_own_types(self, made: Any, items: Any, hint: Any) -> Any:
+        """Correct a named tuple that was written without a hint. Its items name their own types,
+        but no member of a union, so the first member that fits may be the wrong one.
+        """
+        hints = field_hints(hint)
+        for name, item in zip(made._fields, items, strict=False):
+            if has_choice(hints.get(name)):
+                with suppress(TypeMismatch):  # only the hint knows its class
+                    made = made._replace(**{name: self.any(item)})
+        return made
+
     def exact_builtin(self, target: Any, first: Any, rest: Mapping[str, Any], hint: Any) -> Any:
         """Decode a builtin whose type, order or attributes are in ``rest``."""
         cls: Any = origin_of(target)
         base = base_of(cls)
         inner: Any = base
+        had_no_hint = isinstance(first, CBORTag)
         if issubclass(base, dict):
             value_hint = int if base is collections.Counter else argument(hint, 1)
             inner = hint if is_typed_dict(hint) else dict[argument(hint, 0), value_hint]  # type: ignore[misc]
@@ -526,7 +540,8 @@ class _Reader:
             first = untagged(first, base.__name__)
             inner = hint if is_tuple(hint) else list[argument(hint, 0)]  # type: ignore[misc]
         if is_named_tuple(cls):
-            return self.hook(target)(first, target)
+            made = self.hook(target)(first, target)
+            return self.with_own_types(made, first, target) if had_no_hint else made
         if "order" in rest:
             first = reordered(first, rest["order"])
         content = self.any(rest["items"]) if "items" in rest else self.hook(inner)(first, inner)

@@ -43,6 +43,7 @@ from flowactor.codec.payload_types import (
     TypeMismatch,
     argument,
     bare,
+    converts_items,
     describe,
     expected,
     first_mismatch,
@@ -59,6 +60,7 @@ from flowactor.codec.payload_types import (
     is_typed_dict,
     is_union,
     is_url,
+    known_to,
     look_alikes,
     members_of,
     origin_of,
@@ -471,6 +473,7 @@ def _union_encoder(hint: Any, _: Any) -> Encode:
     members, optional = members_of(hint)
     tags = [tag_of(member) if len(members) > 1 else None for member in members]
     alike = look_alikes(members)
+    tried = sorted(range(len(members)), key=lambda index: converts_items(members[index]))
     hooks: list[Encode] = []
 
     def encode(value: Any) -> Any:
@@ -481,7 +484,7 @@ def _union_encoder(hint: Any, _: Any) -> Encode:
         if len(hooks) == 1:
             return hooks[0](value)
         kind = type(value)
-        order = sorted(range(len(members)), key=lambda index: origin_of(members[index]) is not kind)
+        order = sorted(tried, key=lambda index: origin_of(members[index]) is not kind)
         for index in order:
             try:
                 plain = hooks[index](value)
@@ -547,7 +550,11 @@ def to_wire(hint: Any) -> Encode:
     It raises ``TypeMismatch`` for values that do not match the hint. The error has no path;
     ``locate`` finds it.
     """
-    return _CONVERTER.get_unstructure_hook(bare(hint))
+    hint = bare(hint)
+    encode: Encode = _CONVERTER.get_unstructure_hook(hint)
+    if isinstance(hint, enum.EnumType):
+        return lambda value: encode(known_to(hint, value))
+    return encode
 
 
 def locate(value: Any, hint: Any, error: TypeMismatch) -> TypeMismatch:

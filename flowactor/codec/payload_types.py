@@ -313,6 +313,37 @@ def look_alikes(members: list[Any]) -> list[bool]:
     ]
 
 
+def has_choice(hint: Any) -> bool:
+    """Whether the hint contains a union with members of the same shape."""
+    is_choice = is_union(hint) and any(look_alikes(members_of(hint)[0]))
+    return is_choice or any(map(has_choice, typing.get_args(hint)))
+
+
+def converts_items(hint: Any) -> bool:
+    """Whether plain items would come back as another type, as ``[1]`` does as a list of an
+    ``IntEnum``. A union tries such members last.
+    """
+    return any(
+        (isinstance(item, type) and item not in BUILTIN and issubclass(item, tuple(BUILTIN)))
+        or converts_items(item)
+        for item in typing.get_args(hint)
+    )
+
+
+def known_to(cls: Any, value: Any) -> Any:
+    """Return ``value``. An enum with a builtin base also takes the plain values of its members.
+
+    Raises:
+        TypeMismatch: it is the value of no member, so nobody could read it.
+    """
+    if type(value) in BUILTIN:
+        try:
+            cls(value)
+        except (ValueError, TypeError):
+            raise expected(type_name(cls), value) from None
+    return value
+
+
 def describe(hint: Any) -> str:
     if isinstance(hint, type) and not typing.get_args(hint):
         return type_name(hint)

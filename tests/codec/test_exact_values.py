@@ -4,7 +4,7 @@ import dataclasses
 import json
 from contextlib import suppress
 from fractions import Fraction
-from typing import Any, TypedDict
+from typing import Any, NamedTuple, TypedDict
 
 import pytest
 from hypothesis import given, settings
@@ -22,7 +22,7 @@ from flowactor.codec.payloads import (
 )
 from flowactor.errors import InvalidInput, UnencodableValue
 from flowactor.machine.level import EXACT_VALUES
-from tests.codec.random_classes import same, typed
+from tests.codec.random_classes import Size, same, typed
 from tests.codec.unusual_values import LOCAL, REFUSED, UNUSUAL, Cached, Filled, Numbers
 
 WHERE = "result of step charge_card"
@@ -44,6 +44,28 @@ class Bill(TypedDict):
 def test_a_typed_dict_in_a_union_is_a_dict():
     """Its type is only stored to tell the members apart."""
     check_round_trip(dict[int, bool] | Bill | None, {"paid": False})
+
+
+@pytest.mark.parametrize("items", [[0], [1], [Size.SMALL]])
+def test_numbers_are_not_taken_for_members_of_an_enum(items):
+    """In a union of lists, whichever is declared first."""
+    check_round_trip(list[Size] | list[int], items)
+
+
+class Shelf(NamedTuple):
+    items: list[Size] | list[int]
+
+
+@pytest.mark.parametrize("items", [[1], [Size.SMALL]])
+def test_a_union_in_a_named_tuple_keeps_its_member(items):
+    """Also where the tuple itself is not declared."""
+    check_round_trip(Shelf, Shelf(items))
+
+
+def test_a_number_that_is_no_member_is_refused_when_it_is_written():
+    """That of a member is accepted, as in the first release."""
+    with pytest.raises(InvalidInput, match=r"\$\[1\]: expected .*Size"):
+        encode_payload([1, 0], list[Size], WHERE)
 
 
 @settings(derandomize=True)
