@@ -186,7 +186,9 @@ def effect_before_commit(original: Original, actor: RunActor, run: RunState, tas
         if isinstance(command, ScheduleStep):
             due = run, PendingStep(command, 1, StepState.RUNNING, 0)
             call = actor._code.calls[command.step]
-            tasks.start_soon(actor._steps.execute, call, lambda due=due: due)
+            tasks.start_soon(
+                actor._steps.execute, call, (command.step, 1), lambda due=due: due, actor.wake
+            )
 
 
 @mutant(RunActor._start_steps, rule="effect_recorded_once")
