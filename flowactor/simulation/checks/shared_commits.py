@@ -36,6 +36,7 @@ class _Shared:
         told: highest commit index that an append has covered.
         acked: index that is durable on the peer.
         loading: peers whose next entries are being read from disk, which have priority.
+        compacted: index at which the peer needed a snapshot. No append can cover that entry.
     """
 
     term: int
@@ -43,6 +44,7 @@ class _Shared:
     told: dict[int, int] = Factory(dict)
     acked: dict[int, int] = Factory(dict)
     loading: set[int] = Factory(set)
+    compacted: dict[int, int] = Factory(dict)
 
 
 class SharedCommitChecker:
@@ -83,17 +85,18 @@ class SharedCommitChecker:
                     pass
         for request in effects.loads:
             shared.loading.add(request.peer)
-        for peer in effects.snapshots:  # its entries are compacted, so no append can cover them
-            shared.owed.pop(peer, None)
+        for peer in effects.snapshots:
+            shared.compacted[peer] = shared.acked.get(peer, 0)
         if shared.owed:
             self._look(node, core, shared)
 
     @staticmethod
     def _look(node: int, core: Raft, shared: _Shared) -> None:
         for peer, commit in list(shared.owed.items()):
+            needed = max(commit, shared.compacted.get(peer, 0) + 1)
             if shared.told.get(peer, 0) >= commit:
                 del shared.owed[peer]
-            elif shared.acked.get(peer, 0) >= commit and peer not in shared.loading:
+            elif shared.acked.get(peer, 0) >= needed and peer not in shared.loading:
                 status = core.status()
                 leads = status.role is Role.LEADER and status.term == shared.term
                 if leads and peer in dict(status.peers):

@@ -61,7 +61,10 @@ def test_entries_that_are_read_back_go_first(step):
         step(EntriesLoaded(2, 0, ()))
 
 
-def test_a_peer_that_needs_a_snapshot_is_owed_nothing(step):
+def test_a_peer_that_needs_a_snapshot_is_told_after_it(step):
     """The leader no longer knows the term of the peer's last entry."""
     step(HAS_3, loads=[LoadEntries(2, 4, 5, 100)])
     step(EntriesLoaded(2, 0, ()), snapshots=[2])
+    step(HAS_3)
+    with pytest.raises(CheckFailed):
+        step(Receive(2, AppendReply(1, True, 9, 1)))
