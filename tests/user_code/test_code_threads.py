@@ -64,3 +64,31 @@ async def test_no_thread_outlives_its_node_for_long(node_of, how):
 
 def workers() -> set[threading.Thread]:
     return {thread for thread in threading.enumerate() if thread.name.startswith(NAME)}
+
+
+@fa.actor
+class Cruncher:
+    count: int = 0
+
+    @fa.signal
+    def crunch(self) -> None:
+        end = time.thread_time() + 0.05
+        while time.thread_time() < end:
+            pass
+        self.count += 1
+
+    @fa.update
+    def total(self) -> int:
+        return self.count
+
+
+@pytest.mark.long
+async def test_the_limit_applies_to_each_message_of_an_actor(node_of):
+    """One activation handles a backlog, which takes longer than the limit."""
+    async with node_of(fa.App([Cruncher]), embedded=False, code_cpu_seconds=0.5) as node:
+        actor = node.client.get_actor(Cruncher, "one")
+        async with trio.open_nursery() as nursery:
+            for _ in range(40):
+                nursery.start_soon(actor.signal, Cruncher.crunch)
+        with trio.fail_after(PATIENCE_SECONDS):
+            assert await actor.update(Cruncher.total) == 40

@@ -63,6 +63,10 @@ class _HostedActor(HostedRun):
         definition, rows = _parts(self._source, first)
         self._actor = ActorInterpreter(definition, self._source.info, rows, self._source.call)
 
+    @property
+    def progress(self) -> int:
+        return self.replayed + self._actor.begun
+
     def handle(self, ticket: Ticket, request: Request) -> Answer | None:
         try:
             return super().handle(ticket, request)

@@ -89,6 +89,11 @@ class HostedRun:
         self._diverged = ""
         self.replayed = 0
 
+    @property
+    def progress(self) -> int:
+        """Changes whenever a request goes on to another call of the user's code."""
+        return self.replayed
+
     def handle(self, ticket: Ticket, request: Request) -> Answer | None:
         """Carry out a request. Return its answer, or None if it needs none."""
         match request:

@@ -239,7 +239,7 @@ class _ThreadRun:
     @property
     def progress(self) -> int:
         """See ``Task``."""
-        return self._run.replayed
+        return self._run.progress
 
     # -- called by the engine ---------------------------------------------------------------------
 

@@ -79,7 +79,7 @@ class Task(Protocol):
 
     @property
     def progress(self) -> int:
-        """How much of a history it has replayed. The limits apply to each activation."""
+        """Counts replayed rows and messages of an actor. The limits apply to each of them."""
 
     def answers_request(self, item: Any) -> bool:
         """True if a client waits for the outcome."""

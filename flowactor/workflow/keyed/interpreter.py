@@ -31,6 +31,7 @@ class ActorInterpreter:
 
     Attributes:
         live: see ``Interpreter``.
+        begun: how many messages it has begun.
     """
 
     def __init__(
@@ -43,6 +44,7 @@ class ActorInterpreter:
         strict: bool = False,
     ) -> None:
         self.live = False
+        self.begun = 0
         self._definition: Final = definition
         self._info: Final = info
         self._rows: Final = rows
@@ -120,6 +122,7 @@ class ActorInterpreter:
             raise DeterminismViolation(f"{self._info.workflow_id}, in {message.name}: {mismatch}")
 
     def _begin(self, begin: BeginMessage, *, validates: bool) -> MessageInterpreter:
+        self.begun += 1
         self._message = MessageInterpreter(
             self._definition,
             self._info,
