@@ -258,6 +258,10 @@ ACTOR_PAGE_ROWS: Final = 64
 """Rows of a keyed actor that are read at once. Most actors need one page."""
 ACTOR_CACHE_BYTES_MAX: Final = 1024 * 1024
 """Rows that the owner of a keyed actor keeps in memory from one activation to the next."""
+QUEUE_CACHE_BYTES_MAX: Final = 128 * 1024 * 1024
+"""The same for a queue, which reads all over its rows. Its waiting runs take more memory anyway."""
+QUEUE_BACKLOG_MAX: Final = 8
+"""Starts in a queue are answered later while its actor has more unread messages."""
 LONG_HISTORY_EVENTS: Final = 10_000
 LONG_HISTORY_BYTES: Final = 16 * 1024 * 1024
 """From here on ``history_is_long``. Workflow code sees these, so they are fixed."""

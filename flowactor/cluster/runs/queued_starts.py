@@ -3,7 +3,7 @@
 import trio
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.limits import TICK_SECONDS
+from flowactor.limits import LOOK_SECONDS, QUEUE_BACKLOG_MAX, RESEND_SECONDS, TICK_SECONDS
 from flowactor.machine.messages.operations import Lane
 from flowactor.machine.replies import Started
 
@@ -20,3 +20,17 @@ async def wait_until_queued(group: ExecutionGroup, reply: object) -> None:
         while group.machine.outbox.is_waiting(lane):
             await trio.sleep(seconds)
             seconds = min(1.5 * seconds, TICK_SECONDS)
+        await _let_catch_up(group, queued.actor)
+
+
+async def _let_catch_up(group: ExecutionGroup, actor_id: str) -> None:
+    """Slow down callers that start runs faster than a queue of this group takes them on. The wait
+    is bounded, because the queue's actor may have no owner.
+    """
+    deadline = trio.current_time() + RESEND_SECONDS
+    while trio.current_time() < deadline:
+        found = group.machine.find(actor_id, "")
+        actor = None if found is None else group.machine.runs.get(found.run_id)
+        if actor is None or len(actor.inbox) <= QUEUE_BACKLOG_MAX:
+            return
+        await trio.sleep(LOOK_SECONDS)

@@ -5,8 +5,13 @@ from typing import Final
 
 from flowactor.codec import records
 from flowactor.errors import DeterminismViolation, NotFound
-from flowactor.identity import StepKey, describe_key
-from flowactor.limits import ACTIVATION_BYTES_MAX, ACTIVATION_COMMANDS_MAX
+from flowactor.identity import QUEUE_TYPE, StepKey, describe_key
+from flowactor.limits import (
+    ACTIVATION_BYTES_MAX,
+    ACTIVATION_COMMANDS_MAX,
+    ACTOR_CACHE_BYTES_MAX,
+    QUEUE_CACHE_BYTES_MAX,
+)
 from flowactor.machine.commands import BeginMessage, Command
 from flowactor.machine.events import RunEvent, is_actor_message
 from flowactor.machine.history import Arrived, HistoryRecord
@@ -66,7 +71,8 @@ class ActorInterpreter:
         Raises:
             UnreadableState: a stored value does not fit its type.
         """
-        self._rows.shrink()
+        is_queue = self._definition.name == QUEUE_TYPE
+        self._rows.shrink(QUEUE_CACHE_BYTES_MAX if is_queue else ACTOR_CACHE_BYTES_MAX)
         pairs = list(zip(offered, events, strict=True))
         others = [pair for pair in pairs if not is_actor_message(pair[1])]
         consumed, commands = [item for item, _ in others], list[Command]()

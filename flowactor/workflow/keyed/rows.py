@@ -45,9 +45,9 @@ class StateRows:
         self._cleared: set[bytes] = set()
         self._bytes = 0
 
-    def shrink(self) -> None:
+    def shrink(self, bytes_max: int = ACTOR_CACHE_BYTES_MAX) -> None:
         """Drop all rows if they take too much memory. All changes must be committed."""
-        if self._bytes > ACTOR_CACHE_BYTES_MAX:
+        if self._bytes > bytes_max:
             self._forget()
 
     def get(self, key: bytes) -> bytes:
