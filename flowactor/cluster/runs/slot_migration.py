@@ -100,9 +100,9 @@ class SlotMigrator:
         """
         try:
             last_page: tuple[CopyProgress | None, float] = (None, 0.0)
-            while group.is_leader and _is_leaving(group, move):
+            while self._is_sender(group, move):
                 progress = await self._progress(move, group.machine.level)
-                if progress is not None and progress.complete:
+                if not self._is_sender(group, move) or (progress is not None and progress.complete):
                     return
                 now = trio.current_time()
                 is_in_flight = progress == last_page[0] and now - last_page[1] < RESEND_SECONDS
@@ -115,6 +115,11 @@ class SlotMigrator:
                 await trio.sleep(LOOK_SECONDS)
         finally:
             self._sending.discard(move.id)
+
+    def _is_sender(self, group: ExecutionGroup, move: SlotMove) -> bool:
+        """Must be asked again after each wait: the replica may be dropped, and its files closed."""
+        is_here = self._groups().get(move.source) is group
+        return is_here and group.is_leader and _is_leaving(group, move)
 
     async def _progress(self, move: SlotMove, level: int) -> CopyProgress | None:
         """Return the progress of the target, as one of its replicas knows it. It may be slightly
