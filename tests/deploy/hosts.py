@@ -16,9 +16,9 @@ from pathlib import Path
 import httpx
 import trustme
 
-from flowactor.cli.demo_cluster import free_addresses
 from flowactor.security import Account, Role
 from flowactor.security.authority import Authority
+from tests.processes.addresses import free_addresses
 
 ROOT = Path(__file__).parents[2]
 PATIENCE_SECONDS = 60

@@ -8,8 +8,8 @@ from itertools import islice
 import httpx
 import pytest
 
-from flowactor.cli.demo_cluster import free_addresses
 from tests.examples.test_embedding import ROOT, ask, environment, program, uvicorn
+from tests.processes.addresses import free_addresses
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 

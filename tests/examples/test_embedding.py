@@ -15,7 +15,7 @@ from threading import Thread
 
 import pytest
 
-from flowactor.cli.demo_cluster import free_addresses
+from tests.processes.addresses import free_addresses
 
 ROOT = Path(__file__).parents[2]
 PROGRAMS = ROOT / "docs/examples/embedding"

@@ -5,7 +5,7 @@ import os
 import pytest
 from attrs import frozen
 
-from flowactor.cli.demo_cluster import free_addresses
+from tests.processes.addresses import free_addresses
 from tests.processes.cluster import APP, Cluster
 from tests.processes.growing import GrowingCluster
 from tests.processes.nodes import ROOT, NodeProcess, Start

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cli.demo_cluster import free_addresses
 from flowactor.cli.exit_codes import Exit
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS
+from tests.processes.addresses import free_addresses
 from tests.processes.cluster import APP
 from tests.processes.flows import Concat
 from tests.processes.nodes import NodeProcess, start_cold

@@ -144,7 +144,8 @@ else:
 
 def program(node, order):
     """A process that runs the program above."""
-    command = [sys.executable, "-c", PROGRAM, node.address, order]
+    quiet = "-Wignore:This process:DeprecationWarning"  # Python 3.12 warns of any fork with threads
+    command = [sys.executable, quiet, "-c", PROGRAM, node.address, order]
     return subprocess.Popen(
         command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     )
