@@ -130,7 +130,10 @@ class FlowRun:
                 del outcome  # if it is raised, its traceback refers to this frame
         following += self._end(work)
         self._shared.settle(self._being_worked_on)
-        return following
+        try:
+            return following
+        finally:
+            del following  # it may have the error, whose frames keep their callers in Python 3.12
 
     async def _call(self, work: _Work, context: dict[str, Any]) -> Transition[Any] | Exception:
         """Call the function of the node. Returns its error, so that no other frame is part of the
