@@ -243,6 +243,12 @@ _BUILTINS: Final[dict[str, type]] = {
     **{cls.__name__: cls for cls in (int, dict, *_COLLECTIONS[:4])},
     **{name: cls for cls, (name, _, _) in TEXTS.items()},
     **{type_name(cls): cls for cls in KINDS},
+    **{  # Python 3.13 alone defines paths in another module
+        f"{module}.{cls.__name__}": cls
+        for cls in (*KINDS, *TEXTS)
+        if cls.__module__.startswith("pathlib")
+        for module in ("pathlib", "pathlib._local")
+    },
 }
 
 
