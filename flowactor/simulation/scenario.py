@@ -304,8 +304,8 @@ class Scenario:
         healing_seconds: virtual time after that for every request and run to finish.
         horizon_seconds: at the end, time is skipped to wake runs that sleep for less than this.
             Runs that sleep longer may stay open.
-        old: founders that start with the previous version, one level lower. Each is upgraded at its
-            next start.
+        old: founders that start with an earlier version: one level lower, or two if the seed is
+            odd. Each is upgraded at its next start.
         core: the nodes that are healed, a majority; the others stay frozen. Empty means all nodes.
         idle_runs: how many idle runs each node keeps in memory; others are replayed when something
             happens to them. None means as many as in production.
@@ -376,7 +376,7 @@ class Scenario:
 
     def level_of(self, node: int, life: int) -> int:
         """The highest level that a node supports in its process number ``life``, from 1."""
-        return LEVEL - 1 if node in self.old and life == 1 else LEVEL
+        return LEVEL - 1 - self.seed % 2 if node in self.old and life == 1 else LEVEL
 
     @property
     def machines(self) -> int:
