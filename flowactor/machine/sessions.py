@@ -11,7 +11,7 @@ Each reply is a row. A reply that is acknowledged before the next ``take_writes`
 
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 from attrs import Factory, define
 
@@ -23,11 +23,16 @@ from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Done, Rejected, Reply
 from flowactor.ports import RowReader, RowWrite
 
-__all__ = ["SessionState", "Sessions"]
+__all__ = ["SessionState", "Sessions", "is_expired"]
 
 EXPIRY_NS: Final = int(SESSION_EXPIRY_SECONDS * NANOSECONDS)
 SEQUENCE_MAX: Final = 2**63 - 1
 """The maximum of an SQLite integer."""
+
+
+def is_expired(reply: object) -> TypeGuard[Rejected]:
+    """True if the group does not know the session, or no longer remembers the reply."""
+    return isinstance(reply, Rejected) and reply.code == "SessionExpired"
 
 
 @define(eq=False)

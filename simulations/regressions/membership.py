@@ -1,9 +1,10 @@
 """Regressions of clusters whose nodes come and go."""
 
-from flowactor.simulation.changes import Join, Remove, Restart
+from flowactor.simulation.changes import Join, Remove, Reshape, Restart
 from flowactor.simulation.faults import (
     Block,
     ClockDrift,
+    ClockJump,
     Crash,
     DiskSlow,
     DiskStall,
@@ -11,9 +12,10 @@ from flowactor.simulation.faults import (
     SyncError,
 )
 from flowactor.simulation.orders import Dismiss, Shift, Split, Tune
-from flowactor.simulation.scenario import Depth, Start, Write
+from flowactor.simulation.scenario import Depth, Scenario, Start, Write
 from flowactor.simulation.strike import Strike
 from simulations.regressions import Regression, node_scenario, variable_acts
+from simulations.workflows import app
 from simulations.workloads import INVARIANTS
 
 REPLICA_REPEATS_ITS_PAST = Regression(
@@ -229,4 +231,32 @@ REPLICA_OPENED_DURING_SHUTDOWN = Regression(
         seconds=4.0,
     ),
     depth=Depth.NODE,
+)
+
+WRITE_HIDDEN_IN_A_SNAPSHOT = Regression(
+    story=(
+        "A snapshot hid from a node that its client's write was applied. The session expired, and "
+        "the client repeated the write in a new one. The node now reports an unknown outcome."
+    ),
+    scenario=Scenario(
+        app=app,
+        seed=420,
+        acts=(
+            *variable_acts("1.0 x~11 4, 3.0 y=15 4"),
+            Start(
+                at=0.0,
+                workflow="Timers",
+                id="timers/1",
+                arguments=([n * 37 % 50 / 10 for n in range(50)],),
+            ),
+        ),
+        faults=(ClockJump(node=2, seconds=3645.0, at=0.0),),
+        changes=(
+            Reshape(voters=(1, 2), at=2.685, until=2.868, alone=True),
+            Reshape(voters=(2,), at=3.941, until=4.073, at_once=True),
+        ),
+        seconds=5.0,
+        healing_seconds=90.0,
+        direct_messages=1,
+    ),
 )

@@ -195,3 +195,31 @@ async def test_waiting_clients_get_results_from_a_snapshot(tmp_path, autojump_cl
         assert known is not None
         assert c.seen(SnapshotInstalled, away)
         await c.converge()
+
+
+async def test_change_in_a_snapshot_whose_session_has_expired(
+    tmp_path, autojump_clock, monkeypatch
+):
+    """A follower's write is applied, but the follower only gets a snapshot in which the session is
+    gone. Its client must not take that for a refusal, and write again.
+    """
+    monkeypatch.setattr("flowactor.machine.sessions.EXPIRY_NS", 500_000_000)
+    async with cluster(tmp_path, APP, compaction=EAGER) as c:
+        leader = c.leader()
+        away = next(n for n in c.running if n != leader)
+        await c.client(away).variable("once", int).set(1)
+
+        async def write_once():
+            with pytest.raises(fa.SessionExpired) as caught:
+                await c.client(away).variable("once", int).set(2)
+            assert caught.value.outcome_unknown
+
+        c.silence([leader], [away])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write_once)
+            await c.until(lambda: c.node(leader).group.machine.variable("once").version == 2)
+            c.isolate(away, silent=False)
+            await write(c, leader, 100)
+            c.heal()
+        assert c.seen(SnapshotInstalled, away)
+        assert c.node(leader).group.machine.variable("once").version == 2

@@ -6,10 +6,11 @@ from functools import partial
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.codec.payloads import at_level
-from flowactor.errors import FlowactorError, SessionExpired
+from flowactor.errors import FlowactorError, Unavailable
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.replies import Moved, Rejected
 from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
+from flowactor.machine.sessions import is_expired
 
 __all__ = ["VariableChange", "begin_change"]
 
@@ -39,8 +40,12 @@ def begin_change(
             group.leave(operation, pending)
             done(rejection(request, error))
             return
-        needs_session = isinstance(reply, Rejected) and reply.code == SessionExpired.__name__
-        done(None if needs_session or isinstance(reply, Moved) else reply)
+        if not is_expired(reply):
+            done(None if isinstance(reply, Moved) else reply)
+        elif reply.outcome_unknown:  # the next attempt opens the session if that is safe
+            done(Rejected(Unavailable.__name__, reply.message, outcome_unknown=True))
+        else:
+            done(None)
 
     pending.promise.then(settled)
     return partial(group.leave, operation, pending)

@@ -40,7 +40,6 @@ from flowactor.errors import (
     FlowactorError,
     NotFound,
     Refused,
-    SessionExpired,
     Unavailable,
 )
 from flowactor.identity import GroupId, NodeId, SessionId, slot_of
@@ -48,6 +47,7 @@ from flowactor.limits import LOOK_SECONDS
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import CompareAndSetVariable, SignalRun, StartRun, WriteVariable
+from flowactor.machine.sessions import is_expired
 from flowactor.placement import MANAGEMENT_GROUP, Topology
 from flowactor.placement.operations import AdmitNode, ManagementBody, ManagementRequest
 
@@ -328,11 +328,14 @@ class Router:
             await self._reach(body.address)
         operation = ManagementRequest(request.session, request.sequence, request.acknowledged, body)
         seconds = request.timeout_ms / 1000
+        asked_ns = self._management.clock.now_ns()
         reply: Answer = await self._management.submit(operation, seconds)
-        if isinstance(reply, Rejected) and reply.code == SessionExpired.__name__:
-            opened_ns = self._management.clock.now_ns()
-            await self._management.submit(OpenSession(request.session, opened_ns), seconds)
-            reply = await self._management.submit(operation, seconds)
+        if is_expired(reply):
+            # With the earlier time, the group refuses a session that can have expired meanwhile.
+            opened_ns = asked_ns if reply.outcome_unknown else self._management.clock.now_ns()
+            opened = await self._management.submit(OpenSession(request.session, opened_ns), seconds)
+            if not isinstance(opened, Rejected):
+                reply = await self._management.submit(operation, seconds)
         return reply
 
     def _explain_timeout(self, request: Request) -> str:

@@ -515,6 +515,7 @@ class GroupActor(Generic[M]):
             self._probe.restored(snapshot, cast("AnyMachine", self.machine))
         self._observer(SnapshotInstalled(self.group, snapshot.index))
         self._reads.applied(self.applied)
+        self._proposals.skipped_entries()
         self._flushed()  # waiters for a flush of the old state continue with the new one
         self.mailbox.put_always(RetryPending())
         self._on_restored(before)

@@ -8,11 +8,12 @@ bytes again; sessions make duplicates harmless (rule *proposal_once*).
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from flowactor.actors import Promise
 from flowactor.errors import DeadlineExceeded, Overloaded
 from flowactor.identity import SessionId
+from flowactor.machine.sessions import is_expired
 from flowactor.raft import RefusalReason
 
 __all__ = ["PendingOperation", "Proposals"]
@@ -35,6 +36,7 @@ class PendingOperation:
         times_sent: how often it was sent.
         promise: settled with the reply.
         users: the number of waiting clients.
+        maybe_applied: a snapshot has replaced entries that may have contained it.
     """
 
     operation: bytes
@@ -44,6 +46,7 @@ class PendingOperation:
     times_sent: int = 1
     promise: Promise[Any] = field(factory=Promise)
     users: int = 0
+    maybe_applied: bool = False
 
 
 class Proposals:
@@ -83,7 +86,15 @@ class Proposals:
         for session, sequence, reply in replies:
             entry = pending.pop((session, sequence), None)
             if entry is not None:
-                entry.promise.set(reply)
+                is_unknown = entry.maybe_applied and is_expired(reply)
+                entry.promise.set(evolve(reply, outcome_unknown=True) if is_unknown else reply)
+
+    def skipped_entries(self) -> None:
+        """Handle a snapshot. Only its session can tell now whether an operation was applied, so the
+        outcome is unknown if that has expired.
+        """
+        for entry in self._pending.values():
+            entry.maybe_applied = True
 
     def refused(self, reason: RefusalReason, operations: Collection[bytes]) -> None:
         """Handle the refusal of a proposal by this node's own core."""

@@ -36,7 +36,6 @@ from flowactor.errors import (
     InvalidInput,
     NotFound,
     Refused,
-    SessionExpired,
     Unavailable,
     UnknownWorkflowType,
 )
@@ -64,6 +63,7 @@ from flowactor.machine.requests import (
     StartRun,
     WriteVariable,
 )
+from flowactor.machine.sessions import is_expired
 from flowactor.machine.state import RunSummary, VariableState
 from flowactor.workflow import App, Signature
 
@@ -332,7 +332,7 @@ class GroupService:
         operation = ClientOperation(request.session, request.sequence, request.acknowledged, body)
         seconds = request.timeout_ms / 1000
         reply = await self._submit(operation, seconds)
-        if request.opened_ns and _is_expired(reply):
+        if request.opened_ns and is_expired(reply):
             # The session is new to this group, or expired here.
             opened = await self._open(request.session, request.opened_ns, request)
             if not isinstance(opened, Rejected):
@@ -583,10 +583,6 @@ class GroupService:
             return await self._peers.relay(node, request)
         except Unavailable as error:
             return rejection_of(error)
-
-
-def _is_expired(reply: Reply) -> bool:
-    return isinstance(reply, Rejected) and reply.code == SessionExpired.__name__
 
 
 def rejection_of(error: FlowactorError) -> Rejected:

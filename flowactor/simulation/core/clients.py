@@ -411,11 +411,11 @@ class CoreClient:
         ):
             self._retry_as_new(request)
         elif isinstance(answer, Rejected) and answer.code == "SessionExpired":
-            self._change_session(request)
+            self._change_session(request, answer)
         else:
             self._settle(request, answer)
 
-    def _change_session(self, request: _Request) -> None:
+    def _change_session(self, request: _Request, refusal: Rejected) -> None:
         """Move a request to a new session, because the cluster has forgotten the old one.
 
         If the request was sent once, it was refused and can be repeated. If it was sent more often,
@@ -424,7 +424,7 @@ class CoreClient:
         if request.session == self._session:
             self._session = SessionId(self._chance.randbytes(8).hex())
             self._is_open = False
-        if request.reached > 1:
+        if request.reached > 1 or refusal.outcome_unknown:
             self._settle(request, None)
             return
         del self._outstanding[request.number]
