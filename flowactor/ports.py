@@ -5,7 +5,7 @@ composition root passes these objects in. ``system.py`` in each layer implements
 ``flowactor.simulation`` for simulated runs.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
 from flowactor.facts import fact
@@ -228,6 +228,11 @@ class RowReader(Protocol):
     ) -> list[tuple[Any, ...]]:
         """Like ``scan``, but return the first ``limit`` rows whose key column after ``prefix`` is
         ``start`` or higher.
+        """
+
+    def candidates(self, prefixes: Mapping[str, tuple[Any, ...]]) -> set[str]:
+        """Return those of the tables that may have a row whose key starts with their prefix. The
+        others have none. It costs about as much as one ``scan``.
         """
 
 

@@ -4,7 +4,7 @@ A run disappears at once. Its history and other rows without a bound are its *re
 leads to them any more, so they never move, and this group deletes them in pieces.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from itertools import islice
 from typing import Any, Final
 
@@ -72,12 +72,20 @@ class Deletion:
             runs, rows = runs + SWEEP_RUNS, rows + SWEEP_ROWS
         while runs and rows > 0 and self.remains:
             runs, rows = runs - 1, rows - self._clear(min(self.remains))
+        is_prepared = False
         while runs and rows > 0 and (expired := archive.expiries.pop(clock_ns)):
-            runs, rows = runs - 1, rows - self.delete(expired[0], expired=True)
+            if not is_prepared:
+                self._prepare()
+                is_prepared = True
+            runs, rows = runs - 1, rows - self._delete(expired[0], expired=True)
 
-    def delete(self, run_id: RunId, *, expired: bool = False) -> int:
-        """Delete a closed run of a served slot. Returns how many rows of its remains went too."""
+    def delete(self, run_id: RunId) -> None:
+        """Delete a closed run of a served slot."""
         self._prepare()
+        self._delete(run_id, expired=False)
+
+    def _delete(self, run_id: RunId, *, expired: bool) -> int:
+        """Return how many rows of its remains went too."""
         rows = self._rows
         values = rows.get("runs", (run_id,))
         assert values is not None, f"run {run_id} has no row"
@@ -87,19 +95,24 @@ class Deletion:
         gone: list[tuple[str, tuple[Any, ...]]] = [(table, (run_id,)) for table in _SINGLE]
         if rows.get("workflows", (slot, workflow_id)) == (run_id,):
             gone.append(("workflows", (slot, workflow_id)))
+        # Most runs have no row in most tables, and each statement holds up the group.
+        tables = rows.candidates(
+            {**dict.fromkeys(_MANY, (run_id,)), **dict.fromkeys(_BY_SLOT, (slot, run_id))}
+        )
         for table, width in _BY_SLOT.items():
-            gone += [(table, row[:width]) for row in rows.scan(table, (slot, run_id))]
+            if table in tables:
+                gone += [(table, row[:width]) for row in rows.scan(table, (slot, run_id))]
         rows.add(RowWrite(table, key, None) for table, key in gone)
         self._live.journal.fold(run_id.encode())
         self._live.records.tally["runs_deleted", "retention" if expired else "request"] += 1
         self._live.notices.append(RunDeleted(run_id, workflow_id, expired))
-        return self._clear(run_id, history_length(values))
+        return self._clear(run_id, history_length(values), tables)
 
-    def _clear(self, run_id: RunId, length: int = 0) -> int:
+    def _clear(self, run_id: RunId, length: int = 0, tables: Container[str] = _MANY) -> int:
         """Delete a piece of a run's remains. ``length`` is that of its history, the first time."""
         if not length:
             (length,) = self._rows.get("remains", (run_id,)) or (0,)
-        piece = list(islice(self._remains_of(run_id, length), SWEEP_ROWS))
+        piece = list(islice(self._remains_of(run_id, length, tables), SWEEP_ROWS))
         self._rows.add(RowWrite(table, key, None) for table, key in piece)
         if len(piece) == SWEEP_ROWS:
             self.remains.add(run_id)
@@ -109,7 +122,9 @@ class Deletion:
             self._rows.add((RowWrite("remains", (run_id,), None),))
         return len(piece)
 
-    def _remains_of(self, run_id: RunId, length: int) -> Iterator[tuple[str, tuple[Any, ...]]]:
+    def _remains_of(
+        self, run_id: RunId, length: int, tables: Container[str]
+    ) -> Iterator[tuple[str, tuple[Any, ...]]]:
         """Tables and keys. Rows of the history may be large, so they are counted, not read."""
         first = 2
         if run_id not in self.remains:
@@ -120,5 +135,6 @@ class Deletion:
         for number in range(first, length + 1):
             yield "history", (run_id, number)
         for table, key in _MANY.items():
-            for row in self._rows.page(table, (run_id,), _LOWEST[key[1][1]], SWEEP_ROWS):
-                yield table, row[: len(key)]
+            if table in tables:
+                for row in self._rows.page(table, (run_id,), _LOWEST[key[1][1]], SWEEP_ROWS):
+                    yield table, row[: len(key)]

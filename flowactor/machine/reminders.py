@@ -63,6 +63,8 @@ class Reminders:
         if self.next_ns is None or self.next_ns > now_ns:
             return None
         _, slot = self._in_order[0]
-        ((_, due_ns, run_id, key),) = self._rows.page(self._table, (slot,), self.next_ns, 1)
-        self.discard(slot, due_ns, run_id, key)
+        first, *later = self._rows.page(self._table, (slot,), self.next_ns, 2)
+        self._rows.add((RowWrite(self._table, first, None),))
+        self._set_earliest(slot, later[0][1] if later else None)
+        *_, run_id, key = first
         return run_id, key

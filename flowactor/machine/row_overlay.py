@@ -1,6 +1,6 @@
 """The rows of a group after the last apply, including those that the store does not have yet."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -57,6 +57,10 @@ class RowOverlay:
         }
         merged.update((write.key, write.values) for write in newer)
         return [(*key, *values) for key, values in sorted(merged.items()) if values is not None]
+
+    def candidates(self, prefixes: Mapping[str, tuple[Any, ...]]) -> set[str]:
+        """See ``ports.RowReader``."""
+        return self._rows.candidates(prefixes) | (prefixes.keys() & self._waiting)
 
     def page(
         self, table: str, prefix: Sequence[Any], start: Any, limit: int

@@ -159,6 +159,9 @@ class StateStore:
     def scan(self, table: str, prefix: Sequence[Any] = ()) -> list[_Row]:
         """See ``ports.RowReader``. Takes time in proportion to the overlay and the result."""
         sql, start, width = self._sql[table], tuple(prefix), len(prefix)
+        if width == sql.key_width:
+            values = self.get(table, start)
+            return [] if values is None else [(*start, *values)]
         rows = self.select(sql.scan(width), start)
         newer: dict[_Row, _Row | None] = {}
         for overlay in (self._flushing[table], self._waiting[table]):
@@ -176,6 +179,16 @@ class StateStore:
         sql, lowest = self._sql[table].page(len(prefix)), (*prefix, start)
         newer = chain(self._flushing[table].items(), self._waiting[table].items())
         return merged_page(lambda most: self.select(sql, (*lowest, most)), newer, lowest, limit)
+
+    def candidates(self, prefixes: Mapping[str, _Row]) -> set[str]:
+        """See ``ports.RowReader``."""
+        tests = [f"EXISTS ({self._sql[table].scan(len(key))})" for table, key in prefixes.items()]
+        (found,) = self.select(f"SELECT {', '.join(tests)}", [*chain(*prefixes.values())])
+        return {
+            table
+            for table, is_stored in zip(prefixes, found, strict=True)
+            if is_stored or self._waiting[table] or self._flushing[table]
+        }
 
     def select(self, sql: str, parameters: Sequence[Any] = ()) -> list[_Row]:
         """Run a SELECT on the flushed rows. They are the state at ``applied_index`` or slightly

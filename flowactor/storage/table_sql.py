@@ -41,7 +41,8 @@ class TableSql:
         """Like ``scan``, with the lowest value of the next key column and a limit."""
         equal = "".join(f"{column} = ? AND " for column in self._keys[:width])
         where, order = f"{equal}{self._keys[width]} >= ?", ", ".join(self._keys)
-        return f"SELECT * FROM {self._table} WHERE {where} ORDER BY {order} LIMIT ?"
+        # With a bare parameter as its limit, SQLite would compile the statement at each use.
+        return f"SELECT * FROM {self._table} WHERE {where} ORDER BY {order} LIMIT ? + 0"
 
     def put(self, rows: int) -> str:
         """Inserts or replaces this many rows."""

@@ -1,6 +1,6 @@
 """The rows of a state machine, in memory."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from flowactor.ports import RowWrite
@@ -14,6 +14,9 @@ class Rows:
 
     def get(self, table: str, key: Sequence[Any]) -> tuple[Any, ...] | None:
         return self.tables.get(table, {}).get(tuple(key))
+
+    def candidates(self, prefixes: Mapping[str, tuple[Any, ...]]) -> set[str]:
+        return {table for table, prefix in prefixes.items() if self.scan(table, prefix)}
 
     def page(
         self, table: str, prefix: Sequence[Any], start: Any, limit: int

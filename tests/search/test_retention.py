@@ -2,6 +2,7 @@
 
 from itertools import pairwise
 
+import apsw
 import pytest
 import trio
 
@@ -155,6 +156,20 @@ async def test_a_backlog_is_worked_off_in_pieces(tmp_path, autojump_clock):
 
         await c.until(are_gone)
         assert max(before - after for before, after in pairwise(left)) == SWEEP_RUNS
+
+
+async def test_a_deletion_takes_five_statements(tmp_path, autojump_clock):
+    """They run on the event loop, so starts wait for them. SQLite compiles each only once."""
+    async with cluster(tmp_path, forgetful, size=1) as c:
+        for _ in range(20):
+            await c.client(1).execute(Parcel.run)
+        await trio.sleep(1)
+        statements, reader = [], c.node(1).group.state._reader
+        reader.trace_v2(apsw.SQLITE_TRACE_PROFILE, statements.append)
+        await trio.sleep(7)
+        assert 20 <= len(statements) <= 5 * 20
+        assert not any(each["stmt_status"]["SQLITE_STMTSTATUS_REPREPARE"] for each in statements)
+        assert await c.client(1).select().count() == 0
 
 
 async def test_the_state_file_shrinks(tmp_path, autojump_clock):

@@ -68,6 +68,19 @@ def test_scan_is_in_key_order(store):
     assert store.scan("runs", ("c", 2)) == [("c", 2, "closed", b"x")]
 
 
+def test_candidates_miss_no_row(disk):
+    """Whether it waits, is being flushed, or is in the file."""
+    worker = StallingWorker()
+    store = opened(disk, worker)
+    store.write([run_row("a", 1)], 1)
+    for step in (store.flush, worker.close):
+        assert store.candidates({"runs": ("a",)}) == {"runs"}
+        step()
+    assert store.candidates({"runs": ("a",)}) == {"runs"}
+    assert store.candidates({"runs": ("b",)}) == set()
+    store.close()
+
+
 def test_index_without_rows_is_flushed(disk):
     """An entry that changed no row still advances the applied index."""
     store = opened(disk)

@@ -1,7 +1,7 @@
 """One node process at core depth: its actors, and their turns."""
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from random import Random
 from typing import Any, Final
@@ -496,6 +496,10 @@ class NodeProcess:
     def get(self, table: str, key: Sequence[Any]) -> tuple[Any, ...] | None:
         """See ``RowReader``."""
         return self._state.get(table, key)
+
+    def candidates(self, prefixes: Mapping[str, tuple[Any, ...]]) -> set[str]:
+        """See ``RowReader``."""
+        return self._state.candidates(prefixes)
 
     def page(
         self, table: str, prefix: Sequence[Any], start: Any, limit: int

@@ -1,7 +1,7 @@
 """Storage at core depth: a log whose writes take time and may be lost, and rows in memory."""
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Any, Final
 
@@ -247,6 +247,10 @@ class CoreState:
             if full_key in found:
                 return found[full_key]
         return None
+
+    def candidates(self, prefixes: Mapping[str, tuple[Any, ...]]) -> set[str]:
+        """See ``RowReader``."""
+        return {table for table, prefix in prefixes.items() if self.scan(table, prefix)}
 
     def page(
         self, table: str, prefix: Sequence[Any], start: Any, limit: int
