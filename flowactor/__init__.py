@@ -64,6 +64,7 @@ from flowactor.errors import (
 from flowactor.library import Graph, GraphWorkflow, NodeProgress
 from flowactor.library.saga import Saga, saga
 from flowactor.library.schedules import scheduled_time
+from flowactor.library.supervisor import supervise
 from flowactor.local import local_cluster
 from flowactor.machine.replies import RunStatus
 from flowactor.node import Node, NodeConfig, World
@@ -252,6 +253,7 @@ __all__ = [
     "start_child",
     "step",
     "step_info",
+    "supervise",
     "sync",
     "time_ns",
     "update",

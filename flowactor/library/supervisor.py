@@ -1,0 +1,157 @@
+"""Supervisors: children that are started again when they fail, as in Erlang/OTP."""
+
+import datetime as dt
+from contextlib import suppress
+from typing import Any, Final, Literal, get_args
+
+from flowactor.errors import AlreadyClosed, InvalidInput, NotFound, RunError
+from flowactor.library.branches import Branches
+from flowactor.workflow import (
+    Call,
+    Cancelled,
+    CancelScope,
+    Nursery,
+    RunHandle,
+    logger,
+    move_on_after,
+    must_await,
+    now,
+    start_child,
+    wait_condition,
+)
+
+__all__ = ["supervise"]
+
+Strategy = Literal["one_for_one", "one_for_all", "rest_for_one"]
+
+
+@must_await
+async def supervise(
+    *children: Call,
+    strategy: Strategy = "one_for_one",
+    max_restarts: int = 3,
+    within: float | dt.timedelta = 5,
+    grace: float | dt.timedelta = 5,
+) -> None:
+    """Start ``children`` in order, and return when each has completed. One that ends in another
+    way is restarted as a new run. If this call raises or is cancelled, it stops them first.
+
+    Args:
+        children: made by ``fa.call``.
+        strategy: which children restart with the failed one: none, all, or those after it.
+        max_restarts: so many failures are tolerated in any ``within`` seconds.
+        within: the length of that window.
+        grace: a child is stopped by cancelling it, and terminated after so many seconds.
+
+    Raises:
+        RunError: the end of the child that exceeded the limit, such as ``WorkflowFailed``.
+        InvalidInput, UnknownWorkflowType: an argument is wrong, or a child cannot be started.
+    """
+    _check(children, strategy, max_restarts)
+    window, team = _seconds("within", within), _Children(children, _seconds("grace", grace))
+    times: list[dt.datetime] = []
+    try:
+        async with Branches() as branches:
+            await team.start(list(range(len(children))), branches)
+            while failure := await team.next_failure():
+                place, error = failure
+                times = [*(at for at in times if (now() - at).total_seconds() <= window), now()]
+                if len(times) > max_restarts:
+                    logger.error("more than %d failures in %g s: %s", max_restarts, window, error)
+                    raise error  # noqa: TRY301
+                logger.warning("restart by %s: %s", strategy, error)
+                affected = _affected(strategy, place, team.places)
+                await team.stop(affected)
+                await team.start(affected, branches)
+    except (Exception, Cancelled, BaseExceptionGroup):
+        # Anything else ends this copy of the code, for example when the run leaves memory.
+        with CancelScope(shield=True):
+            await team.stop(team.places)
+        raise
+
+
+class _Children:
+    """The current run of each call that has not completed, by its place among the calls."""
+
+    def __init__(self, calls: tuple[Call, ...], grace_seconds: float) -> None:
+        self._calls: Final = calls
+        self._grace_seconds: Final = grace_seconds
+        self._runs: Final[dict[int, RunHandle[Any]]] = {}
+        self._errors: Final[dict[int, RunError]] = {}
+
+    @property
+    def places(self) -> list[int]:
+        return sorted(self._runs)
+
+    async def start(self, places: list[int], branches: Nursery) -> None:
+        for place in places:
+            self._runs[place] = await start_child(self._calls[place])
+            branches.start_soon(self._watch, place, self._runs[place])
+
+    async def _watch(self, place: int, run: RunHandle[Any]) -> None:
+        error = await _end_of(run)
+        if self._runs.get(place) is not run:
+            return  # it was stopped
+        if error is None:
+            del self._runs[place]
+        else:
+            self._errors[place] = error
+
+    async def next_failure(self) -> tuple[int, RunError] | None:
+        """Wait for the failure of a child. Return None once all have completed."""
+        await wait_condition(lambda: bool(self._errors) or not self._runs)
+        return next(iter(self._errors.items()), None)
+
+    async def stop(self, places: list[int]) -> None:
+        """End these children one by one, last first. Their ends do not count as failures."""
+        for place in reversed(places):
+            if place in self._runs and place not in self._errors:
+                await _stop(self._runs[place], self._grace_seconds)
+            self._runs.pop(place, None)
+            self._errors.pop(place, None)
+
+
+async def _stop(run: RunHandle[Any], grace_seconds: float) -> None:
+    with suppress(AlreadyClosed, NotFound):
+        await run.cancel("its supervisor stops it")
+        with move_on_after(grace_seconds):
+            await _end_of(run)
+            return
+        await run.terminate(f"it did not stop within {grace_seconds:g} s for its supervisor")
+
+
+async def _end_of(run: RunHandle[Any]) -> RunError | None:
+    try:
+        await run.result()
+    except RunError as error:
+        return error
+    return None
+
+
+def _affected(strategy: Strategy, failed: int, places: list[int]) -> list[int]:
+    if strategy == "one_for_one":
+        return [failed]
+    return [place for place in places if strategy == "one_for_all" or place >= failed]
+
+
+def _check(children: tuple[object, ...], strategy: object, max_restarts: object) -> None:
+    for number, child in enumerate(children, 1):
+        if not isinstance(child, Call):
+            raise InvalidInput(
+                f"supervise: child {number} is a {type(child).__name__}. Pass each child as"
+                " fa.call(Worker.run, ...)"
+            )
+    if strategy not in get_args(Strategy):
+        known = ", ".join(get_args(Strategy))
+        raise InvalidInput(f"supervise: there is no strategy {strategy!r}; there are: {known}")
+    if type(max_restarts) is not int or max_restarts < 0:
+        raise InvalidInput(
+            f"supervise: max_restarts is {max_restarts!r}, it must be a whole number from 0 up"
+        )
+
+
+def _seconds(name: str, span: object) -> float:
+    seconds = span.total_seconds() if isinstance(span, dt.timedelta) else span
+    if not isinstance(seconds, int | float) or not seconds >= 0:
+        raise InvalidInput(f"supervise: {name} is {span!r}, it must be 0 or more seconds")
+    return seconds
