@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from flowactor.testing.simulated_cluster import SimulatedCluster
     from flowactor.testing.simulated_test import simulate_test
     from flowactor.testing.stateful import SimulatedMachine
+    from flowactor.testing.step_attempts import StepAttempt, step_attempt
     from flowactor.testing.strategies import (
         ClusterShape,
         clusters,
@@ -35,6 +36,7 @@ __all__ = [
     "ScenarioFailed",
     "SimulatedCluster",
     "SimulatedMachine",
+    "StepAttempt",
     "World",
     "assert_replays",
     "check",
@@ -46,6 +48,7 @@ __all__ = [
     "replay_histories",
     "scenarios",
     "simulate_test",
+    "step_attempt",
 ]
 
 _HOMES: Final = {
@@ -58,6 +61,7 @@ _HOMES: Final = {
     "flowactor.testing.simulated_cluster": ("SimulatedCluster",),
     "flowactor.testing.simulated_test": ("simulate_test",),
     "flowactor.testing.stateful": ("SimulatedMachine",),
+    "flowactor.testing.step_attempts": ("StepAttempt", "step_attempt"),
     "flowactor.testing.strategies": (
         "ClusterShape",
         "clusters",

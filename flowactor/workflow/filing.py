@@ -10,6 +10,7 @@ from flowactor.machine.commands import SetAttributes
 from flowactor.machine.filing import Attribute, Filing, Keep, encode_attributes
 from flowactor.workflow import call_sites
 from flowactor.workflow.context import current
+from flowactor.workflow.needless_awaits import refuse_await
 from flowactor.workflow.scopes import Span, span_seconds, timeout_ns
 
 __all__ = ["Retention", "filing_of", "keep_of", "set_attributes"]
@@ -80,3 +81,4 @@ def set_attributes(**attributes: Attribute | None) -> None:
     if changes:
         size = sum(len(name) + len(value.encode()) for name, value in changes)
         scheduler.emit(SetAttributes(changes, call_sites.here("")), size)
+    refuse_await("fa.set_attributes")

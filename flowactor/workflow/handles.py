@@ -33,6 +33,7 @@ from flowactor.workflow.forgotten_awaits import must_await
 from flowactor.workflow.mail import Sent
 from flowactor.workflow.messages import answer_to, encoded_call, reply_to, send, sender
 from flowactor.workflow.names import checked_name
+from flowactor.workflow.needless_awaits import refuse_await
 
 __all__ = ["RunHandle", "call_handler", "get_handle", "result_of"]
 
@@ -210,4 +211,6 @@ def get_handle(id: str, *, run_id: str = "", workflow: Any = None) -> RunHandle[
         raise WorkflowMisuse("fa.get_handle works only in workflow code: use client.get_handle")
     returns = Any if workflow is None else definition_of(workflow).run.returns
     run_id = checked_name(run_id, "run") if run_id else ""
-    return RunHandle(checked_name(id, "run (its id)"), run_id, returns)
+    handle: RunHandle[Any] = RunHandle(checked_name(id, "run (its id)"), run_id, returns)
+    refuse_await("fa.get_handle")
+    return handle

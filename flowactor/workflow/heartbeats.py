@@ -6,7 +6,8 @@ from flowactor.codec import payloads
 from flowactor.errors import InvalidInput, WorkflowMisuse
 from flowactor.limits import HEARTBEAT_BYTES_MAX
 from flowactor.workflow.context import inside
-from flowactor.workflow.step_calls import Reporter, current_step
+from flowactor.workflow.needless_awaits import refuse_await
+from flowactor.workflow.step_calls import ONLY_IN_STEPS, Reporter, current_step
 
 __all__ = ["heartbeat", "last_heartbeat", "reporter_for"]
 
@@ -28,6 +29,7 @@ def heartbeat(details: object = None) -> None:
     if len(data) > HEARTBEAT_BYTES_MAX:
         raise InvalidInput(f"{_WHERE}: {len(data)} bytes, {HEARTBEAT_BYTES_MAX} are allowed")
     reporter.heartbeat(data)
+    refuse_await("fa.heartbeat")
 
 
 def last_heartbeat(type: type[T]) -> T | None:  # noqa: A002 - the name in the public API
@@ -46,5 +48,5 @@ def reporter_for(rule: str) -> Reporter:
     """The reporter of the calling step body. ``rule`` begins the error for other callers."""
     info = current_step()
     if info is None or info.reporter is None or inside():
-        raise WorkflowMisuse(f"{rule} in the body of a step that a workflow started")
+        raise WorkflowMisuse(f"{rule} {ONLY_IN_STEPS}")
     return info.reporter

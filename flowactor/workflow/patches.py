@@ -4,6 +4,7 @@ from flowactor.machine.commands import MarkPatch
 from flowactor.workflow import call_sites
 from flowactor.workflow.context import current
 from flowactor.workflow.names import checked_name
+from flowactor.workflow.needless_awaits import refuse_await
 
 __all__ = ["deprecate_patch", "patched"]
 
@@ -23,6 +24,7 @@ def patched(name: str) -> bool:
         answer = scheduler.patches[name] = scheduler.recorded is None or mark in scheduler.recorded
         if answer:
             scheduler.marks += (mark,)
+    refuse_await("fa.patched")
     return answer
 
 
@@ -33,3 +35,4 @@ def deprecate_patch(name: str) -> None:
     """
     current("deprecate_patch")
     patched(name)
+    refuse_await("fa.deprecate_patch")

@@ -14,6 +14,7 @@ from flowactor.machine.live_state import INTEGER_MAX
 from flowactor.workflow.context import current
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.names import checked_name
+from flowactor.workflow.needless_awaits import refuse_await
 from flowactor.workflow.scopes import Span, span_ns
 
 __all__ = ["HANDLING", "Handling", "own_handler", "remind"]
@@ -55,6 +56,7 @@ def remind(
         arguments = found.signature.encode(args, {})
         value = records.encode(Reminder(found.name, key, arguments, due_ns, handling.number))
     handling.reminders[reminder_key(found.name, key)] = value
+    refuse_await("fa.remind")
 
 
 def own_handler(method: Any, what: str) -> HandlerDefinition:

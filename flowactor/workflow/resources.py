@@ -1,14 +1,14 @@
 """What the steps of a node share: pools of connections, clients, models."""
 
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
 from flowactor.errors import WorkflowMisuse
 from flowactor.workflow.step_calls import step_info
 
-__all__ = ["Lifespan", "Resources", "resources"]
+__all__ = ["Lifespan", "Resources", "provided", "resources"]
 
 T = TypeVar("T")
 
@@ -27,6 +27,18 @@ class Resources:
 
 
 _SHARED: Final[ContextVar[Resources]] = ContextVar("flowactor_resources")
+
+
+@contextmanager
+def provided(value: object) -> Iterator[None]:
+    """Let steps that are called directly in this block find ``value``."""
+    shared = Resources()
+    shared.value = value
+    token = _SHARED.set(shared)
+    try:
+        yield
+    finally:
+        _SHARED.reset(token)
 
 
 def resources(type: type[T]) -> T:  # noqa: A002 - the name in the public API

@@ -18,6 +18,7 @@ from flowactor.workflow.failures import encode_failure
 from flowactor.workflow.signatures import Signature
 
 __all__ = [
+    "ONLY_IN_STEPS",
     "LoopKind",
     "Reporter",
     "StepCall",
@@ -166,6 +167,10 @@ class StepInfo:
         return describe_key(self.step)
 
 
+ONLY_IN_STEPS: Final = (
+    "in the body of a step that a workflow started. In a unit test, call the step inside of"
+    " flowactor.testing.step_attempt()"
+)
 _STEP_INFO: Final[contextvars.ContextVar[StepInfo]] = contextvars.ContextVar("flowactor_step_info")
 
 
@@ -177,7 +182,7 @@ def step_info() -> StepInfo:
     """
     info = _STEP_INFO.get(None)
     if info is None or ACTIVE.scheduler is not None:
-        raise WorkflowMisuse("step_info() works only in the body of a step that a workflow started")
+        raise WorkflowMisuse(f"step_info() works only {ONLY_IN_STEPS}")
     return info
 
 

@@ -10,6 +10,7 @@ from flowactor.workflow import call_sites
 from flowactor.workflow.context import current, inside
 from flowactor.workflow.heartbeats import reporter_for
 from flowactor.workflow.names import checked_name
+from flowactor.workflow.needless_awaits import refuse_await
 from flowactor.workflow.promises import check_type
 
 __all__ = ["Stream"]
@@ -50,8 +51,9 @@ class Stream(Generic[T]):
         data = payloads.encode_payload(value, self.type, where, level=UPDATES)
         if not inside():
             reporter_for("Stream.send works only in a workflow, or").send(self.name, data)
-            return
-        scheduler = current("Stream.send")
-        scheduler.check_writable("Stream.send")
-        site = call_sites.here(scheduler.task.site if scheduler.task else "")
-        scheduler.emit(SendValue(self.name, data, site), len(data))
+        else:
+            scheduler = current("Stream.send")
+            scheduler.check_writable("Stream.send")
+            site = call_sites.here(scheduler.task.site if scheduler.task else "")
+            scheduler.emit(SendValue(self.name, data, site), len(data))
+        refuse_await("Stream.send")

@@ -10,6 +10,7 @@ from flowactor.workflow.definition import HandlerKind
 from flowactor.workflow.forgotten_awaits import must_await
 from flowactor.workflow.handles import call_handler, get_handle
 from flowactor.workflow.keyed.definition import actor_id, delete
+from flowactor.workflow.needless_awaits import refuse_await
 
 __all__ = ["ActorRef", "get_actor"]
 
@@ -92,4 +93,6 @@ def get_actor(actor: Any, key: str) -> ActorRef[Any]:
     """
     if not inside():
         raise WorkflowMisuse("fa.get_actor works only in workflow code: use client.get_actor")
-    return ActorRef(actor_id(actor, key))
+    reference: ActorRef[Any] = ActorRef(actor_id(actor, key))
+    refuse_await("fa.get_actor")
+    return reference

@@ -1,0 +1,76 @@
+"""Lets a unit test call the body of a step without a run."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final, TypeVar
+
+from flowactor.codec import payloads
+from flowactor.identity import RunId
+from flowactor.workflow import StepInfo, Stream
+from flowactor.workflow.resources import provided
+from flowactor.workflow.step_calls import step_context
+
+__all__ = ["StepAttempt", "step_attempt"]
+
+T = TypeVar("T")
+
+
+class _Reports:
+    """A ``Reporter`` that keeps everything."""
+
+    def __init__(self, last_details: bytes) -> None:
+        self.last_details = last_details
+        self.details: Final[list[bytes]] = []
+        self.values: Final[list[tuple[str, bytes]]] = []
+
+    def begin(self) -> None:
+        pass
+
+    def heartbeat(self, details: bytes) -> None:
+        self.details.append(details)
+
+    def send(self, stream: str, value: bytes) -> None:
+        self.values.append((stream, value))
+
+
+class StepAttempt:
+    """What the steps in a ``step_attempt`` block have reported, decoded as a reader would."""
+
+    def __init__(self, reports: _Reports) -> None:
+        self._reports: Final = reports
+
+    def sent(self, stream: Stream[T]) -> list[T]:
+        """The values of a stream, in order."""
+        return [
+            payloads.decode_payload(value, stream.type, f"value of stream {name}")
+            for name, value in self._reports.values
+            if name == stream.name
+        ]
+
+    def heartbeats(self, type: type[T]) -> list[T | None]:  # noqa: A002 - as in fa.last_heartbeat
+        """The details of each heartbeat; None for one without."""
+        return [
+            payloads.decode_payload(data, type, "details of the heartbeat") if data else None
+            for data in self._reports.details
+        ]
+
+
+@contextmanager
+def step_attempt(
+    *, attempt: int = 1, last_heartbeat: object = None, resources: object = None
+) -> Iterator[StepAttempt]:
+    """In this block, a step that is called directly can use heartbeats, streams, ``fa.step_info``
+    and ``fa.resources``. It runs once, in the caller's thread, without time limits.
+
+    Args:
+        attempt: the number in ``fa.step_info()``.
+        last_heartbeat: the details that earlier attempts have left.
+        resources: what the ``lifespan`` of the app would yield.
+    """
+    details = b""
+    if last_heartbeat is not None:
+        details = payloads.encode_payload(last_heartbeat, None, "last_heartbeat")
+    reports, run_id = _Reports(details), RunId("0" * 32)
+    info = StepInfo("test", run_id, ((), "test", 0), attempt, f"{run_id}:/test#0", reporter=reports)
+    with step_context(info), provided(resources):
+        yield StepAttempt(reports)
