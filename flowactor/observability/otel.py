@@ -5,7 +5,7 @@ An error of the program's sampler or processor is logged. It never fails a reque
 
 import logging
 import traceback
-from collections.abc import Iterator, Sized
+from collections.abc import Callable, Iterator, Sized
 from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from functools import lru_cache
@@ -35,13 +35,19 @@ def client_span(name: str, attributes: Attributes) -> Iterator[str]:
 
 
 @contextmanager
-def body_span(plan: SpanPlan, stopped_at: Sized) -> Iterator[None]:
+def body_span(
+    plan: SpanPlan, stopped_at: Sized, totals: Callable[[], Attributes]
+) -> Iterator[None]:
     """See ``tracing.body_span``."""
     span: trace.Span = trace.INVALID_SPAN
     with _logged_errors():
         span = _tracer().start_span(plan.name, _context(plan.parent), attributes=plan.attributes)
     with _ending(span), _current(span):
-        yield
+        try:
+            yield
+        finally:
+            with _logged_errors():
+                span.set_attributes(totals())
         if len(stopped_at):
             _fail(span, CANCELLED)
 
@@ -103,6 +109,8 @@ def _ids(span: SpanPlan | TraceContext) -> TraceContext:
 
 
 def _kind(plan: SpanPlan) -> trace.SpanKind:
+    if plan.is_message:
+        return trace.SpanKind.PRODUCER
     is_run = isinstance(plan.parent, TraceContext)
     return trace.SpanKind.CONSUMER if is_run else trace.SpanKind.INTERNAL
 

@@ -24,6 +24,7 @@ class SpanPlan:
     key: str
     parent: "SpanPlan | TraceContext"
     attributes: Attributes
+    is_message: bool = False
 
 
 @frozen

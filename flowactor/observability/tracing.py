@@ -6,7 +6,7 @@ belong to the program, so the engine thread only describes spans, and other thre
 
 import logging
 import sys
-from collections.abc import Sized
+from collections.abc import Callable, Sized
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
@@ -52,11 +52,15 @@ def client_span(name: str, attributes: Attributes) -> AbstractContextManager[str
     return otel.client_span(name, attributes)
 
 
-def body_span(plan: SpanPlan, stopped_at: Sized) -> AbstractContextManager[None]:
-    """The current span around a step body. If ``stopped_at`` gets frames, it was cancelled."""
+def body_span(
+    plan: SpanPlan, stopped_at: Sized, totals: Callable[[], Attributes]
+) -> AbstractContextManager[None]:
+    """The current span around a step body. If ``stopped_at`` gets frames, it was cancelled.
+    ``totals`` returns the attributes that are known only at its end.
+    """
     from flowactor.observability import otel
 
-    return otel.body_span(plan, stopped_at)
+    return otel.body_span(plan, stopped_at, totals)
 
 
 def below(plan: SpanPlan) -> AbstractContextManager[object]:

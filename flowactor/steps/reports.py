@@ -35,6 +35,7 @@ class AttemptReports:
         is_recorded: False if the group's level is too low for reports.
         is_over: the attempt has ended, so further reports do not count.
         alive_at: when the body began or sent its last heartbeat; infinite until it begins.
+        heartbeats, values_sent, bytes_sent: totals, for the span of the attempt.
     """
 
     def __init__(self, on_news: Callable[["AttemptReports"], None], *, is_plain: bool) -> None:
@@ -42,6 +43,7 @@ class AttemptReports:
         self.is_recorded = True
         self.is_over = False
         self.alive_at = math.inf
+        self.heartbeats = self.values_sent = self.bytes_sent = 0
         self._on_news: Final = on_news
         self._is_plain: Final = is_plain
         self._now: Final = trio.lowlevel.current_clock().current_time
@@ -61,6 +63,7 @@ class AttemptReports:
     def heartbeat(self, details: bytes) -> None:
         """See ``Reporter``."""
         self.alive_at = self._now()
+        self.heartbeats += 1
         if self._counts() and details and self.is_recorded:
             with self._lock:
                 before, self._details = self._details, details
@@ -78,6 +81,8 @@ class AttemptReports:
         with self._lock:
             self._values.append((stream, value))
             self._size += _size_of(stream, value)
+            self.values_sent += 1
+            self.bytes_sent += len(value)
         self._signal()
 
     def _counts(self) -> bool:

@@ -22,7 +22,17 @@ from flowactor.identity import slot_of
 from flowactor.machine.requests import StartRun
 from flowactor.machine.traces import TraceContext
 from tests.cluster import harness
-from tests.tracing.traced import WORKFLOWS, Batch, Delivery, Depot, Order, Report, Stuck
+from tests.tracing.traced import (
+    WORKFLOWS,
+    Batch,
+    Delivery,
+    Depot,
+    Order,
+    Recall,
+    Report,
+    Stuck,
+    copy_rows,
+)
 
 APP = fa.App(WORKFLOWS)
 RUN = [
@@ -171,7 +181,26 @@ async def test_a_trace_goes_on_behind_an_actor(spans, tmp_path, autojump_clock):
     ships = Counter(path for path in spans.paths() if path.endswith("step ship"))
     assert ships == {"signal pass_on/step ship": 2, "signal pass_on/run Delivery/step ship": 2}
     traces = Counter(span.context.trace_id for span in spans.get_finished_spans())
-    assert list(traces.values()) == [4, 4]
+    assert list(traces.values()) == [6, 6]
+
+
+async def test_a_message_between_runs_has_one_span(spans, tmp_path, autojump_clock):
+    """Three nodes apply it. The end of a parent sends one, too."""
+    async with cluster(tmp_path, APP, 3) as group:
+        await group.client(1).execute(Recall.run)
+    for name, target in (("terminate", "a"), ("cancel", "b")):
+        (span,) = spans.named(name)
+        assert span.attributes["flowactor.target.id"] == target
+        assert span.parent.span_id == spans.named("run Recall")[0].context.span_id
+
+
+async def test_an_attempt_counts_its_heartbeats_and_values(spans, tmp_path, autojump_clock):
+    """Also one that fails."""
+    async with cluster(tmp_path, APP, 1) as group:
+        await group.client(1).execute(copy_rows.run)
+    names = ("flowactor.step.heartbeats", "flowactor.stream.values", "flowactor.step.resumed")
+    totals = [tuple(map(span.attributes.get, names)) for span in spans.named("step copy_rows")]
+    assert totals == [(2, 2, None), (3, 3, True)]
 
 
 async def test_failures_are_marked(spans, tmp_path, autojump_clock):
@@ -201,7 +230,8 @@ async def test_sampling_keeps_whole_traces(
             await group.client(1).execute(Batch.run)
     paths = Counter(path.removeprefix("start Batch/") for path in spans.paths() if "run" in path)
     assert 0 < paths["run Batch"] < 30
-    assert paths == Counter(["run Batch", *(f"run Batch/{x}" for x in RUN)] * paths["run Batch"])
+    whole = ["run Batch", *(f"run Batch/{x}" for x in [*RUN, "signal packed"])]
+    assert paths == Counter(whole * paths["run Batch"])
 
 
 async def test_an_older_group_stores_no_trace(spans, tmp_path, autojump_clock):

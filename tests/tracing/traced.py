@@ -94,4 +94,23 @@ class Delivery:
         await fa.get_actor(Depot, "north").update(Depot.send)
 
 
-WORKFLOWS = [Delivery, Depot, Batch, Order, Report, Stuck]
+rows = fa.Stream("rows", int)
+
+
+@fa.step(retry=fa.RetryPolicy(initial_interval=0.01))
+async def copy_rows() -> None:
+    for row in range(fa.last_heartbeat(int) or 0, 5):
+        rows.send(row)
+        fa.heartbeat(row + 1)
+        if row == 1:
+            raise OSError("the disk is busy")
+
+
+@fa.workflow
+class Recall:
+    async def run(self) -> None:
+        await (await fa.start_child(Order.run, id="a")).terminate()
+        await fa.start_child(Order.run, id="b")
+
+
+WORKFLOWS = [Recall, copy_rows, Delivery, Depot, Batch, Order, Report, Stuck]

@@ -1,4 +1,4 @@
-"""Describes the spans of runs and steps.
+"""Describes the spans of runs, steps and messages.
 
 Spans come from step bodies and from the applied log, never from workflow code. So neither a replay
 nor a standby makes any.
@@ -12,9 +12,10 @@ from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol.requests import Request
-from flowactor.identity import NodeId
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
 from flowactor.machine.events import Failure
-from flowactor.machine.notices import Notice, RunClosed
+from flowactor.machine.message_kinds import SendCancel, SendSignal, SendTerminate, SendUpdate
+from flowactor.machine.notices import MessageSent, Notice, RunClosed
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import StartRun
 from flowactor.machine.state import RunState, RunSummary
@@ -23,6 +24,7 @@ from flowactor.observability.spans import CANCELLED, Attributes, EndedSpan, Span
 from flowactor.observability.tracing import SpanRecorder, below, body_span, is_tracing
 from flowactor.ports import Clock
 from flowactor.steps import Outcome, StepExecutor
+from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo, error_texts
 
 __all__ = ["RunSpans"]
@@ -96,7 +98,7 @@ class RunSpans:
         key = f"{info.idempotency_key}:{info.attempt}"
         plan = SpanPlan(f"step {call.name}", key, self._parent_of_steps(run, key), attributes)
         if not call.in_process:
-            around = partial(body_span, plan, info.stopped_at)
+            around = partial(body_span, plan, info.stopped_at, partial(_totals, info))
             return await executor.run(call, evolve(info, around=around), seconds, ended)
         info = evolve(info, around=partial(below, plan))
         start_ns, outcome = self._clock.now_ns(), None
@@ -104,11 +106,11 @@ class RunSpans:
             outcome = await executor.run(call, info, seconds, ended)
         finally:
             error = CANCELLED if outcome is None else _error_of(outcome)
-            self._record(EndedSpan(plan, start_ns, self._clock.now_ns(), {}, error))
+            self._record(EndedSpan(plan, start_ns, self._clock.now_ns(), _totals(info), error))
         return outcome
 
     def notify(self, applied: Sequence[Notice]) -> None:
-        """Record the spans of the runs that a log entry has closed."""
+        """Record the spans of the runs that a log entry has closed, and of its messages."""
         if not self.is_on:
             return
         for notice in applied:
@@ -116,6 +118,25 @@ class RunSpans:
                 run = self._group.machine.find("", notice.run_id)
                 if run is not None and self._reports(run):
                     self._record(self._ended(run))
+            elif isinstance(notice, MessageSent) and (name := _span_name(notice.send.message)):
+                run = self._group.machine.find("", notice.lane.run_id)
+                if run and self._reports(run) and run.workflow_type not in BUILT_IN_TYPES:
+                    self._record(self._sent(run, name, notice))
+
+    def _sent(self, run: RunSummary, name: str, sent: MessageSent) -> EndedSpan:
+        key, at_ns = f"{run.run_id}>{sent.send.target}:{sent.number}", self._group.machine.clock_ns
+        parent: SpanPlan | TraceContext
+        if run.version == ACTOR_VERSION:
+            own = TraceContext.parse(getattr(sent.send.message, "trace", ""))
+            parent = own or self._parent_of_steps(run, key)
+        else:
+            parent = self._plan(run)
+        attributes: Attributes = {
+            "flowactor.node": self._node,
+            "flowactor.target.id": sent.send.target,
+        }
+        plan = SpanPlan(name, key, parent, _identity(run), is_message=True)
+        return EndedSpan(plan, at_ns, at_ns, attributes, None)
 
     def _reports(self, run: RunSummary) -> bool:
         """True on the owner, or on the leader if there is none. Entries that are applied again
@@ -126,7 +147,7 @@ class RunSpans:
             return False
         return run.owner == self._node if run.owner else self._group.is_leader
 
-    def _parent_of_steps(self, run: RunState, key: str) -> SpanPlan | TraceContext:
+    def _parent_of_steps(self, run: RunState | RunSummary, key: str) -> SpanPlan | TraceContext:
         """A keyed actor never ends, so it has no span. Its steps are below the message's sender."""
         actor = self._group.machine.actors.active.get(run.run_id)
         if actor is None:
@@ -162,6 +183,33 @@ def _identity(run: RunState | RunSummary) -> Attributes:
         "flowactor.workflow.version": run.version,
         "flowactor.run.id": run.run_id,
     }
+
+
+def _span_name(message: object) -> str:
+    """Empty for messages without a span. A child has the span of its run."""
+    match message:
+        case SendSignal(name):
+            return f"signal {name}"
+        case SendUpdate(name):
+            return f"update {name}"
+        case SendCancel():
+            return "cancel"
+        case SendTerminate():
+            return "terminate"
+        case _:
+            return ""
+
+
+def _totals(info: StepInfo) -> Attributes:
+    reports = info.reporter
+    assert isinstance(reports, AttemptReports)
+    totals = {
+        "flowactor.step.heartbeats": reports.heartbeats,
+        "flowactor.step.resumed": bool(reports.last_details),
+        "flowactor.stream.values": reports.values_sent,
+        "flowactor.stream.bytes": reports.bytes_sent,
+    }
+    return {name: total for name, total in totals.items() if total}
 
 
 def _error_of(outcome: Outcome | None) -> SpanError | None:
