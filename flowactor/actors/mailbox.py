@@ -111,6 +111,8 @@ class Mailbox(Generic[M]):
         """Return all queued messages, oldest first, without waiting. For readers that are not Trio
         tasks.
         """
+        if not self._queue:
+            return []
         batch = list(self._queue)
         self._queue.clear()
         return batch

@@ -48,7 +48,7 @@ from flowactor.machine.ownership import Ownership
 from flowactor.machine.reminders import Reminders
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.row_overlay import RowOverlay
-from flowactor.machine.slots import ALL_SLOTS, Slots, SlotState
+from flowactor.machine.slots import Slots
 from flowactor.machine.state import Parking, RunState
 from flowactor.machine.timers import DueKind, DueQueue, earliest
 
@@ -132,7 +132,7 @@ class KeyedActors:
 
     def load(self) -> None:
         """Find the active actors: at first, and whenever other slots are served."""
-        served = [self._slots[slot].state is SlotState.SERVED for slot in ALL_SLOTS]
+        served = self._slots.which_served()
         if served == self._served:
             return
         self._served = served

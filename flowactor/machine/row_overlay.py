@@ -45,10 +45,10 @@ class RowOverlay:
     def scan(self, table: str, prefix: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
         """See ``ports.RowReader``."""
         rows = self._rows.scan(table, prefix)
+        if table not in self._waiting:
+            return rows
         start, width = tuple(prefix), len(prefix)
-        newer = [
-            write for key, write in self._waiting.get(table, {}).items() if key[:width] == start
-        ]
+        newer = [write for key, write in self._waiting[table].items() if key[:width] == start]
         if not newer:
             return rows
         cut = _KEY_WIDTH[table]

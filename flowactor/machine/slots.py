@@ -93,6 +93,11 @@ class Slots:
             if state == SlotState.SERVED.value
         )
 
+    def which_served(self) -> list[bool]:
+        """For each slot, whether this group serves it."""
+        served = SlotState.SERVED
+        return [known.state is served for known in self._placements]
+
     def shows(self, name: str) -> bool:
         """True if this group has the complete data of a workflow id or variable, served or
         frozen.

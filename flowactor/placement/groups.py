@@ -1,6 +1,5 @@
 """Execution groups: commands of operators, steps of the planner, reports of leaders."""
 
-from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Final, assert_never
 
@@ -155,7 +154,7 @@ def drop_unfounded_groups(topology: Topology) -> None:
 
 def planner_input(topology: Topology) -> planner.PlannerInput:
     """Return the topology in the form that the planner reads."""
-    busy = Counter(topology.slots)
+    busy = topology.slot_counts()
     for move in topology.moves.values():
         busy[move.source] += 1
         busy[move.target] += 1

@@ -7,7 +7,6 @@ nothing. The table changes once everything is copied, in the same apply that mak
 irrevocable.
 """
 
-from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -122,7 +121,7 @@ PlannedMove = tuple[tuple[Slot, ...], GroupId, GroupId]
 
 def _expected(topology: Topology) -> dict[GroupId, int]:
     """Return the number of slots of each group after all moves are complete."""
-    owned = Counter(topology.slots)
+    owned = topology.slot_counts()
     counts = {group: owned[group] for group in sorted(topology.groups)}
     for move in topology.moves.values():
         if move.can_abort:

@@ -6,6 +6,8 @@ restored from rows: sort before emitting.
 """
 
 import enum
+from collections import Counter
+from itertools import groupby
 from typing import NewType
 
 from attrs import Factory, define, frozen
@@ -263,6 +265,13 @@ class Topology:
 
     def slots_of(self, group: GroupId) -> tuple[Slot, ...]:
         return tuple(Slot(slot) for slot, owner in enumerate(self.slots) if owner == group)
+
+    def slot_counts(self) -> Counter[GroupId]:
+        """Return the number of slots of each group. Counts ranges, of which there are few."""
+        counts: Counter[GroupId] = Counter()
+        for owner, adjacent in groupby(self.slots):
+            counts[owner] += len(list(adjacent))
+        return counts
 
     def moving_slots(self) -> frozenset[Slot]:
         """Return the slots that cannot start another move now."""

@@ -207,11 +207,11 @@ def _slot_ranges(topology: Topology) -> Iterator[tuple[int, int, GroupId, int]]:
     version).
     """
     first = 0
-    table = zip(topology.slots, topology.slot_versions, strict=True)
-    for (owner, version), equal in groupby(table):
-        last = first + sum(1 for _ in equal) - 1
-        yield first, last, owner, version
-        first = last + 1
+    for version, same_version in groupby(topology.slot_versions):
+        for owner, equal in groupby(topology.slots[first : first + len(list(same_version))]):
+            last = first + len(list(equal)) - 1
+            yield first, last, owner, version
+            first = last + 1
 
 
 def _read_settings(rows: RowReader) -> Settings:

@@ -71,6 +71,7 @@ class Raft:
         )
         membership.committed(self._state.commit)
         self._state.restart_election_clock()
+        self._status: Status | None = None
 
     def step(self, events: Iterable[RaftEvent]) -> Effects:
         """Handle all events since the last step, in order, and return the resulting effects.
@@ -79,7 +80,8 @@ class Raft:
         window. So pass events in batches.
         """
         state = self._state
-        state.effects = effects = Effects()
+        state.effects = effects = Effects([], None, [], [], [], [], [], [])  # faster than factories
+        self._status = None
         before = self._landmarks()
         slept = state.quiet
         for event in events:
@@ -99,41 +101,40 @@ class Raft:
 
     def _handle(self, event: RaftEvent) -> None:
         state = self._state
-        match event:
-            case Receive():
-                self._receive(event)
-            case Propose():
-                replication.propose(state, event)
-            case WritePersisted():
-                took_ticks = state.durable.waiting_ticks(state.ticks)
-                had_term = state.term_is_durable
-                state.durable.persisted(event.number)
-                if state.term_is_durable and not had_term:
-                    state.delay_next_campaign(took_ticks)
-                if isinstance(state.role, Follower):
-                    state.role.synced = True
-            case Tick():
-                state.ticks += 1
-                if isinstance(state.role, Leader):
-                    replication.tick(state, state.role)
-                else:
-                    election.tick(state)
-            case ReadIndex():
-                replication.ask_read(state, event)
-            case ShareCommit():
-                replication.on_share_commit(state, event)
-            case EntriesLoaded():
-                replication.on_entries_loaded(state, event)
-            case SnapshotStaged():
-                replication.on_snapshot_staged(state, event)
-            case ChangeConfiguration():
-                changes.change(state, event)
-            case TransferLeadership():
-                handover.transfer(state, event)
-            case WakeGroup():
-                quiescence.on_wake(state, event)  # the node is awake by now
-            case _:
-                assert_never(event)
+        if isinstance(event, Receive):
+            self._receive(event)
+        elif isinstance(event, Propose):
+            replication.propose(state, event)
+        elif isinstance(event, WritePersisted):
+            took_ticks = state.durable.waiting_ticks(state.ticks)
+            had_term = state.term_is_durable
+            state.durable.persisted(event.number)
+            if state.term_is_durable and not had_term:
+                state.delay_next_campaign(took_ticks)
+            if isinstance(state.role, Follower):
+                state.role.synced = True
+        elif isinstance(event, Tick):
+            state.ticks += 1
+            if isinstance(state.role, Leader):
+                replication.tick(state, state.role)
+            else:
+                election.tick(state)
+        elif isinstance(event, ReadIndex):
+            replication.ask_read(state, event)
+        elif isinstance(event, ShareCommit):
+            replication.on_share_commit(state, event)
+        elif isinstance(event, EntriesLoaded):
+            replication.on_entries_loaded(state, event)
+        elif isinstance(event, SnapshotStaged):
+            replication.on_snapshot_staged(state, event)
+        elif isinstance(event, ChangeConfiguration):
+            changes.change(state, event)
+        elif isinstance(event, TransferLeadership):
+            handover.transfer(state, event)
+        elif isinstance(event, WakeGroup):
+            quiescence.on_wake(state, event)  # the node is awake by now
+        else:
+            assert_never(event)
 
     def _receive(self, event: Receive) -> None:
         """Dispatch a message. Unknown senders are heard too: they may be members of a later
@@ -145,21 +146,20 @@ class Raft:
                 state.role.peers[sender].ticks_silent = 0
         elif sender == (state.leader or state.previous_leader):
             state.leader_ticks_silent = 0
-        match message:
-            case Append():
-                follower.on_append(state, sender, message)
-            case AppendReply():
-                replication.on_append_reply(state, sender, message)
-            case Vote():
-                election.on_vote(state, sender, message)
-            case VoteReply():
-                election.on_vote_reply(state, sender, message)
-            case InstallSnapshot():
-                follower.on_install(state, sender, message)
-            case TimeoutNow():
-                election.on_timeout_now(state, sender, message)
-            case _:
-                assert_never(message)
+        if isinstance(message, Append):
+            follower.on_append(state, sender, message)
+        elif isinstance(message, AppendReply):
+            replication.on_append_reply(state, sender, message)
+        elif isinstance(message, Vote):
+            election.on_vote(state, sender, message)
+        elif isinstance(message, VoteReply):
+            election.on_vote_reply(state, sender, message)
+        elif isinstance(message, InstallSnapshot):
+            follower.on_install(state, sender, message)
+        elif isinstance(message, TimeoutNow):
+            election.on_timeout_now(state, sender, message)
+        else:
+            assert_never(message)
 
     def _finish(self) -> None:
         """The part of a step that is done once for all its events."""
@@ -175,16 +175,12 @@ class Raft:
         state.effects.write = durable.flush(state.term, state.vote, state.commit, log, state.ticks)
         if state.held:
             self._release_held()
-        match state.role:
-            case Leader() as role:
-                replication.send_appends(state, role)
-                handover.leave_if_removed(state, role)
-            case Follower() as role:
-                follower.answer(state, role)
-            case PreCandidate() | Candidate():
-                pass
-            case _:
-                assert_never(state.role)
+        role = state.role
+        if isinstance(role, Follower):
+            follower.answer(state, role)
+        elif isinstance(role, Leader):
+            replication.send_appends(state, role)
+            handover.leave_if_removed(state, role)
         self._emit_committed()
         if log.bytes > state.config.cache_bytes_max:
             log.shrink(state.config.cache_bytes_max * 3 // 4, state.emitted)
@@ -202,7 +198,7 @@ class Raft:
     def _emit_committed(self) -> None:
         """Emit entries that are committed and durable here (rule *restart_emits_nothing_twice*)."""
         state = self._state
-        last = min(state.commit, state.durable.index)
+        last = state.commit if state.commit < state.durable.index else state.durable.index
         if state.restoring is not None:
             if last < state.restoring.index:
                 return
@@ -220,6 +216,11 @@ class Raft:
 
     def status(self) -> Status:
         """The state of this node after the last step."""
+        if self._status is None:
+            self._status = self._describe()
+        return self._status
+
+    def _describe(self) -> Status:
         state = self._state
         peers: tuple[tuple[NodeId, PeerStatus], ...] = ()
         transferring, leads_from = NOBODY, 0

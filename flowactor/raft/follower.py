@@ -116,7 +116,7 @@ def answer(state: RaftState, role: Follower) -> None:
     if role.refusal is not None:
         state.send(state.leader, role.refusal)
         role.refusal = None
-    index = min(role.matched, state.durable.index)
+    index = role.matched if role.matched < state.durable.index else state.durable.index
     if role.answer_due or (role.synced and index > role.acked):
         state.send(
             state.leader, AppendReply(state.term, True, index, role.round, quiet=state.quiet)

@@ -47,13 +47,9 @@ def _ends_quiescence(state: RaftState, event: RaftEvent) -> bool:
     concern a member that lags far behind. If it is alive, the group is not idle anyway; if it is
     dead, there is no reason to wake.
     """
-    match event:
-        case Receive():
-            return _is_relevant(state, event.sender, event.message)
-        case WritePersisted() | EntriesLoaded() | SnapshotStaged():
-            return False
-        case _:
-            return True
+    if isinstance(event, Receive):
+        return _is_relevant(state, event.sender, event.message)
+    return not isinstance(event, (WritePersisted, EntriesLoaded, SnapshotStaged))
 
 
 def _is_relevant(state: RaftState, sender: NodeId, message: Message) -> bool:

@@ -86,6 +86,12 @@ class Trace:
         if len(chunk) >= CHUNK_LINES:
             self._fold()
 
+    def add_line(self, line: Line) -> None:
+        """Like ``add``, for callers that have the details as a tuple."""
+        self._chunk.append(line)
+        if len(self._chunk) >= CHUNK_LINES:
+            self._fold()
+
     def finish(self) -> str:
         """The digest of all lines so far, as 32 hexadecimal digits."""
         self._fold()

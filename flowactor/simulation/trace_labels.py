@@ -34,11 +34,11 @@ __all__ = ["word_of_act", "word_of_message"]
 
 def word_of_message(message: Message) -> str:
     """Label of a Raft message."""
+    if isinstance(message, Append):
+        return "append" if message.entries else "heartbeat"
+    if isinstance(message, AppendReply):
+        return "ack" if message.success else "refusal"
     match message:
-        case Append(entries=entries):
-            return "append" if entries else "heartbeat"
-        case AppendReply(success=success):
-            return "ack" if success else "refusal"
         case Vote(pre=pre):
             return "pre-vote?" if pre else "vote?"
         case VoteReply(granted=granted):

@@ -17,7 +17,7 @@ from itertools import chain
 from typing import Any, Final, Self
 
 import apsw
-from attrs import evolve, frozen
+from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.errors import (
@@ -27,6 +27,7 @@ from flowactor.errors import (
     StoragePoisoned,
     StorageRefused,
 )
+from flowactor.facts import fact
 from flowactor.identity import GroupId
 from flowactor.ports import Disk
 from flowactor.raft import Configuration, Entry, HardState, LogWrite, Restored, Snapshot
@@ -71,7 +72,7 @@ _PUT_START: Final = "INSERT OR REPLACE INTO start VALUES (?, ?, ?, ?, ?, ?, ?, ?
 _LAST_OF_ALL: Final = (1 << 63) - 1
 
 
-@frozen
+@fact
 class LogSize:
     """Attributes:
     first_index, last_index: the range of the log. The first is above the last if it is empty.

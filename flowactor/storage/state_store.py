@@ -165,7 +165,8 @@ class StateStore:
         rows = self.select(sql.scan(width), start)
         newer: dict[_Row, _Row | None] = {}
         for overlay in (self._flushing[table], self._waiting[table]):
-            newer.update((key, values) for key, values in overlay.items() if key[:width] == start)
+            if overlay:
+                newer |= {key: values for key, values in overlay.items() if key[:width] == start}
         if not newer:
             return rows
         merged: dict[_Row, _Row | None] = {

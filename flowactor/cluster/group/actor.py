@@ -381,25 +381,24 @@ class GroupActor(Generic[M]):
         Raises:
             StoragePoisoned: the log has failed; no effect of this batch may become visible.
         """
-        batch = BatchInput()
+        batch = BatchInput([], [], [], {}, [])  # faster than its factories
         for message in messages:
-            match message:
-                case bytes():
-                    batch.operations.append(message)
-                case FromPeer():
-                    self._sort_peer_message(batch, message.sender, message.envelope)
-                case Completion():
-                    batch.events.append(message.event)
-                case Barrier(promise=promise):
-                    self._reads.add_local(promise)
-                case Deferred(action=action):
-                    batch.deferred.append(action)
-                case Alarm():
-                    pass
-                case RetryPending():
-                    self._retry_overdue(batch, 0)
-                case _:
-                    assert_never(message)
+            if isinstance(message, FromPeer):
+                self._sort_peer_message(batch, message.sender, message.envelope)
+            elif isinstance(message, Completion):
+                batch.events.append(message.event)
+            elif isinstance(message, bytes):
+                batch.operations.append(message)
+            elif isinstance(message, Alarm):
+                pass
+            elif isinstance(message, Barrier):
+                self._reads.add_local(message.promise)
+            elif isinstance(message, Deferred):
+                batch.deferred.append(message.action)
+            elif isinstance(message, RetryPending):
+                self._retry_overdue(batch, 0)
+            else:
+                assert_never(message)
         ticked = self.ticking.is_due()
         if ticked:
             if not self.status.quiet:
@@ -537,7 +536,8 @@ class GroupActor(Generic[M]):
                         busy = nodes_with_work(self.machine, outcome.notices, self.leader)
                         share.update(dict.fromkeys(busy))
             self.applied = entry.index
-            share.update(dict.fromkeys(self._next.take_senders(entry.index)))
+            for sender in self._next.take_senders(entry.index):
+                share[sender] = None
         self._reads.applied(self.applied)
         if not self.is_leader:
             self.clock.follow(self.machine.clock_ns)

@@ -133,7 +133,7 @@ class FailureDetector:
         suspended does not count, because the silence of others then means nothing.
         """
         since_ns = self._clock.monotonic_ns() - self._checked_ns
-        return self._awake_ns + min(since_ns, _BEAT_NS)
+        return self._awake_ns + (since_ns if since_ns < _BEAT_NS else _BEAT_NS)
 
 
 def monitored_nodes(status: Status) -> Collection[NodeId]:

@@ -6,7 +6,8 @@ If a call was answered before another one was sent, the second did not take effe
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import cache, partial
 from typing import Any
 
 from flowactor.codec.payloads import payload_to_json
@@ -29,10 +30,11 @@ def check_calls(book: ActorBook, calls: Sequence[Observed], accepted: Sequence[A
     own = [c for c in calls if isinstance(c, ObservedUpdate | ObservedQuery) and c.act.id == name]
     placed: list[tuple[int, int]] = []  # time of the answer, number of the state
     ids: set[str] = set()
+    ask = cache(partial(_answer, book))  # many queries are alike
     for call in sorted(own, key=lambda call: call.invoked_ns):
         least = max((state for at_ns, state in placed if at_ns < call.invoked_ns), default=0)
         if isinstance(call, ObservedQuery):
-            placed.append((call.returned_ns, _state_seen(book, call, least)))
+            placed.append((call.returned_ns, _state_seen(book, call, least, ask)))
             continue
         if call.answer is not None:
             state, answer = book.answers.get(call.update_id, (0, None))
@@ -46,25 +48,26 @@ def check_calls(book: ActorBook, calls: Sequence[Observed], accepted: Sequence[A
         ids.add(call.update_id)
 
 
-def _state_seen(book: ActorBook, query: ObservedQuery, least: int) -> int:
+def _state_seen(book: ActorBook, query: ObservedQuery, least: int, ask: Callable[..., Any]) -> int:
     """The earliest state from ``least`` on that explains the answer."""
+    signature = book.definition.query_named(query.act.name).signature
+    answer_in = partial(ask, query.act.name, signature.encode_json(list(query.act.arguments)))
     for state in range(least, len(book.states)):
-        answer = _answer(book, query, state, 0)
-        if answer == query.answer or answer != _answer(book, query, state, ENDLESS_NS // 2):
+        answer = answer_in(state, 0)
+        if answer == query.answer or answer != answer_in(state, ENDLESS_NS // 2):
             return state  # an answer that depends on the time cannot be checked
     raise book.failure(
         "I72",
         f"answered {query.act} with {query.answer!r}, which fits no state since message {least}:"
-        f" that had ended before, and gives {_answer(book, query, least, 0)!r}",
+        f" that had ended before, and gives {answer_in(least, 0)!r}",
     )
 
 
-def _answer(book: ActorBook, query: ObservedQuery, state: int, now_ns: int) -> Any:
-    act, rows = query.act, state_rows(book.states[state])
-    arguments = book.definition.query_named(act.name).signature.encode_json(list(act.arguments))
+def _answer(book: ActorBook, name: str, arguments: bytes, state: int, now_ns: int) -> Any:
+    rows = state_rows(book.states[state])
     try:
         return payload_to_json(
-            query_actor(book.definition, book.info, rows, now_ns, act.name, arguments)
+            query_actor(book.definition, book.info, rows, now_ns, name, arguments)
         )
     except Exception as error:  # noqa: BLE001  # user code; the client got an answer, so not from this state
         return type(error)

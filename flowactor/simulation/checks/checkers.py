@@ -182,7 +182,7 @@ class Checkers:
 
     def node_of(self, machine: int) -> int:
         """The latest node on this machine; 0 if there was none yet."""
-        return max((node for node, its in self._machines.items() if its == machine), default=0)
+        return max([0] + [node for node, its in self._machines.items() if its == machine])
 
     def lost(self, machine: int) -> None:
         """The machine has lost its disk, with everything its node had promised."""
@@ -275,7 +275,7 @@ class Checkers:
 
     def write(self, node: int, kind: str, *details: int | str | bytes | None) -> None:
         """Write a line to the trace."""
-        self.trace.add(self._agenda.now_ns, node, kind, *details)
+        self.trace.add_line((self._agenda.now_ns, node, kind, details))
 
     def _told(self, node: int, kind: str, details: tuple[int | str, ...]) -> None:
         place = _NODE_AMONG.get(kind)

@@ -220,35 +220,33 @@ class ConsensusChecker:
         view = self._views[node]
         appends: list[_FromLeader] = []
         for event in events:
-            match event:
-                case Receive(sender=sender, message=message):
-                    if isinstance(message, AppendReply):
-                        if message.term == view.term:
-                            view.rounds[sender] = max(view.rounds.get(sender, 0), message.round)
-                    elif isinstance(message, (Append, InstallSnapshot)):
-                        appends.append(message)
-                    elif isinstance(message, Vote) and not message.pre and not appends:
-                        self._asked(node, view, sender, message)
-                case Tick():
-                    view.ticks += 1
-                    view.commits.append(view.commit)
-                    if view.role is Role.LEADER:
-                        self._check_leadership(node, view, core)
-                case WritePersisted():
-                    self._persisted(node, view, event.number)
-                case ChangeConfiguration(token=token) if token not in dict(effects.refused):
-                    view.lost_before_change = frozenset(self._lost)
-                case ReadIndex(token=token):
-                    self._asked_to_read(view, token)
-                case _:
-                    pass
+            if isinstance(event, Receive):
+                sender, message = event.sender, event.message
+                if isinstance(message, AppendReply):
+                    if message.term == view.term and message.round >= view.rounds.get(sender, 0):
+                        view.rounds[sender] = message.round
+                elif isinstance(message, (Append, InstallSnapshot)):
+                    appends.append(message)
+                elif isinstance(message, Vote) and not message.pre and not appends:
+                    self._asked(node, view, sender, message)
+            elif isinstance(event, WritePersisted):
+                self._persisted(node, view, event.number)
+            elif isinstance(event, Tick):
+                view.ticks += 1
+                view.commits.append(view.commit)
+                if view.role is Role.LEADER:
+                    self._check_leadership(node, view, core)
+            elif isinstance(event, ReadIndex):
+                self._asked_to_read(view, event.token)
+            elif type(event) is ChangeConfiguration and event.token not in dict(effects.refused):
+                view.lost_before_change = frozenset(self._lost)
         if effects.write is not None:
             self._written(node, view, effects.write, appends)
         led_in = view.term if view.role is Role.LEADER else 0
         if effects.status_changed:
             self._status(node, view, core.status())
-        leads_on = view.role is Role.LEADER and view.term == led_in
-        if leads_on and effects.write is not None and effects.write.truncate_from:
+        truncates = effects.write is not None and effects.write.truncate_from
+        if truncates and view.role is Role.LEADER and view.term == led_in:
             raise CheckFailed("I4", f"node {node} truncates its log while it leads")
         view.counted = view.members.counted(effects.write, view.term)
         if core.commit_index != view.commit:
@@ -427,7 +425,8 @@ class ConsensusChecker:
 
     def _verify(self, node: int, view: _View, last: int, name: str) -> None:
         for index in range(view.verified, last):
-            if view.log[index] != self.committed[index]:
+            entry, committed = view.log[index], self.committed[index]
+            if entry is not committed and entry != committed:
                 raise CheckFailed(name, f"node {node} has a different entry {index + 1}")
         view.verified = max(view.verified, last)
 

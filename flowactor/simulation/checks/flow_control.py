@@ -109,7 +109,7 @@ class WindowChecker:
         if peers is None:
             self.recovered(node)  # appends of earlier terms no longer count
             peers = self._sent[node, append.term] = {}
-        sent = peers.setdefault(peer, _Sent())
+        sent = peers.get(peer) or peers.setdefault(peer, _Sent())
         sent.goes_back_to(append.previous_index)
         windows, size = self._windows, sum(map(size_bytes, append.entries))
         if len(append.entries) > 1 and size > windows.append_bytes_max:

@@ -41,6 +41,8 @@ class Members:
 
     def since(self, index: int) -> list[Configuration]:
         """The newest configuration at or below ``index``, and all later ones."""
+        if len(self._known) == 1:
+            return [self.current]
         first = self.at(index)[0]
         return [configuration for known, configuration in self._known if known >= first]
 
@@ -48,10 +50,11 @@ class Members:
         """The configuration by which a leader counted in the step that made ``write``. It appends
         its own change of members last, after it has committed and confirmed reads.
         """
-        for entry in () if write is None else write.entries:
-            if entry.kind is EntryKind.CONFIGURATION and entry.term == term:
-                return self.at(entry.index - 1)[1]
-        return self.current
+        if write is not None and len(self._known) > 1:
+            for entry in write.entries:
+                if entry.kind is EntryKind.CONFIGURATION and entry.term == term:
+                    return self.at(entry.index - 1)[1]
+        return self._known[-1][1]
 
     def written(self, write: LogWrite) -> None:
         """Apply a write to the log."""
@@ -68,17 +71,17 @@ class Members:
         self._known = [known for known in self._known if known[0] < max(first, 1)]
 
     def _grow(self, entries: Iterable[Entry]) -> None:
-        self._known += [
-            (entry.index, decode(entry.data))
-            for entry in entries
-            if entry.kind is EntryKind.CONFIGURATION
-        ]
+        for entry in entries:
+            if entry.kind is EntryKind.CONFIGURATION:
+                self._known.append((entry.index, decode(entry.data)))
 
 
 def is_quorum(nodes: Collection[int], configuration: Configuration) -> bool:
     """True if these nodes contain a majority of each set of voters."""
-    sets = [set(voters) for voters in configuration.quorums]
-    return all(2 * len(voters.intersection(nodes)) > len(voters) for voters in sets)
+    for voters in map(set, configuration.quorums):
+        if 2 * len(voters.intersection(nodes)) <= len(voters):
+            return False
+    return True
 
 
 def disjoint_quorums(a: Configuration, b: Configuration) -> tuple[set[int], set[int]] | None:

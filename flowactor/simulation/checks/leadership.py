@@ -190,7 +190,7 @@ class LeadershipChecker:
                 self._check_reported_silence(node, view, event, slept=slept)
         if led_on and view.role is not Role.LEADER:
             self._check_step_down(node, view, effects)
-        if view.role is Role.LEADER and (ticked or not led_on):
+        if (ticked or not led_on) and view.role is Role.LEADER:
             self._note_silence(view)
             if led_on:
                 self._check_leads(node, view)
@@ -241,20 +241,16 @@ class LeadershipChecker:
         """Count messages and ticks. Returns True if time passed."""
         ticked, slept = False, view.quiet
         for event in events:
-            match event:
-                case Receive():
-                    sender, message = event.sender, event.message
-                    if view.has_begun:
-                        view.heard_ns[sender] = view.clock.monotonic_ns()
-                    self._heard(view, sender, message)
-                case Tick() if not slept:
-                    ticked = True
-                    self._tick(NodeId(node), view)
-                case WritePersisted():
-                    while view.writing and view.writing[0][0] <= event.number:
-                        del view.writing[0]
-                case _:
-                    pass
+            if isinstance(event, Receive):
+                if view.has_begun:
+                    view.heard_ns[event.sender] = view.clock.monotonic_ns()
+                self._heard(view, event.sender, event.message)
+            elif isinstance(event, WritePersisted):
+                while view.writing and view.writing[0][0] <= event.number:
+                    del view.writing[0]
+            elif isinstance(event, Tick) and not slept:
+                ticked = True
+                self._tick(NodeId(node), view)
         while view.uncommitted and view.uncommitted[0][0] <= view.commit:
             view.slowest = max(view.slowest, view.ticks - view.uncommitted.popleft()[1])
         return ticked
@@ -442,9 +438,9 @@ class LeadershipChecker:
         """A node with the votes of a quorum must lead, even if the votes were delayed. Once another
         node leads the term, later changes of members cannot make these votes a quorum.
         """
-        votes = {node, *view.votes}
-        has_lost = view.leader not in (0, node)
-        if view.votes and not (view.has_led or has_lost) and is_quorum(votes, view.members.current):
+        if not view.votes or view.has_led or view.leader not in (0, node):
+            return
+        if is_quorum({node, *view.votes}, view.members.current):
             raise CheckFailed(
                 "I32", f"node {node} is elected in term {view.term}, but does not lead"
             )

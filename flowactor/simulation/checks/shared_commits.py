@@ -69,20 +69,19 @@ class SharedCommitChecker:
                 if shared is None or shared.term != message.term:
                     shared = self._leaders[node] = _Shared(message.term)
                 vouched = min(message.commit, message.previous_index + len(message.entries))
-                shared.told[peer] = max(shared.told.get(peer, 0), vouched)
+                if vouched >= shared.told.get(peer, 0):
+                    shared.told[peer] = vouched
         if shared is None:
             return
         for event in events:
-            match event:
-                case Receive() if isinstance(reply := event.message, AppendReply):
-                    if reply.success and reply.term == shared.term:
-                        shared.acked[event.sender] = reply.index
-                case ShareCommit(peers=peers):
-                    shared.owed.update(dict.fromkeys(peers, core.commit_index))
-                case EntriesLoaded(peer=peer):
-                    shared.loading.discard(peer)
-                case _:
-                    pass
+            if isinstance(event, Receive):
+                reply = event.message
+                if isinstance(reply, AppendReply) and reply.success and reply.term == shared.term:
+                    shared.acked[event.sender] = reply.index
+            elif isinstance(event, ShareCommit):
+                shared.owed.update(dict.fromkeys(event.peers, core.commit_index))
+            elif isinstance(event, EntriesLoaded):
+                shared.loading.discard(event.peer)
         for request in effects.loads:
             shared.loading.add(request.peer)
         for peer in effects.snapshots:

@@ -10,6 +10,8 @@ from flowactor.simulation.failure import CheckFailed
 
 __all__ = ["SlotsChecker"]
 
+_ALL_SLOTS: Final = tuple(map(Slot, range(SLOTS)))
+
 
 class SlotsChecker:
     """The slots that each execution group serves, according to the newest entry applied by any
@@ -33,11 +35,9 @@ class SlotsChecker:
         if self._moves.get(group) == moves:
             return  # served slots only change with the migrations in progress
         self._moves[group] = moves
-        served = self._served[group] = frozenset(
-            slot
-            for slot in map(Slot, range(SLOTS))
-            if machine.placement(slot).state is SlotState.SERVED
-        )
+        placement, serving = machine.placement, SlotState.SERVED
+        served = frozenset([slot for slot in _ALL_SLOTS if placement(slot).state is serving])
+        self._served[group] = served
         for other, theirs in self._served.items():
             if other != group and (twice := served & theirs):
                 both = f"groups {min(group, other)} and {max(group, other)}"

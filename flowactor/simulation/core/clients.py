@@ -297,7 +297,7 @@ class CoreClient:
         seconds = FOR_EVER_SECONDS if self._is_patient else ATTEMPT_NS / NANOSECONDS
         waiting = life.group.ask(operation, seconds)
 
-        def settled(promise: Promise[Reply]) -> None:
+        def settled(promise: "Promise[Reply]") -> None:
             life.group.leave(operation, waiting)
             try:
                 answer(promise.result())

@@ -110,7 +110,7 @@ class CoreCluster(Machines[CoreHost]):
 
     def _common_level(self) -> int:
         """The highest level that all nodes support, as reported at their last start."""
-        return min(self._level_of(node, max(1, m.lives)) for node, m in self.machines.items())
+        return min(self._level_of(node, m.lives or 1) for node, m in self.machines.items())
 
     # -- queries ----------------------------------------------------------------------------------
 

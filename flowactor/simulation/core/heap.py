@@ -54,7 +54,7 @@ class Heap(EventQueue):
     def post(self, due_ns: int, action: Callable[..., None], *arguments: Any) -> None:
         """Like ``at``, with arguments for the action."""
         time = self.time
-        slot = -(-max(due_ns, time.now_ns) // self._slot_ns)
+        slot = -(-(due_ns if due_ns > time.now_ns else time.now_ns) // self._slot_ns)
         actions = self._slots.get(slot)
         if actions is None:
             actions = self._slots[slot] = []

@@ -111,8 +111,10 @@ class CoreNetwork:
             due_ns += int(self._random() * path.slow_seconds * NANOSECONDS)
         if path.reorders:
             due_ns += int(self._random() ** 4 * REORDER_NS)
+        elif due_ns < path.arrival_ns:
+            due_ns = path.arrival_ns
         else:
-            path.arrival_ns = due_ns = max(due_ns, path.arrival_ns)
+            path.arrival_ns = due_ns
         self._heap.post(due_ns, self._arrive, path, path.epoch, sender, receiver, envelope, number)
 
     def _arrive(

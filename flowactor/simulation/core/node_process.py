@@ -241,7 +241,8 @@ class NodeProcess:
                     self.group.process(messages)
                 if self.look_at_runs:
                     self.look_at_runs = False
-                    self._take_turns()
+                    if self._actors:
+                        self._take_turns()
         except ProcessDied:
             return
         if self._watched:
@@ -250,8 +251,7 @@ class NodeProcess:
 
     def _take_turns(self) -> None:
         for actor in list(self._actors):
-            messages = actor.mailbox.take()
-            if messages:
+            if messages := actor.mailbox.take():
                 self.handled += len(messages)
                 if not actor.turn(messages, ProcessStepTasks(self, self._context.bodies)):
                     self._actors.remove(actor)
@@ -264,8 +264,8 @@ class NodeProcess:
         wake_ns = self.group.ticking.wake_ns
         if wake_ns is None:
             return
-        now_ns = self._heap.time.now_ns
-        wanted_ns = now_ns + max(0, wake_ns - self._clock.monotonic_ns())
+        now_ns, left_ns = self._heap.time.now_ns, wake_ns - self._clock.monotonic_ns()
+        wanted_ns = now_ns + left_ns if left_ns > 0 else now_ns
         if not now_ns < self._alarm_ns <= wanted_ns:
             self._alarm_ns = wanted_ns
             self._heap.post(wanted_ns, self._wake, wanted_ns)

@@ -25,8 +25,8 @@ class SectorFile:
 
     content: bytearray = field(factory=bytearray)
     durable_bytes: int = 0
-    _replaced: list[tuple[int, bytes]] = field(factory=list)
-    """(first sector, previous content) for each write since the last sync, oldest first."""
+    _replaced: list[tuple[int, int, bytearray]] = field(factory=list)
+    """(first sector, sector after the last, previous content) of unsynced writes, oldest first."""
     _dirty: dict[int, bytes] = field(factory=dict)
     """Sector -> content on the device, for the pieces split so far."""
     _forsaken: dict[int, bytes] = field(factory=dict)
@@ -52,9 +52,7 @@ class SectorFile:
             content.extend(bytes(offset - len(content)))
         first = offset // SECTOR_BYTES
         stop = -(-end // SECTOR_BYTES)
-        # Padded to whole sectors, even if the file ends earlier.
-        before = bytes(content[first * SECTOR_BYTES : stop * SECTOR_BYTES])
-        self._replaced.append((first, before.ljust((stop - first) * SECTOR_BYTES, b"\0")))
+        self._replaced.append((first, stop, content[first * SECTOR_BYTES : stop * SECTOR_BYTES]))
         content[offset:end] = data
 
     def truncate(self, size: int) -> None:
@@ -116,10 +114,11 @@ class SectorFile:
     def _sorted(self) -> dict[int, bytes]:
         """Sector -> content on the device. Splits all pieces; the oldest one of a sector counts."""
         dirty = self._dirty
-        for first, before in self._replaced:
-            for start in range(0, len(before), SECTOR_BYTES):
-                dirty.setdefault(
-                    first + start // SECTOR_BYTES, before[start : start + SECTOR_BYTES]
-                )
+        for first, stop, before in self._replaced:
+            for sector in range(first, stop):
+                start = (sector - first) * SECTOR_BYTES
+                # Padded to a whole sector, even if the file ended earlier.
+                held = before[start : start + SECTOR_BYTES].ljust(SECTOR_BYTES, b"\0")
+                dirty.setdefault(sector, bytes(held))
         self._replaced.clear()
         return dirty

@@ -86,7 +86,7 @@ class Path:
         """Decide whether an item that is due now is lost. Called once per attempt."""
         if self.blocked:
             return True
-        return any(self.chance.random() < odds for odds in self.losses)
+        return bool(self.losses) and any(self.chance.random() < odds for odds in self.losses)
 
     def delay_ns(self, lag: float) -> int:
         """Draw the latency of an item sent now. ``lag`` (0 to 1) is the position of its connection

@@ -1,6 +1,6 @@
 """One process of a simulated node: runs a real ``Node`` from start to end."""
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final, NoReturn
@@ -126,22 +126,21 @@ class MessageLog:
 
     def __init__(self, checkers: Checkers) -> None:
         self._checkers: Final = checkers
-        self._under_way: Final[dict[_Way, deque[tuple[int, Message]]]] = {}
+        self._under_way: Final[dict[_Way, deque[tuple[int, Message]]]] = defaultdict(deque)
         self._number = 0
 
     def sent(self, group: GroupId, sender: int, receiver: NodeId, message: Message) -> None:
         """Record that a message was passed to the link."""
         self._number += 1
         target = self._checkers.machine_of(receiver)
-        way = self._under_way.setdefault((group, sender, target), deque())
-        way.append((self._number, message))
+        self._under_way[group, sender, target].append((self._number, message))
         kind, word = in_group(Kind.SENT, group), word_of_message(message)
         self._checkers.write(sender, kind, self._number, target, word, message.term)
 
     def received(self, group: GroupId, receiver: int, sender: NodeId, message: Message) -> None:
         """Record that a message arrived."""
         source = self._checkers.machine_of(sender)
-        way = self._under_way.get((group, source, receiver), deque())
+        way = self._under_way[group, source, receiver]
         while way:
             number, other = way.popleft()
             if other == message:

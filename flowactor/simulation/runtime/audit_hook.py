@@ -6,6 +6,7 @@ It does nothing unless simulated user code is running.
 
 import sys
 from collections.abc import Callable
+from functools import cache
 from inspect import currentframe
 from types import FrameType
 from typing import Any, Final
@@ -61,19 +62,27 @@ class _AuditHook:
     def open(self) -> None:
         """Install the hook, unless it is installed already."""
         if not self._open:
-            sys.addaudithook(self._heard)
+            sys.addaudithook(_heard)
             self._open = True
-
-    def _heard(self, event: str, arguments: tuple[Any, ...]) -> None:
-        told = self.told
-        if told is None:
-            return
-        cure = _EVENTS.get(event, _FAMILIES.get(event.partition(".")[0]))
-        if cure is None or (event == "sqlite3.connect" and arguments[:1] == (_IN_MEMORY,)):
-            return
-        frame = currentframe()
-        if frame is not None and frame.f_back is not None:
-            told(frame.f_back, event, cure)
 
 
 EARS: Final = _AuditHook()
+
+
+def _heard(event: str, arguments: tuple[Any, ...]) -> None:
+    """Not a method: for each event Python looks for an attribute that the hook does not have, and a
+    method answers with a costly exception.
+    """
+    told = EARS.told
+    if told is None or (cure := _cure_of(event)) is None:
+        return
+    if event == "sqlite3.connect" and arguments[:1] == (_IN_MEMORY,):
+        return
+    frame = currentframe()
+    if frame is not None and frame.f_back is not None:
+        told(frame.f_back, event, cure)
+
+
+@cache
+def _cure_of(event: str) -> Cure | None:
+    return _EVENTS.get(event, _FAMILIES.get(event.partition(".")[0]))

@@ -138,6 +138,10 @@ class _Watch(trio.abc.Instrument):
         self._bodies = 0
         EARS.open()
 
+    def __dir__(self) -> tuple[str, ...]:
+        """Trio examines all these names whenever the instrument is installed."""
+        return "before_task_step", "after_task_step"
+
     def begin(self) -> None:
         """A step body begins in the current task."""
         self._bodies += 1

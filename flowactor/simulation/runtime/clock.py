@@ -31,6 +31,7 @@ class NodeClock(Clock):
         self._offset_ns = 0
         self._rates: Final[list[int]] = []
         self._true_ns = self._shown_ns = agenda.now_ns
+        self._drifted_ns = 0  # the difference of these two
         self._furthest_ns = 0
         self._gained_ns = 0
 
@@ -40,6 +41,8 @@ class NodeClock(Clock):
 
     def monotonic_ns(self) -> int:
         """See ``ports.Clock``."""
+        if not self._rates:
+            return self._agenda.now_ns + self._drifted_ns
         passed = self._agenda.now_ns - self._true_ns
         for rate in self._rates:
             passed = passed * rate // BILLION
@@ -109,6 +112,7 @@ class NodeClock(Clock):
         self._gained_ns = self.gained_ns
         self._shown_ns = self.monotonic_ns()
         self._true_ns = self._agenda.now_ns
+        self._drifted_ns = self._shown_ns - self._true_ns
 
 
 def _billionths(rate: float) -> int:

@@ -3,8 +3,13 @@
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
+from threading import Lock
+from typing import Final
 
 __all__ = ["collected_at_its_end"]
+
+_OUTERMOST: Final = Lock()
+"""Held by the outermost block. ``gc.get_freeze_count`` could tell, but walks all frozen objects."""
 
 
 @contextmanager
@@ -17,7 +22,7 @@ def collected_at_its_end() -> Iterator[None]:
     again. So a caller that holds on to a run until it has made its outcome enters this block first;
     nested blocks do nothing.
     """
-    if not gc.isenabled() and gc.get_freeze_count():
+    if not _OUTERMOST.acquire(blocking=False):
         yield
         return
     enabled, frozen = gc.isenabled(), gc.get_freeze_count() > 0
@@ -27,6 +32,7 @@ def collected_at_its_end() -> Iterator[None]:
     try:
         yield
     finally:
+        _OUTERMOST.release()
         gc.collect()
         if not frozen:
             gc.unfreeze()

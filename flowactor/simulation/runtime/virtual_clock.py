@@ -65,7 +65,8 @@ class VirtualClock(trio.abc.Clock, EventQueue):
         if self._ended:
             return
         self._number += 1
-        heappush(self._heap, (max(due_ns, self.now_ns), self._number, action))
+        now_ns = self.now_ns
+        heappush(self._heap, (due_ns if due_ns > now_ns else now_ns, self._number, action))
 
     def skip(self, nanoseconds: int) -> None:
         """Advance the time without any event in between, as if all machines and links had been
@@ -114,8 +115,10 @@ class VirtualClock(trio.abc.Clock, EventQueue):
 
     def _leap(self, now_ns: int, seconds: float) -> None:
         self._stuck = 0
-        self.now_ns = max(self.now_ns, now_ns)
-        self._seconds = max(self._seconds, seconds)
+        if now_ns > self.now_ns:
+            self.now_ns = now_ns
+        if seconds > self._seconds:
+            self._seconds = seconds
         self._on_leap()
 
     def _call_due(self) -> None:

@@ -70,7 +70,8 @@ class Watchdog:
     def time_passed(self) -> None:
         """Virtual time has passed, so this is not a busy loop."""
         if self._gave_up is None:
-            self._bound = min(self._limits.steps_max, self.steps + self._limits.instant_steps_max)
+            bound, most = self.steps + self._limits.instant_steps_max, self._limits.steps_max
+            self._bound = bound if bound < most else most
 
     def stuck(self) -> None:
         """All tasks wait and no event is scheduled."""
