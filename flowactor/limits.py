@@ -328,6 +328,12 @@ BULK_KEPT_SECONDS: Final = 30 * 86_400
 
 FORK_BYTES_MAX: Final = OPERATION_BYTES_MAX - PAYLOAD_BYTES_MAX - 64 * 1024
 """The history that a fork keeps. It is one operation, together with the input of the run."""
+IMPORT_PIECE_ROWS: Final = 256
+IMPORT_PIECE_BYTES: Final = 1024 * 1024
+"""One operation of an import. A larger row is a piece of its own."""
+IMPORT_PATIENCE_SECONDS: Final = 600
+IMPORTS_UNFINISHED_MAX: Final = 1000
+"""How long a group waits for the next piece, and for how many imports. Rules of level 5."""
 
 SESSION_REPLIES_MAX: Final = 4096
 """Concurrent requests of one session whose replies are kept for retries."""

@@ -1,4 +1,4 @@
-"""Workloads that are paused, delayed, replaced and forked. The checkers I90 to I92 watch them."""
+"""Workloads that are paused, delayed, replaced, forked and imported. Checkers: I90 to I94."""
 
 from collections.abc import Callable, Iterator
 from random import Random
@@ -15,6 +15,7 @@ from flowactor.simulation.scenario import (
     Depth,
     Fork,
     Pause,
+    Reimport,
     Resume,
     Scenario,
     Start,
@@ -26,6 +27,7 @@ from simulations.families import moves_near
 __all__ = ["WORKFLOWS", "check_repairs", "with_repairs"]
 
 PREFIX: Final = "repair/"
+IMPORTED: Final = "imported/"
 
 
 class Cracked(Exception):
@@ -86,7 +88,7 @@ def check_repairs(world: World) -> None:
         is_right = end in (110, fa.RunStatus.TERMINATED) or "Cracked" in repr(end)
         # A fork under another id shares the child that is under way, which its origin may cancel.
         is_right |= name.count("/") > 1 and "WorkflowCancelled" in repr(end)
-        if name.startswith(PREFIX) and not is_right:
+        if name.startswith((PREFIX, IMPORTED)) and not is_right:
             raise CheckFailed("results", f"{name} ended with {end!r}")
 
 
@@ -103,6 +105,7 @@ def with_repairs(scenario: Scenario, depth: Depth) -> Scenario:
         acts += _pottery(chance, f"{PREFIX}{number}", moment)
     for action in ("pause", "resume", "fork") if depth is Depth.NODE else ():
         acts.append(Bulk(chance.choice(acts).at, PREFIX, action, 2))
+    acts += _reimported(chance, scenario.seconds) if depth is Depth.NODE else ()
     moves = moves_near(chance, acts, scenario.seconds) if depth is Depth.NODE else []
     return evolve(
         scenario,
@@ -128,3 +131,12 @@ def _pottery(chance: Random, name: str, moment: Callable[[float], float]) -> Ite
             Terminate(at, name),
         )
         yield chance.choices(kinds, (4, 2, 2, 1))[0]
+
+
+def _reimported(chance: Random, seconds: float) -> Iterator[Act]:
+    """Runs that are imported after their end, and forked after that or meanwhile."""
+    for name in (f"{IMPORTED}0", f"{IMPORTED}1"):
+        at = round(chance.uniform(seconds / 2, seconds), 3)
+        yield Start(round(at / 8, 3), "Pottery", name, (chance.random() < 0.7, False))
+        yield Reimport(at, name, chance.choice((0, 0.01, 0.05, 5)), 3)
+        yield Fork(round(min(at + chance.choice((0.02, 1)), seconds), 3), name, client=4)

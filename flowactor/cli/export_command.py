@@ -89,7 +89,7 @@ async def export(
     """Write the histories of runs to a file.
 
     Exports the runs with the given workflow IDs, or with --all all runs, open or closed. The
-    command 'replay' reads these files.
+    commands 'replay' and 'import' read these files.
     """
     if everything:
         runs = await all_runs(client, RunStatus(status) if status else None, workflow_type)

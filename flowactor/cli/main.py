@@ -23,6 +23,7 @@ PLACES: Final = {
     "export": "export_command:export",
     "groups": "groups_commands:groups",
     "health": "health_command:health",
+    "import": "import_command:import_runs",
     "list": "search_commands:list_runs",
     "members": "members_commands:members",
     "node": "node_command:node",

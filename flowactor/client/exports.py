@@ -14,12 +14,13 @@ from importlib.metadata import version
 from typing import Any, Final
 from urllib.parse import quote
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from flowactor.codec import records
 from flowactor.errors import MalformedDataError
-from flowactor.identity import RunId
+from flowactor.identity import NodeId, RunId
 from flowactor.machine.history import Closed, HistoryRecord, Opened
+from flowactor.machine.imports import RunDetails
 from flowactor.workflow import Activated, RunInfo, activations
 
 __all__ = ["HISTORY_SUFFIX", "ExportedHistory", "read_histories"]
@@ -30,19 +31,31 @@ FORMAT_VERSION: Final = 1
 _FORMAT: Final = "flowactor_history"
 _HEADER_START: Final = f'{{"{_FORMAT}":'.encode()
 _END: Final = "digest"
+_IMPORT: Final = "for_import"
 _BYTES: Final = "base64"
 _NAME_CHARACTERS_MAX: Final = 100
 """Maximum length of the workflow id in a file name. A digest after it distinguishes runs."""
 
 
+@records.record(805)
+@frozen
+class _ForImport:
+    """A part of the header, where older versions ignore it."""
+
+    details: RunDetails
+    stamps: tuple[tuple[int, NodeId], ...]
+
+
 @frozen
 class ExportedHistory:
-    """Everything needed to replay a run elsewhere.
+    """Everything needed to replay or import a run elsewhere.
 
     Attributes:
         run_id: the id of the run.
         started_ns: when it started, in log time.
         rows: its history up to the export, oldest first.
+        stamps, details: the log time and the owner of each row, and what the rows do not tell. Only
+            closed runs have them, in clusters from level 5 on.
 
     Raises:
         MalformedDataError: the rows do not begin with the start of a run.
@@ -51,6 +64,8 @@ class ExportedHistory:
     run_id: RunId
     started_ns: int
     rows: tuple[HistoryRecord, ...] = field(repr=lambda rows: f"<{len(rows)} rows>")
+    stamps: tuple[tuple[int, NodeId], ...] = field(default=(), repr=False)
+    details: RunDetails | None = field(default=None, repr=False)
 
     def __attrs_post_init__(self) -> None:
         if not self.rows or not isinstance(self.rows[0], Opened):
@@ -100,6 +115,8 @@ class ExportedHistory:
             "status": self.status,
             "rows": len(self.rows),
         }
+        if self.details is not None:
+            header[_IMPORT] = records.to_plain(_ForImport(self.details, self.stamps))
         digest = blake2b(digest_size=16)
         for value in (header, *map(records.to_plain, self.rows)):
             line = _json(value)
@@ -167,7 +184,13 @@ def _history(block: Sequence[bytes]) -> ExportedHistory:
     run_id, started_ns = header.get("run_id"), header.get("started_ns")
     if not isinstance(run_id, str) or type(started_ns) is not int:
         raise MalformedDataError(f"{_name(header)} does not say which run it is of")
-    return ExportedHistory(RunId(run_id), started_ns, tuple(map(_row, rows)))
+    history = ExportedHistory(RunId(run_id), started_ns, tuple(map(_row, rows)))
+    if _IMPORT not in header:
+        return history
+    more = _record(header[_IMPORT])
+    if not isinstance(more, _ForImport):
+        raise MalformedDataError(f"{_name(header)} has a damaged header")
+    return evolve(history, stamps=more.stamps, details=more.details)
 
 
 def _header(line: bytes) -> dict[str, Any]:
@@ -207,11 +230,15 @@ def _bytes_of(value: dict[str, Any]) -> Any:
     return b64decode(value[_BYTES], validate=True) if value.keys() == {_BYTES} else value
 
 
-def _row(line: bytes) -> HistoryRecord:
+def _record(value: Any) -> object:
     try:
-        row = records.from_plain(_tuples(_value(line)))
+        return records.from_plain(_tuples(value))
     except RecursionError as error:
         raise MalformedDataError("a row is nested too deeply") from error
+
+
+def _row(line: bytes) -> HistoryRecord:
+    row = _record(_value(line))
     if not isinstance(row, HistoryRecord):
         raise MalformedDataError(f"a {type(row).__name__} is no row of a history")
     return row

@@ -108,6 +108,11 @@ class Deletion:
         self._live.notices.append(RunDeleted(run_id, workflow_id, expired))
         return self._clear(run_id, history_length(values), tables)
 
+    def discard(self, run_id: RunId, length: int = 0) -> None:
+        """Begin or continue to delete rows that belong to no run. See ``_clear``."""
+        self._prepare()
+        self._clear(run_id, length)
+
     def _clear(self, run_id: RunId, length: int = 0, tables: Container[str] = _MANY) -> int:
         """Delete a piece of a run's remains. ``length`` is that of its history, the first time."""
         if not length:

@@ -6,6 +6,7 @@ row: its ``Advance``, the events it consumed, then its commands.
 """
 
 from hashlib import blake2b
+from typing import Final
 
 from attrs import frozen
 
@@ -21,6 +22,7 @@ from flowactor.machine.state import RunState
 from flowactor.ports import RowWrite
 
 __all__ = [
+    "ELSEWHERE",
     "KINDS",
     "Arrived",
     "AttemptFailed",
@@ -35,6 +37,9 @@ __all__ = [
     "Released",
     "Resumed",
 ]
+
+ELSEWHERE: Final = -1
+"""The log index of history that another group wrote: lower than all of this group's log."""
 
 
 @record(70)

@@ -26,6 +26,7 @@ __all__ = [
     "EVENTS_REACH_BUSY_CODE",
     "EXACT_VALUES",
     "FILINGS",
+    "IMPORTS",
     "KEYED_ACTORS",
     "MESSAGES",
     "MISUSE_IS_EXPLAINED",
@@ -86,6 +87,9 @@ MOVES_AFTER_A_SPLIT: Final = 3
 refused as ``Overloaded``, so that clients try again, and slots may be on their way to the group.
 Before, both are mistakes of the caller.
 """
+
+IMPORTS: Final = 5
+"""From this level on, closed runs can be imported, and their exports have all that this needs."""
 
 UPDATES: Final = 4
 """From this level on there are updates, promises, streams and heartbeats of steps."""

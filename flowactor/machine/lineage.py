@@ -42,8 +42,12 @@ class Lineage:
 
     def forked(self, run_id: RunId, origin: ForkedFrom) -> None:
         """Note the origin of a new fork."""
-        self._origins.put(run_id, "", origin)
+        self.set_origin(run_id, origin)
         self._open_forks.put(run_id, "", origin)
+
+    def set_origin(self, run_id: RunId, origin: ForkedFrom) -> None:
+        """Note the origin of a run that need not be open."""
+        self._origins.put(run_id, "", origin)
 
     def origin_of(self, run_id: RunId) -> ForkedFrom | None:
         """The origin of an open or closed run, if it is a fork."""

@@ -18,6 +18,7 @@ from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
 from flowactor.machine.filing import DeclareRetention
 from flowactor.machine.history import Journal
 from flowactor.machine.holds import end_delay, keep_result
+from flowactor.machine.imports import Imports
 from flowactor.machine.keyed_actors import KeyedActors
 from flowactor.machine.level import Level, RaiseLevel
 from flowactor.machine.live_state import LiveState
@@ -112,12 +113,14 @@ class Machine:
         chained = ChainedRows(overlay, self._journal)
         self.declarations = Declarations(chained, self._slots, self._live, self.actors)
         """Queues and schedules of apps, read-only."""
+        self._imports = Imports(chained, self._live, self._deletion)
         self._state = MachineState(
             self._live,
             self._ownership,
             self._variables,
             self.actors,
             self._deletion,
+            self._imports,
             self.declarations,
         )
         self._exchange = Exchange(self._state, self._slots, at_once)
@@ -128,6 +131,7 @@ class Machine:
             ownership=self._ownership,
             sessions=self._sessions,
             variables=self._variables,
+            imports=self._imports,
             prepare=self._update_overlay,
         )
         self._replies: list[tuple[SessionId, int, Reply | Delivered]] = []
@@ -177,6 +181,7 @@ class Machine:
         # relies on a batch to fire everything up to its timestamp.
         self._fire_due()
         self.declarations.flush()
+        self._imports.expire()
         self._deletion.sweep(before_ns)
         self._journal.end()
         return Applied(tuple(self._take_replies()), tuple(self._take_notices()))
@@ -315,6 +320,7 @@ class Machine:
         applied.
         """
         due_ns = earliest(self._live.due.next_ns, self.actors.next_due_ns)
+        due_ns = earliest(due_ns, self._imports.next_due_ns)
         return earliest(due_ns, self._deletion.next_due_ns)
 
     def find(self, workflow_id: str, run_id: str) -> RunSummary | None:

@@ -15,6 +15,7 @@ from flowactor.machine.fork_plan import ForkPlan
 from flowactor.machine.messages.operations import Delivered, Lane
 from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
+from flowactor.machine.state import RunSummary
 
 __all__ = [
     "ActorHandled",
@@ -36,6 +37,7 @@ __all__ = [
     "RunClosed",
     "RunDeleted",
     "RunForked",
+    "RunImported",
     "RunLeft",
     "RunOpened",
     "RunParked",
@@ -233,6 +235,14 @@ class OperationRefused:
 
 
 @frozen
+class RunImported:
+    """A closed run has come from a file. If it ``is_current``, its workflow id names it."""
+
+    run: RunSummary
+    is_current: bool
+
+
+@frozen
 class RunDeleted:
     """A closed run is gone: its retention has ``expired``, or somebody has asked for it."""
 
@@ -262,6 +272,7 @@ Notice = (
     | RunForked
     | RunClosed
     | RunDeleted
+    | RunImported
     | RunLeft
     | RunArrived
     | SlotsLeft

@@ -9,7 +9,17 @@ from flowactor.facts import fact
 from flowactor.identity import GroupId, RunId
 from flowactor.machine.failures import Failure
 
-__all__ = ["Done", "Ending", "Moved", "Rejected", "Reply", "RunStatus", "Started", "Written"]
+__all__ = [
+    "Done",
+    "Ending",
+    "Moved",
+    "Received",
+    "Rejected",
+    "Reply",
+    "RunStatus",
+    "Started",
+    "Written",
+]
 
 
 class RunStatus(enum.Enum):
@@ -58,6 +68,14 @@ class Written:
     version: int
 
 
+@record(804)
+@frozen
+class Received:
+    """The group has so many rows of an import. The next piece must follow them."""
+
+    rows: int
+
+
 @record(63)
 @frozen
 class Rejected:
@@ -98,4 +116,4 @@ class Ending:
     run_id: RunId
 
 
-Reply = Done | Started | Written | Rejected | Moved | Ending
+Reply = Done | Started | Written | Received | Rejected | Moved | Ending

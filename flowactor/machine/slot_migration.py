@@ -28,6 +28,8 @@ from flowactor.codec import records
 from flowactor.identity import GroupId, RunId, SessionId, Slot
 from flowactor.limits import MOVE_PAGE_BYTES_MAX, MOVE_PAGE_ROWS_MAX, SLOTS
 from flowactor.machine.cluster_variables import Variables
+from flowactor.machine.history import ELSEWHERE
+from flowactor.machine.imports import Imports
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration_operations import (
     ActivateSlots,
@@ -52,8 +54,6 @@ from flowactor.ports import RowWrite
 __all__ = ["MigrationPhase", "SlotMigration", "SlotMigrations"]
 
 NOTHING_YET: Final = CopyProgress()
-_ELSEWHERE: Final = -1
-"""The log index of history that another group wrote: lower than all of this group's log."""
 
 _AT_REST: Final = (SlotState.SERVED, SlotState.AWAY)
 
@@ -111,6 +111,7 @@ class SlotMigrations:
         ownership: Ownership,
         sessions: Sessions,
         variables: Variables,
+        imports: Imports,
         prepare: Callable[[], None],
     ) -> None:
         self._rows = rows
@@ -118,6 +119,7 @@ class SlotMigrations:
         self._live = live
         self._ownership = ownership
         self._sessions = sessions
+        self._imports = imports
         self._variables = variables
         self._prepare = prepare
         self._moves: dict[int, SlotMigration] = {}
@@ -241,7 +243,9 @@ class SlotMigrations:
             self._sessions.import_row(SessionId(session), sequence, values, self._live.clock_ns)
             return
         if table == "history":
-            values = (_ELSEWHERE, 0, *values[2:])
+            values = (ELSEWHERE, 0, *values[2:])
+        elif table == "runs":
+            self._imports.make_room(*key)
         elif table == "lanes":
             values = self._live.lanes.used(values, self._live.clock_ns)
         self._live.import_row(table, key, values)

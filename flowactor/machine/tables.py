@@ -199,6 +199,7 @@ TABLES: Final[tuple[Table, ...]] = (
     Table("declarations", (("actor", "TEXT"),), (("declaration", "BLOB"),)),
     Table("retentions", (("node", "INTEGER"),), (("keep", "BLOB"),)),
     Table("remains", (("deleted_run_id", "TEXT"),), (("history_length", "INTEGER"),)),
+    Table("imports", (("imported_run_id", "TEXT"),), (("record", "BLOB"),)),  # since level 5
     Table("timers", (("run_id", "TEXT"), ("timer", "BLOB")), (("due_ns", "INTEGER"),)),
     Table("actor_state", (("run_id", "TEXT"), ("name", "BLOB")), (("value", "BLOB"),)),
     REMINDERS,

@@ -50,6 +50,7 @@ CHANGING: Final = {
     "removed node stopped": "a node learned of its removal and stopped",
     "removed node told": "a node removed while it was down learned of it when it came back",
     "run deleted": "a closed run was deleted",
+    "run imported": "a deleted run came back from its export",
     "run moved to another group": "an open run continued in a group that had not started it",
     "owner lost its vote": "a change of voters reassigned the runs of a former voter",
     "group founded": "an execution group was created",

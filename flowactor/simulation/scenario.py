@@ -42,6 +42,7 @@ __all__ = [
     "Invariant",
     "Pause",
     "Read",
+    "Reimport",
     "Resolve",
     "Resume",
     "Scenario",
@@ -193,6 +194,18 @@ class Bulk:
 
 
 @frozen
+class Reimport:
+    """Export a closed run, delete it, and import it. Two other imports of it go first, at once, and
+    are cut off after ``rival_seconds``. Node depth.
+    """
+
+    at: float
+    id: str
+    rival_seconds: float = 0.0
+    client: int = 1
+
+
+@frozen
 class Write:
     """Set a stand-alone variable. The value None deletes it."""
 
@@ -233,6 +246,7 @@ Act = (
     | Resume
     | Fork
     | Bulk
+    | Reimport
     | Write
     | CompareAndSet
     | Read

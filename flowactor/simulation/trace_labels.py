@@ -20,6 +20,7 @@ from flowactor.simulation.scenario import (
     Fork,
     Pause,
     Read,
+    Reimport,
     Resolve,
     Resume,
     Signal,
@@ -68,7 +69,7 @@ def word_of_act(act: Act) -> str:
             return f"cancel {workflow_id}"
         case Terminate(id=workflow_id):
             return f"terminate {workflow_id}"
-        case Pause() | Resume() | Fork() | Bulk():
+        case Pause() | Resume() | Fork() | Bulk() | Reimport():
             return f"{type(act).__name__.lower()} {act.id}"
         case Write(name=name, value=value):
             return f"write {name} {value}"

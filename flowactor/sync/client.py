@@ -11,6 +11,8 @@ from urllib.parse import quote
 from flowactor.client import typed_calls
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.criteria import Statuses, Types, moment_ns, status_names, type_names
+from flowactor.client.exports import ExportedHistory
+from flowactor.client.imports import ImportPlan
 from flowactor.client.request_sender import expect
 from flowactor.client.search_terms import parse_terms
 from flowactor.client.start_policy import (
@@ -34,7 +36,7 @@ from flowactor.codec import payloads
 from flowactor.identity import DEBOUNCE_TYPE, NodeId, RunId
 from flowactor.machine.filing import Attribute, encode_attributes
 from flowactor.machine.promises import parse_token
-from flowactor.machine.replies import Done, RunStatus, Started
+from flowactor.machine.replies import Done, Received, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.placement.operations import ManagementBody
 from flowactor.sync.actor_handle import ActorHandle
@@ -273,6 +275,22 @@ class Client:
         if workflow is not None:
             result_type = definition_of(workflow).run.returns
         return WorkflowHandle(self._sender, id, run_id or "", result_type or Any)
+
+    def import_run(self, history: ExportedHistory | bytes) -> WorkflowHandle[Any]:
+        """Bring a closed run into this cluster, from its export or the bytes of that. It keeps its
+        ids, and no code runs. A second call goes on where the first one stopped, or finds the run.
+
+        Raises:
+            InvalidInput: the run was open when it was exported.
+            MalformedDataError: the export is damaged.
+            AlreadyExists: another run has one of its ids.
+        """
+        plan = ImportPlan(history)
+        answer: Answer = Received(0)
+        while isinstance(answer, Received):
+            answer = self._sender.change(plan.piece(answer.rows))
+        run = expect(answer, Started)
+        return WorkflowHandle(self._sender, run.workflow_id, run.run_id, Any)
 
     def select(
         self,

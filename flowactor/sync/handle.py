@@ -35,7 +35,7 @@ from flowactor.errors import (
     InvalidInput,
     MalformedDataError,
 )
-from flowactor.identity import RunId
+from flowactor.identity import NodeId, RunId
 from flowactor.machine.replies import Done, Started
 from flowactor.machine.requests import (
     CancelRun,
@@ -345,12 +345,13 @@ class WorkflowHandle(Generic[R]):
 
     def export(self) -> ExportedHistory:
         """Export the history of an open or closed run, for a replay elsewhere
-        (``flowactor.testing.replay``) or to save it (``to_bytes``).
+        (``flowactor.testing.replay``), for ``Client.import_run``, or to save it (``to_bytes``).
 
         Raises:
             NotFound: the run does not exist.
         """
         rows: list[bytes] = []
+        stamps: list[tuple[int, NodeId]] = []
         run_id, started_ns, total, after, offset = self.run_id, 0, 1, 0, 0
         while after < total:
             body = ExportHistory(self.id, run_id, after, offset)
@@ -361,10 +362,13 @@ class WorkflowHandle(Generic[R]):
                 run_id, started_ns, total = part.run_id, part.started_ns, part.rows
             begun = rows.pop() if offset else b""
             rows += (begun + part.pieces[0], *part.pieces[1:])
+            stamps += part.stamps
             after, offset = part.next_after, part.next_offset
         later = after - total + bool(offset)  # the last part may end within a row
         facts = tuple(map(records.decode, rows[: max(1, len(rows) - later)]))
-        return ExportedHistory(RunId(run_id), started_ns, facts)
+        if len(stamps) != len(rows) or later:  # it was open at first, or the level was too low
+            return ExportedHistory(RunId(run_id), started_ns, facts)
+        return ExportedHistory(RunId(run_id), started_ns, facts, tuple(stamps), part.details)
 
     def stream(self, stream: Stream[T], *, after: int = 0, follow: bool = True) -> StreamReader[T]:
         """The values that the run has sent after the offset ``after``. With ``follow``, then the

@@ -35,6 +35,7 @@ __all__ = [
     "Source",
     "Verdict",
     "assert_replays",
+    "histories_in",
     "replay_histories",
 ]
 
@@ -189,14 +190,14 @@ def _replayed(app: App, histories: Iterable[Source], *, strict: bool) -> Iterato
         if isinstance(given, ExportedHistory):
             yield _replay(app, "", given, strict=strict)
             continue
-        for source, history in _read(Path(given)):
+        for source, history in histories_in(Path(given)):
             if isinstance(history, ExportedHistory):
                 yield _replay(app, source, history, strict=strict)
             else:
                 yield Replayed(source, Verdict.UNREADABLE, problem=str(history))
 
 
-def _read(path: Path) -> Iterator[tuple[str, ExportedHistory | MalformedDataError]]:
+def histories_in(path: Path) -> Iterator[tuple[str, ExportedHistory | MalformedDataError]]:
     """The histories in a file or folder, with their files. Never empty: without histories it yields
     an error, which would otherwise look like agreement.
     """

@@ -150,6 +150,7 @@ RULES: Final = (
     "held_run_stands_still",
     "fork_keeps_results",
     "one_open_run_per_id",
+    "import_is_the_same_run",
     "slot_until_the_end",
     "slot_hand_off",
     "two_joiners",

@@ -1,4 +1,4 @@
-"""Mutants of pauses, forks and workflow ids that are used again."""
+"""Mutants of pauses, delays, forks, imports, bulk operations and ids that are used again."""
 
 from collections.abc import Iterator
 from typing import Any, Final
@@ -6,8 +6,9 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.machine import advance, slot_rows, steps
+from flowactor.machine.imports import Imports
 from flowactor.machine.live_state import LiveState
-from flowactor.machine.requests import StartRun, fork
+from flowactor.machine.requests import ImportRun, StartRun, fork
 from flowactor.machine.state import RunState
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
@@ -63,3 +64,18 @@ def past_runs_stay_behind(original: Original, rows: Any, slots: Any, after: Any)
     """A slot moves with only the current run of each workflow id."""
     past = {row[1] for row in rows.scan("past_runs")}
     return (item for item in original(rows, slots, after) if past.isdisjoint(item[1].key))
+
+
+@mutant(ImportRun.apply, rule="import_is_the_same_run", workload=MOVING_REPAIRS)
+def piece_is_imported_twice(original: Original, piece: ImportRun, state: Any) -> Any:
+    """A piece is appended although another client has brought it already."""
+    return original(evolve(piece, after=state.imports.rows_of(piece.run_id)), state)
+
+
+@mutant(
+    Imports.make_room,
+    rule="import_is_the_same_run",
+    test="tests/repair/test_import.py::test_the_slot_moves_away_during_an_import_and_returns",
+)
+def old_pieces_outlast_a_move(original: Original, imports: Imports, run_id: str) -> None:
+    """An unfinished import expires after the whole run has arrived, and deletes its history."""

@@ -61,3 +61,20 @@ def test_the_dashboard_forks_pauses_and_resumes(node):
         assert "Done: 2 of 2" in visitor.get(done.url).text
         assert ">paused</span>" in visitor.send_form("/run?id=held", action="pause").text
         assert "held: resumed" in visitor.send_form("/run?id=held", action="resume").text
+
+
+def test_import_reports_each_run_and_goes_on_after_a_refusal(node, tmp_path):
+    """A folder with a deleted run, one that is there, an open one, and a damaged file."""
+    command = Commands(node.address)
+    fail(node, "gone", "there")
+    node.client.start(Line.run, [], id="open", delay=600)
+    command.json("export", "gone", "there", "open", "--folder", str(tmp_path))
+    (tmp_path / "bad.history.jsonl").write_bytes(b"\x89PNG")
+    command.json("delete", "gone")
+    done = command("import", str(tmp_path))
+    assert (done.exit_code, done.stdout) == (4, "1 imported, 1 unchanged, 2 refused\n")
+    assert "bad.history.jsonl: this is no exported history" in done.stderr
+    (run,) = command.json("import", str(*tmp_path.glob("gone*")))["runs"]
+    assert (run["id"], run["outcome"]) == ("gone", "unchanged")
+    with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+        assert "Fork of" in visitor.send_form("/run?id=gone", action="fork").text

@@ -145,4 +145,17 @@ class Rounds:
         return "done"
 
 
-APP = fa.App([Line, MendedLine, Fan, Queue, Careful, Dice, Parent, Tally, Talker, Rounds])
+NEWS = fa.Stream("news", int)
+
+
+@fa.workflow
+class Reporter:
+    async def run(self, count: int) -> None:
+        last = await fa.variable("last", -1)
+        for number in range(count):
+            await last.set(number)
+            NEWS.send(number)
+            await fa.sleep(0.01)
+
+
+APP = fa.App([Line, MendedLine, Fan, Queue, Careful, Dice, Parent, Tally, Talker, Rounds, Reporter])

@@ -46,7 +46,13 @@ from flowactor.identity import GroupId, NodeId, SessionId, slot_of
 from flowactor.limits import LOOK_SECONDS
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
-from flowactor.machine.requests import CompareAndSetVariable, SignalRun, StartRun, WriteVariable
+from flowactor.machine.requests import (
+    CompareAndSetVariable,
+    ImportRun,
+    SignalRun,
+    StartRun,
+    WriteVariable,
+)
 from flowactor.machine.sessions import is_expired
 from flowactor.placement import MANAGEMENT_GROUP, Topology
 from flowactor.placement.operations import AdmitNode, ManagementBody, ManagementRequest
@@ -168,6 +174,8 @@ class Router:
                 return await self._event_feed.follow(request, body)
             if _names_only_a_run(body) and not request.group:
                 return await self._find(request)
+            if isinstance(body, ImportRun) and (refusal := await self._id_taken(request, body)):
+                return refusal
         return await self._ask(request, self._group_of(request))
 
     def _group_of(self, request: Request) -> GroupId:
@@ -218,6 +226,15 @@ class Router:
             if not isinstance(answer, Rejected) or answer.code != NotFound.__name__:
                 return answer
         return answer
+
+    async def _id_taken(self, request: Request, piece: ImportRun) -> Rejected | None:
+        """A group sees only its own run ids. Two runs with the same one would meet after a move."""
+        if request.hops or not piece.run_id or (piece.after and not piece.is_last):
+            return None
+        found = await self._find(evolve(request, body=requests.DescribeRun("", piece.run_id)))
+        if isinstance(found, requests.RunView) and found.workflow_id != piece.workflow_id:
+            return Rejected("AlreadyExists", f"run {piece.run_id} is here with another workflow id")
+        return found if isinstance(found, Rejected) and found.code != NotFound.__name__ else None
 
     async def _relay(self, request: Request, group: GroupId) -> Answer:
         """Relay the request to a node that has a replica of the group.

@@ -33,7 +33,7 @@ from flowactor.machine.keyed_actors import NO_ACTOR_TYPE
 from flowactor.machine.message_kinds import StartChild
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
-from flowactor.machine.requests import ForkRun, StartRun, UpdateRun
+from flowactor.machine.requests import ForkRun, ImportRun, StartRun, UpdateRun
 from flowactor.security import Account
 
 __all__ = ["TypeRights"]
@@ -65,7 +65,7 @@ class TypeRights:
             case ListRuns() if not body.workflow_type:
                 parts = [evolve(request, body=evolve(body, workflow_type=name)) for name in types]
                 return await join_pages(body, parts, self._serve)
-            case ListRuns() | StartRun() | StartJson():
+            case ListRuns() | StartRun() | StartJson() | ImportRun():
                 self._check(request, body.workflow_type)
             case ForkRun():
                 self._check_fork(request, body)

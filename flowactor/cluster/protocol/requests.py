@@ -28,11 +28,12 @@ from flowactor.facts import fact
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.machine.events import Failure
 from flowactor.machine.filing import Filing
-from flowactor.machine.level import FILINGS
+from flowactor.machine.imports import RunDetails
+from flowactor.machine.level import FILINGS, IMPORTS
 from flowactor.machine.messages.operations import Deliver, Delivered
 from flowactor.machine.migration_operations import CopyProgress
 from flowactor.machine.operations import OpenSession
-from flowactor.machine.replies import Done, Rejected, RunStatus, Started, Written
+from flowactor.machine.replies import Done, Received, Rejected, RunStatus, Started, Written
 from flowactor.machine.requests import ClientRequest
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.machine.traces import TRACES
@@ -480,6 +481,8 @@ class HistoryPart:
         pieces: the rows. As a row may be as large as a message, the first piece may continue a row,
             and the last may be only the beginning of one.
         next_after, next_offset: where the next part starts.
+        stamps, details: for the import of a closed run. The log time and the owner of each row that
+            ends in this part, and what the rows do not tell.
     """
 
     run_id: RunId
@@ -488,6 +491,8 @@ class HistoryPart:
     pieces: tuple[bytes, ...]
     next_after: int
     next_offset: int
+    stamps: tuple[tuple[int, NodeId], ...] = since(IMPORTS, default=())
+    details: RunDetails | None = since(IMPORTS, default=None)  # noqa: RUF009  # a field
 
 
 @record(252)
@@ -510,6 +515,7 @@ Answer = (
     Done
     | Started
     | Written
+    | Received
     | Rejected
     | PayloadAnswer
     | Ended

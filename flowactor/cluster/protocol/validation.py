@@ -20,6 +20,7 @@ from flowactor.cluster.protocol.requests import (
     Ended,
     EventPage,
     FollowedEvents,
+    HistoryPart,
     PayloadAnswer,
     Query,
     QueryJson,
@@ -45,6 +46,7 @@ from flowactor.errors import (
 )
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
 from flowactor.limits import (
+    ATTRIBUTES_MAX,
     NAME_BYTES_MAX,
     OPERATION_BYTES_MAX,
     PAYLOAD_BYTES_MAX,
@@ -53,9 +55,10 @@ from flowactor.limits import (
 )
 from flowactor.machine.events import Failure
 from flowactor.machine.filing import Filing, check_filing
-from flowactor.machine.fork_plan import ForkPlan
+from flowactor.machine.fork_plan import ForkedFrom, ForkPlan
+from flowactor.machine.imports import ImportedRow, RunDetails
 from flowactor.machine.keyed_actors import NOT_STARTED
-from flowactor.machine.level import UPDATES
+from flowactor.machine.level import IMPORTS, UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.machine.start_policy import StartPolicy
@@ -64,6 +67,7 @@ from flowactor.workflow import Signature, WorkflowDefinition, encode_failure
 
 __all__ = [
     "Serve",
+    "check_copied_filing",
     "check_level",
     "check_limits",
     "check_startable",
@@ -167,7 +171,9 @@ def _check(name: str, value: Any, kind: type) -> None:
         _check(name, encode(value), bytes)
     elif isinstance(value, ForkPlan | Filing | StartPolicy):
         _check_nested(name, to_plain(value))
-    elif isinstance(value, tuple | StartRun):
+    elif isinstance(value, tuple) and value and isinstance(value[0], ImportedRow):
+        _check_nested(name, tuple(map(to_plain, value)))
+    elif isinstance(value, tuple | StartRun | RunDetails | ForkedFrom):
         items = value if isinstance(value, tuple) else (value,)
         for item in filter(lambda item: attrs.has(type(item)), items):
             cls: type = type(item)
@@ -208,6 +214,16 @@ def check_startable(definition: WorkflowDefinition, filing: Filing | None) -> No
         raise InvalidInput(f"{definition.name} is a part of flowactor, which starts it by itself")
     if filing is not None:
         check_filing(filing)
+
+
+def check_copied_filing(filing: Filing | None) -> None:
+    """Like ``check_filing``, for a fork or an import. The start of a run, its queue and its code
+    may each have given it attributes.
+    """
+    filing = filing or Filing()
+    for first in range(0, len(filing.attributes) or 1, ATTRIBUTES_MAX):
+        part = filing.attributes[first : first + ATTRIBUTES_MAX]
+        check_filing(attrs.evolve(filing, attributes=part))
 
 
 def checked_start(
@@ -268,11 +284,15 @@ def query_error(name: str, error: BaseException) -> FlowactorError:
 
 def readable_at(level: int, serve: Serve) -> Serve:
     """``serve`` for a client that knows ``level``: with payloads in a form that it can read."""
-    if level >= UPDATES:
+    if level >= IMPORTS:
         return serve
 
     async def serve_readable(request: Request) -> Answer:
         answer = await serve(request)
+        if isinstance(answer, HistoryPart):
+            return attrs.evolve(answer, stamps=(), details=None)
+        if level >= UPDATES:
+            return answer
         if isinstance(answer, RunView):
             answer = attrs.evolve(
                 answer,

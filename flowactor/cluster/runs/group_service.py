@@ -14,14 +14,13 @@ from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.cluster.protocol import requests, validation
-from flowactor.cluster.protocol.bulk import StartBulk
 from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.runs.actor_service import ActorService
 from flowactor.cluster.runs.call_service import CallRequest, CallService, ServiceParts
 from flowactor.cluster.runs.owner_leases import OwnerLeases
 from flowactor.cluster.runs.queued_starts import wait_until_queued
-from flowactor.cluster.runs.repair_service import RepairService
+from flowactor.cluster.runs.repair_service import RepairRequest, RepairService
 from flowactor.cluster.runs.replay_history import HistoryPages, source_of
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_queries import RunQueries
@@ -48,6 +47,7 @@ from flowactor.machine.replies import (
     Done,
     Ending,
     Moved,
+    Received,
     Rejected,
     Reply,
     RunStatus,
@@ -57,7 +57,6 @@ from flowactor.machine.replies import (
 from flowactor.machine.requests import (
     ClientRequest,
     CompareAndSetVariable,
-    ForkRun,
     RunControl,
     SignalRun,
     StartRun,
@@ -92,7 +91,7 @@ _ENDING_SECONDS: Final = 0.05
 run has ended by then.
 """
 
-_Outcome = Done | Started | Written | Rejected | Moved
+_Outcome = Done | Started | Written | Received | Rejected | Moved
 """The outcome of a client's change."""
 
 
@@ -245,7 +244,7 @@ class GroupService:
                 return reply if isinstance(reply, Rejected) else requests.SessionOpened(opened_ns)
             case StartRun() | requests.StartJson():
                 return await self._start(request, body)
-            case ForkRun() | StartBulk():
+            case _ if isinstance(body, RepairRequest):
                 return await self._repairs.answer(request, body)
             case SignalRun() | requests.SignalJson():
                 return await self._signal(request, body)

@@ -1,4 +1,4 @@
-"""Checks and starts forks and bulk operations."""
+"""Checks and starts forks, imports and bulk operations."""
 
 from functools import partial
 
@@ -7,6 +7,7 @@ from attrs import evolve, frozen
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol import validation
 from flowactor.cluster.protocol.bulk import BULK_TYPE, StartBulk
+from flowactor.cluster.protocol.import_checks import check_piece
 from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.runs.call_service import ServiceParts
@@ -16,15 +17,17 @@ from flowactor.cluster.user_code import UserCode
 from flowactor.codec import records
 from flowactor.errors import DeterminismViolation
 from flowactor.identity import NodeId
-from flowactor.limits import ATTRIBUTES_MAX, BULK_KEPT_SECONDS, NANOSECONDS
+from flowactor.limits import BULK_KEPT_SECONDS, NANOSECONDS
 from flowactor.machine.commands import Send
 from flowactor.machine.filing import Filing, Keep
 from flowactor.machine.message_kinds import StartChild
-from flowactor.machine.requests import ForkRun, StartRun
+from flowactor.machine.requests import ForkRun, ImportRun, StartRun
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.workflow import Activated, App, Call, RunInfo, WorkflowDefinition, replay
 
-__all__ = ["RepairService"]
+__all__ = ["RepairRequest", "RepairService"]
+
+RepairRequest = ForkRun | ImportRun | StartBulk
 
 
 @frozen
@@ -37,12 +40,15 @@ class RepairService:
     _code: UserCode
     _parts: ServiceParts
 
-    async def answer(self, request: Request, body: ForkRun | StartBulk) -> Answer:
+    async def answer(self, request: Request, body: RepairRequest) -> Answer:
         """Return the answer."""
         await self._parts.announced()
         validation.check_level(body, self._group.machine.level, self._group.name)
         if isinstance(body, StartBulk):
             return await self._parts.change(request, self._start_of(body))
+        if isinstance(body, ImportRun):
+            check_piece(body, self._group.machine.level)
+            return await self._parts.change(request, body)
         return body.malformed() or await self._fork(request, body)
 
     def _start_of(self, bulk: StartBulk) -> StartRun:
@@ -61,11 +67,8 @@ class RepairService:
         definition = self._app.find(*code)
         if definition is None:
             return await self._parts.relay(request, *code, NodeId(0))
-        filing = fork.start.filing or Filing()
-        # Its start, its queue and its code may each have given the origin attributes.
-        for first in range(0, len(filing.attributes) or 1, ATTRIBUTES_MAX):
-            part = filing.attributes[first : first + ATTRIBUTES_MAX]
-            validation.check_startable(definition, evolve(filing, attributes=part))
+        validation.check_startable(definition, None)
+        validation.check_copied_filing(fork.start.filing)
         again = dict(fork.plan.again)
         for send in fork.plan.commands:  # no replay compares the options of a child
             if (

@@ -1,12 +1,14 @@
-"""Adds pauses, delays and lineage to the views of runs."""
+"""Adds pauses, delays and lineage to the views and exports of runs."""
 
 from attrs import evolve
 
 from flowactor.cluster.protocol.repair import RepairView
 from flowactor.cluster.protocol.requests import RunView
-from flowactor.machine import Machine
+from flowactor.machine import Machine, RunSummary
+from flowactor.machine.imports import RunDetails
+from flowactor.machine.level import IMPORTS
 
-__all__ = ["with_hold", "with_lineage"]
+__all__ = ["details_of", "with_hold", "with_lineage"]
 
 
 def with_hold(machine: Machine, view: RunView) -> RunView:
@@ -30,3 +32,18 @@ def with_lineage(machine: Machine, view: RunView) -> RunView:
         replaced_by=machine.lineage.successor_of(view.workflow_id, view.run_id),
     )
     return evolve(view, repair=repair)
+
+
+def details_of(machine: Machine, run: RunSummary) -> RunDetails | None:
+    """None for an open run, and while a node that relays them might not know the record."""
+    if run.status.is_open or machine.level < IMPORTS:
+        return None
+    filing = machine.archive.filing_of(run.run_id)
+    return RunDetails(
+        run.closed_ns,
+        run.epoch,
+        run.input_digest,
+        filing and evolve(filing, expires_ns=0),
+        machine.lineage.origin_of(run.run_id),
+        machine.lineage.successor_of(run.workflow_id, run.run_id),
+    )

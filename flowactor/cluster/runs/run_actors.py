@@ -182,6 +182,7 @@ class RunActors:
                     notices.NodeAnnounced()
                     | notices.MoveWentOn()
                     | notices.RunDeleted()
+                    | notices.RunImported()
                     | notices.ActorHandled()
                 ):
                     pass

@@ -33,7 +33,7 @@ from flowactor.cluster.runs.actor_views import actor_view
 from flowactor.cluster.runs.call_views import calls_view
 from flowactor.cluster.runs.listing import check_selection, select_runs
 from flowactor.cluster.runs.message_views import family_view
-from flowactor.cluster.runs.repair_views import with_hold, with_lineage
+from flowactor.cluster.runs.repair_views import details_of, with_hold, with_lineage
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.views import (
     HistoryRow,
@@ -43,7 +43,7 @@ from flowactor.cluster.runs.views import (
     run_view,
 )
 from flowactor.errors import InvalidInput, NotFound, StorageError, Unavailable
-from flowactor.identity import ACTOR_VERSION, RunId
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
 from flowactor.machine.state import RunSummary
 from flowactor.storage import StateFiles
@@ -223,6 +223,7 @@ class RunQueries:
         newest = self._rows(_NEWEST_SQL, summary.run_id, REQUEST_NUMBER_MAX)[0].number
         number, offset = asked.after, max(0, asked.offset)
         pieces: list[bytes] = []
+        stamps: list[tuple[int, NodeId]] = []
         room = PAGE_BYTES_MAX
         while room and (rows := self._rows(_HISTORY_SQL, summary.run_id, number)):
             for row in rows:
@@ -233,14 +234,17 @@ class RunQueries:
                 if offset < len(row.data) or len(pieces) == PAGE_ITEMS_MAX:
                     room = 0
                 if offset >= len(row.data):
+                    stamps.append((row.stamp_ns, NodeId(row.node)))
                     number, offset = row.number, 0
                 if not room:
                     break
             await trio.lowlevel.checkpoint()
         self._check_kept(summary)
-        return HistoryPart(
+        part = HistoryPart(
             summary.run_id, summary.started_ns, newest, tuple(pieces), number, offset
         )
+        details = details_of(self._group.machine, summary)
+        return part if details is None else evolve(part, stamps=tuple(stamps), details=details)
 
     def _check_kept(self, summary: RunSummary) -> None:
         machine = self._group.machine

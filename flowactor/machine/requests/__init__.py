@@ -16,6 +16,7 @@ from flowactor.machine.requests.control import (
     TerminateRun,
 )
 from flowactor.machine.requests.fork import ForkRun
+from flowactor.machine.requests.imports import ImportRun
 from flowactor.machine.requests.promise import SettlePromise
 from flowactor.machine.requests.signal import SignalRun
 from flowactor.machine.requests.start import StartRun
@@ -29,6 +30,7 @@ __all__ = [
     "CompareAndSetVariable",
     "DeleteRun",
     "ForkRun",
+    "ImportRun",
     "PauseRun",
     "ResumeRun",
     "RetryRun",
@@ -46,6 +48,7 @@ ClientRequest = (
     StartRun
     | SignalRun
     | ForkRun
+    | ImportRun
     | UpdateRun
     | SettlePromise
     | RunControl

@@ -129,7 +129,7 @@ class StartRun:
             return Rejected(
                 "InvalidInput", "a start needs a workflow id, a run id, no negative time-out"
             )
-        if state.live.find("", self.run_id) is not None or self.run_id in state.deletion.remains:
+        if state.live.find("", self.run_id) is not None or state.imports.has_rows(self.run_id):
             return Rejected("AlreadyExists", f"run id {self.run_id!r} is taken")
         version = self._choose_version(state.ownership)
         if isinstance(version, Rejected):

@@ -6,6 +6,7 @@ from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.declarations import Declarations
 from flowactor.machine.deletion import Deletion
+from flowactor.machine.imports import Imports
 from flowactor.machine.keyed_actors import KeyedActors
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.ownership import Ownership
@@ -24,6 +25,7 @@ class MachineState:
     variables: Variables
     actors: KeyedActors
     deletion: Deletion
+    imports: Imports
     declarations: Declarations
 
     def receiver(self, workflow_id: str, run_id: str, salt: str = "") -> RunState | Rejected:

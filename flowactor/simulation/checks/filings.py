@@ -30,7 +30,7 @@ def check_filings(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
         expiry = (slot_of(run.workflow_id), filing.expires_ns, run_id, b"")
         if filing.expires_ns and rows.get("expiries", expiry) is None:
             raise CheckFailed("I81", f"run {run_id} will outlast its retention")
-    gone = set(deleted) - {row[0] for row in rows.scan("remains")}
+    gone = set(deleted) - {row[0] for table in ("remains", "imports") for row in rows.scan(table)}
     for table in TABLES if gone and not machine.moves else ():
         names = [name for name, _ in table.key + table.columns]
         if "run_id" in names and table.name != "outbox":

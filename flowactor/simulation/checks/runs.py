@@ -105,6 +105,10 @@ class RunBook:
     actor: ActorBook | None = None
     rounds: int = 0
 
+    def note_end(self, machine: Machine) -> None:
+        """Keep when and how the run has just ended."""
+        self.closed_ns, self.end = machine.clock_ns, machine.find("", self.info.run_id)
+
 
 @frozen
 class RunBooks:
@@ -272,10 +276,11 @@ class RunsChecker:
                 self._arrived(run_id, epoch, machine)
             case notices.RunClosed(run_id=run_id, status=status):
                 self._closed(node, index, run_id, status)
-                self.runs[run_id].closed_ns = machine.clock_ns
-                self.runs[run_id].end = machine.find("", run_id)
+                self.runs[run_id].note_end(machine)
             case notices.RunDeleted():
                 self._deleted(notice, machine)
+            case notices.RunImported():
+                self._imported(notice)
             case notices.OperationRefused(stale=stale, operation=operation, reason=reason):
                 self._marks["stale epoch refused"] += operation == "Advance" and stale
                 self._marks["end refused for a signal"] += reason == ENDS_TOO_EARLY
@@ -343,6 +348,18 @@ class RunsChecker:
         if self.books.workflows.get(notice.workflow_id) == notice.run_id:
             del self.books.workflows[notice.workflow_id]
         self._marks["run deleted"] += 1
+
+    def _imported(self, notice: notices.RunImported) -> None:
+        """I93: a run comes back once, as it has ended, and takes its id from no other."""
+        run, book = notice.run, self.runs[notice.run.run_id]
+        if not book.is_deleted or book.end not in (None, run):
+            raise CheckFailed("I93", f"run {run.run_id} is imported twice, or has another end")
+        if notice.is_current:
+            if run.workflow_id in self.books.workflows:
+                raise CheckFailed("I93", f"run {run.run_id} takes its id from another run")
+            self.books.workflows[run.workflow_id] = run.run_id
+        book.is_deleted = False
+        self._marks["run imported"] += 1
 
     def _forked(self, fork: notices.RunForked) -> None:
         """Begin the record of a fork with what it has kept."""

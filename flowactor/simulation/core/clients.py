@@ -361,7 +361,13 @@ class CoreClient:
             case scenario.Resolve():
                 assert request.settle is not None, "its value is checked first"
                 return request.settle
-            case scenario.Pause() | scenario.Resume() | scenario.Fork() | scenario.Bulk():
+            case (
+                scenario.Pause()
+                | scenario.Resume()
+                | scenario.Fork()
+                | scenario.Bulk()
+                | scenario.Reimport()
+            ):
                 return repairs.request_of(life, act, RunId(request.run_id))
             case scenario.Cancel():
                 return CancelRun(act.id, "", "asked by the simulation")

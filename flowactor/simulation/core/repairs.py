@@ -10,7 +10,7 @@ from flowactor.machine.level import REPAIR
 from flowactor.machine.requests import ClientRequest, PauseRun, ResumeRun
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.simulation.core.node_process import NodeProcess
-from flowactor.simulation.scenario import Bulk, Fork, Pause, Resume, Start
+from flowactor.simulation.scenario import Bulk, Fork, Pause, Reimport, Resume, Start
 from flowactor.workflow.starting.queues import place_of
 
 __all__ = ["policy_of", "request_of"]
@@ -26,12 +26,12 @@ def policy_of(life: NodeProcess, act: Start) -> StartPolicy | None:
 
 
 def request_of(
-    life: NodeProcess, act: Pause | Resume | Fork | Bulk, new_id: RunId
+    life: NodeProcess, act: Pause | Resume | Fork | Bulk | Reimport, new_id: RunId
 ) -> ClientRequest:
     """The request. Raises like the client, if there is none."""
     _check_level(life)
-    if isinstance(act, Bulk):
-        raise Refused("bulk operations need node depth")
+    if isinstance(act, Bulk | Reimport):
+        raise Refused("bulk operations and imports need node depth")
     if not isinstance(act, Fork):
         return PauseRun(act.id, "", "") if isinstance(act, Pause) else ResumeRun(act.id, "")
     run = life.group.machine.find(act.id, "")

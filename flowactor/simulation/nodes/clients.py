@@ -19,7 +19,7 @@ from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.checks.clients import Deleted, Held, Mismatched, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
 from flowactor.simulation.network import Network
-from flowactor.simulation.nodes import calls
+from flowactor.simulation.nodes import calls, imports
 from flowactor.simulation.nodes.cluster import transport_of
 from flowactor.simulation.orders import Order, request_of
 from flowactor.simulation.runtime import Runtime, SeededEntropy
@@ -32,6 +32,7 @@ from flowactor.simulation.scenario import (
     Fork,
     Pause,
     Read,
+    Reimport,
     Resolve,
     Resume,
     Signal,
@@ -57,7 +58,18 @@ VARIABLE_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 0.1
 
 _RunAct = (
-    Start | Signal | Update | Resolve | AskQuery | Cancel | Terminate | Pause | Resume | Fork | Bulk
+    Start
+    | Signal
+    | Update
+    | Resolve
+    | AskQuery
+    | Cancel
+    | Terminate
+    | Pause
+    | Resume
+    | Fork
+    | Bulk
+    | Reimport
 )
 _Known = Held | Wrote | Deleted | Mismatched
 
@@ -327,6 +339,8 @@ class _Client:
                 return str(await handle.resume())
             case Bulk():
                 return (await self._client.select(id_prefix=act.id).begin(act.action)).id
+            case Reimport():
+                return await imports.reimport(self._client, act)
             case Fork():
                 return f"started {(await handle.fork(act.before, id=act.new_id)).run_id}"
             case Terminate():
