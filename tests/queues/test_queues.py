@@ -5,6 +5,7 @@ import trio
 
 import flowactor as fa
 from flowactor.library import queues
+from flowactor.limits import QUEUE_BACKLOG_MAX, RESEND_SECONDS
 from flowactor.observability.events import DeclarationIgnored
 from tests.messages.conftest import add_group
 from tests.queues.jobs import Echo, Job, Laps, Parent, app_with, most_at_once
@@ -68,17 +69,62 @@ async def test_priority_then_turns_then_arrival(autojump_clock, nodes):
         assert " ".join(sorted(spans, key=spans.get)) == "d+ a+ b1 c1 a1 b2 a2 a3 z-"
 
 
-@pytest.mark.parametrize("victim", [pytest.param(0, marks=pytest.mark.long), 1])
+@pytest.mark.parametrize(
+    "victim", [pytest.param(0, marks=pytest.mark.long), 1, pytest.param(2, marks=pytest.mark.long)]
+)
 async def test_no_window_has_more_than_the_rate(autojump_clock, nodes, victim):
-    """Also when admitted runs begin late, because their node has died."""
+    """Also when admitted runs begin late, because their node has died. Node 1 leads and has the
+    queue. Right before a window opens, a death costs most: one owner lease.
+    """
     async with nodes(size=3, rate=fa.Rate(10, per=1)) as c:
         runs = [await c.client(1 + n % 3).start(Job.run, 0, queue="q") for n in range(100)]
-        await trio.sleep(2.5)
+        await trio.sleep(2.95)
         if victim:
             c.kill(victim)
         began = sorted([(await c.client(3).get_handle(run.id).result())[0] for run in runs])
         assert all(late - early > 1 for early, late in zip(began, began[10:], strict=False))
-        assert began[-1] - began[0] < (15 if victim else 9.5)
+        assert began[-1] - began[0] < (10.6 if victim else 9.1)
+
+
+async def test_runs_that_park_before_they_begin_make_no_burst(autojump_clock, nodes):
+    """They count against the rate while no node has their code. Ending one frees its share."""
+    async with nodes(rate=fa.Rate(2, per=1)) as c:
+        runs = [await c.client(1).start(Job.run, 0, queue="q", delay=10) for _ in range(7)]
+        await c.stop(1)
+        await c.start(1, app=fa.App([Echo]))
+        await trio.sleep(20)
+        assert await depth(client := c.client(1)) == (5, 2)
+        held = {run.id: (await client.get_handle(run.id).describe()).repair for run in runs}
+        ended = next(name for name, repair in held.items() if not (repair and repair.queued_in))
+        await client.get_handle(ended).terminate()
+        await trio.sleep(2)
+        assert await depth(client) == (4, 2)
+        await c.stop(1)
+        await c.start(1, app=app_with())
+        spans = await results(map(c.client(1).get_handle, held.keys() - {ended}))
+        began = sorted(at for at, _ in spans)
+        assert all(late - early > 1 for early, late in zip(began, began[2:], strict=False))
+
+
+async def test_starts_slow_down_while_the_queue_is_behind(autojump_clock, nodes):
+    """Each waits for a bounded time, and no longer than the queue's actor needs."""
+    async with nodes() as c:
+        await depth(client := c.client(1))
+        actor, waits = client.get_handle("flowactor.Queue/q"), []
+
+        async def start():
+            before = trio.current_time()
+            await client.start(Job.run, queue="q")
+            waits.append((trio.current_time() - before) / RESEND_SECONDS)
+
+        await actor.pause()
+        for _ in range(QUEUE_BACKLOG_MAX + 1):
+            await start()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(start)
+            await trio.sleep(RESEND_SECONDS / 2)
+            await actor.resume()
+        assert waits == pytest.approx([0] * QUEUE_BACKLOG_MAX + [1, 0.5], abs=0.15)
 
 
 async def test_every_end_frees_the_slot(autojump_clock, nodes):
