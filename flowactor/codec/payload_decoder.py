@@ -379,6 +379,9 @@ class _Reader:
                 raise TypeMismatch(f"expected {len(elements)} elements, got {len(value)}")
             result = []
             for index, (item, element) in enumerate(zip(value, elements, strict=True)):
+                if type(item) is element and element in (str, int, bool):
+                    result.append(item)
+                    continue
                 try:
                     result.append(self.hook(element)(item, bare(element)))
                 except Exception as error:  # noqa: BLE001  # runs users' validators

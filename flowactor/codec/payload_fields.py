@@ -167,13 +167,18 @@ def _caches_hash(cls: Any) -> bool:
     return _HASH in getattr(getattr(cls.__hash__, "__code__", None), "co_names", ())
 
 
+@functools.cache
+def _declared_hints(cls: Any) -> dict[str, Any]:
+    return typing.get_type_hints(cls, include_extras=True)
+
+
 def field_hints(hint: Any) -> dict[str, Any]:
     """The types of the fields of a class with fields, by name. ``Box[int]`` has those of ``Box``
     with ``int`` in place of the type variable.
     """
     cls = origin_of(hint)
     try:
-        hints = typing.get_type_hints(cls, include_extras=True)
+        hints = dict(_declared_hints(cls))
     except NameError:  # a class inside a function, with its hints as texts
         hints = {}
         for base in reversed(cls.__mro__):

@@ -174,7 +174,7 @@ def bare(hint: Any) -> Any:
     """The hint without ``Annotated``, ``NewType``, ``Final`` and names of types; for a TypeVar, its
     bound.
     """
-    if type(hint) is type or hint is Any:
+    if type(hint) in (type, types.GenericAlias, types.UnionType) or hint is Any:
         return hint  # by far the most
     while True:
         if isinstance(hint, typing.NewType):

@@ -137,10 +137,11 @@ class QueueActor:
                 self.lines[place] = (workflow_id, run_id, ticket)
                 self.arrivals[self.number] = time_ns()
                 self._line_up(key)
-            elif run_id in self.running:
-                self._began(run_id)
+            elif admitted := self.running.get(run_id):
+                self._began(run_id, *admitted)
                 if what == "left":
-                    self._line_up(self.running.pop(run_id)[0], -1)
+                    del self.running[run_id]
+                    self._line_up(admitted[0], -1)
             elif waiting := self.places.get(run_id):
                 self._remove(waiting)
                 self._line_up(waiting[0])
@@ -194,8 +195,7 @@ class QueueActor:
         each, rest = divmod(limit, queue.shards)
         return each + (int(self.shard.partition("/")[2] or 0) < rest)
 
-    def _began(self, run_id: str) -> None:
-        key, reports = self.running[run_id]
+    def _began(self, run_id: str, key: str, reports: bool) -> None:
         if reports:
             self.running[run_id] = (key, False)
             self.starting -= 1

@@ -33,6 +33,8 @@ _OUTSIDE: Final = frozenset(
 _HARMLESS: Final = frozenset(
     {"flowactor", "logging", "warnings", "linecache", "traceback", "importlib", "_frozen_importlib"}
 )
+_BUILT_IN: Final = frozenset(f"flowactor.library.{x}" for x in ("queues", "schedules", "debounce"))
+"""Their actors run no code of users."""
 _NOTHING: Final = nullcontext()
 _LEFT: Final[dict[type, int]] = {}
 """Activations with the hook. Bounded by the workflow classes of the program."""
@@ -43,6 +45,8 @@ _REPORTED: Final[set[tuple[str, int]]] = set()
 def calls_noticed(cls: type, *, is_live: bool) -> AbstractContextManager[object]:
     """Inside the block, code of the workflow class ``cls`` is watched, if it should be."""
     if not is_live or _LEFT.get(cls, 1) <= 0 or sys.getprofile() is not None:
+        return _NOTHING
+    if cls.__module__ in _BUILT_IN:
         return _NOTHING
     _LEFT[cls] = _LEFT.get(cls, NOTICED_ACTIVATIONS) - 1
     return _Watch()

@@ -12,7 +12,7 @@ from flowactor.errors import InvalidInput
 from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
 from flowactor.workflow.keyed.rows import StateRows
 
-__all__ = ["Entries", "Log", "Map", "UnreadableState", "read_value"]
+__all__ = ["Entries", "Log", "Map", "UnreadableState", "is_unused", "read_value"]
 
 # ruff: noqa: SLF001  # Entries stores the collections of this module
 
@@ -152,6 +152,12 @@ class Log(Sequence[T], Generic[T]):
         for _ in range(min(count, len(self))):
             del self._map[self._first]
             self._first += 1
+
+
+def is_unused(collection: Map[Any, Any] | Log[Any]) -> bool:
+    """True if no value of a stored collection was read, set or deleted."""
+    entries = collection._map if isinstance(collection, Log) else collection
+    return entries._stored is not None and not entries._used
 
 
 @frozen

@@ -27,6 +27,7 @@ class StateRows:
     Attributes:
         lost: the error with which a row could not be read. The code may have caught it, so
             everything that the code did afterwards is void.
+        decoded: immutable values that messages share, each until its row changes.
     """
 
     def __init__(self, read: ReadPage, first: StatePage | None = None) -> None:
@@ -37,6 +38,7 @@ class StateRows:
             self._keep(0, b"", first)
 
     def _forget(self) -> None:
+        self.decoded: dict[bytes, object] = {}
         self._values: dict[bytes, bytes] = {}
         self._keys: list[bytes] = []
         # Disjoint ranges of keys whose rows are all known, sorted.
@@ -52,7 +54,8 @@ class StateRows:
 
     def get(self, key: bytes) -> bytes:
         """The value of a row; empty if there is none."""
-        self._known_from(key)
+        if key not in self._values:
+            self._known_from(key)
         return self._values.get(key, b"")
 
     def keys(self, prefix: bytes, first: bytes = b"") -> Iterator[bytes]:
@@ -78,6 +81,7 @@ class StateRows:
             self._put(key, value)
 
     def _put(self, key: bytes, value: bytes) -> None:
+        self.decoded.pop(key, None)
         if before := self._values.pop(key, b""):
             del self._keys[bisect_left(self._keys, key)]
             self._bytes -= len(key) + len(before) + _ROW_BYTES

@@ -10,16 +10,69 @@ from copy import deepcopy
 from functools import lru_cache
 from typing import Any, Final
 
+from attrs import frozen
+
 from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
 from flowactor.limits import PAYLOAD_BYTES_MAX
 from flowactor.machine.actor_rows import ATTRIBUTE, ENTRY, HEAD
-from flowactor.workflow.keyed.collections import Entries, Log, Map, read_value
+from flowactor.workflow.keyed.collections import Entries, Log, Map, is_unused, read_value
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.read_only import fields_of
+from flowactor.workflow.starting.queues import Queue
 
 __all__ = ["ActorObject"]
+
+_IMMUTABLE: Final = frozenset({str, int, float, bool, bytes, type(None), Queue})
+_MISSING: Final = object()
+
+
+@frozen(kw_only=True)
+class _Attribute:
+    """How an attribute is stored.
+
+    Attributes:
+        declared: the class of its hint, or else of its initial value.
+        plain: ``dict`` for a ``Map``, ``list`` for a ``Log``, otherwise None.
+        row, head, prefix: the keys of its value, or of the head and entries of a collection.
+    """
+
+    name: str
+    where: str
+    hint: Any
+    entry_hint: Any
+    declared: Any
+    plain: Any
+    row: bytes
+    head: bytes
+    prefix: bytes
+
+    def entries(self, rows: StateRows) -> Entries:
+        return Entries(rows, self.prefix, self.entry_hint, self.where)
+
+
+def _attribute(definition: ActorDefinition, name: str, initial: object = None) -> _Attribute:
+    annotation = definition.hints.get(name)
+    # ``fa.Map[str, Order]()`` remembers its types.
+    hint = annotation or getattr(initial, "__orig_class__", Any)
+    declared = annotation or type(initial)
+    declared = getattr(declared, "__origin__", declared)
+    types = typing.get_args(hint) if declared in (Map, Log, dict, list) else ()
+    return _Attribute(
+        name=name,
+        where=f"{definition.name}.{name}",
+        hint=hint,
+        entry_hint=types[-1] if types else Any,
+        declared=declared,
+        plain=dict if declared is Map else list if declared is Log else None,
+        row=ATTRIBUTE + name.encode(),
+        head=HEAD + name.encode(),
+        prefix=ENTRY + name.encode() + b"\x00",
+    )
+
+
+_annotated: Final = lru_cache(1024)(_attribute)
 
 
 class ActorObject:
@@ -35,36 +88,48 @@ class ActorObject:
         self.instance: Final = definition.cls(key) if definition.takes_key else definition.cls()
         self._definition: Final = definition
         self._rows: Final = rows
-        self._initial: Final = fields_of(self.instance)
-        for name in sorted(definition.hints.keys() - self._initial.keys()):
+        initial = fields_of(self.instance)
+        for name in sorted(definition.hints.keys() - initial.keys()):
             if hasattr(self.instance, name):  # all keys would share the default of the class
                 object.__setattr__(self.instance, name, deepcopy(getattr(self.instance, name)))
-        self._names: Final = {*self._initial, *definition.hints}
         # Rows of other attributes stay as they are: newer code may have written them.
-        for name in sorted(self._names):
-            self._load(name)
+        self._attributes: Final = {
+            name: _annotated(definition, name)
+            if name in definition.hints
+            else _attribute(definition, name, initial[name])
+            for name in sorted({*initial, *definition.hints})
+        }
+        self._as_stored: Final[dict[str, Any]] = {}  # loaded values that cannot change unnoticed
+        for attribute in self._attributes.values():
+            self._load(attribute)
 
-    def _load(self, name: str) -> None:
-        rows, hint, where = self._rows, self._hint(name), self._where(name)
+    def _load(self, attribute: _Attribute) -> None:
+        rows, key, where = self._rows, attribute.row, attribute.where
         value: Any
-        if rows.get(key := HEAD + name.encode()):
-            value = self._entries(name).load(_read_head(rows.get(key)))
-            declared = self._declared(name)
-            if declared is dict or declared is list:  # the code was rolled back
-                value = declared(value)
-        elif not rows.get(key := ATTRIBUTE + name.encode()):
+        if key in rows.decoded:
+            value = self._as_stored[attribute.name] = rows.decoded[key]
+        elif head := rows.get(attribute.head):
+            value = attribute.entries(rows).load(_read_head(head))
+            if attribute.declared is dict or attribute.declared is list:  # the code was rolled back
+                value = attribute.declared(value)
+            else:
+                self._as_stored[attribute.name] = value
+        elif not rows.get(key):
             return
-        elif kind := self._collection(name):  # earlier code had a dict or list here
-            plain: Any = dict if kind is Map else list
-            arguments = typing.get_args(hint)
-            value = kind(read_value(rows, key, plain[arguments] if arguments else plain, where))
+        elif plain := attribute.plain:  # earlier code had a dict or list here
+            arguments = typing.get_args(attribute.hint)
+            hint = plain[arguments] if arguments else plain
+            value = attribute.declared(read_value(rows, key, hint, where))
         else:
-            value = read_value(rows, key, hint, where)
-        object.__setattr__(self.instance, name, value)
+            value = read_value(rows, key, attribute.hint, where)
+            if type(value) in _IMMUTABLE:
+                self._as_stored[attribute.name] = rows.decoded[key] = value
+        object.__setattr__(self.instance, attribute.name, value)
 
     def read_entries(self) -> None:
         """Decode every stored entry of its collections. Raises ``UnreadableState``."""
-        for entries in map(self._entries, sorted(self._names)):
+        for attribute in self._attributes.values():
+            entries = attribute.entries(self._rows)
             for packed in entries.keys(b""):
                 entries.value(packed)
 
@@ -75,17 +140,20 @@ class ActorObject:
             InvalidInput: an attribute cannot be stored; names its path.
         """
         fields = fields_of(self.instance)
-        for name in sorted(fields.keys() - self._names):
+        for name in sorted(fields.keys() - self._attributes.keys()):
             raise InvalidInput(
-                f"{self._where(name)} would not be read back: annotate it in the class, or set it"
-                " in __init__"
+                f"{self._definition.name}.{name} would not be read back: annotate it in the class,"
+                " or set it in __init__"
             )
         writes: dict[bytes, bytes] = {}
         cleared: list[bytes] = []
-        for name in sorted(self._names):
-            replaces = self._store(name, fields, writes)
-            if replaces and self._rows.get(HEAD + name.encode()):
-                cleared.append(self._entries(name).prefix)
+        for name, attribute in self._attributes.items():
+            value = fields.get(name, _MISSING)
+            is_same = name in self._as_stored and value is self._as_stored[name]
+            if is_same and (type(value) in _IMMUTABLE or is_unused(value)):
+                continue
+            if self._store(attribute, value, writes) and self._rows.get(attribute.head):
+                cleared.append(attribute.prefix)
         size = sum(len(key) + len(value) for key, value in writes.items())
         if size > PAYLOAD_BYTES_MAX:
             raise InvalidInput(
@@ -94,49 +162,22 @@ class ActorObject:
             )
         return writes, cleared
 
-    def _store(self, name: str, fields: Mapping[str, Any], writes: dict[bytes, bytes]) -> bool:
+    def _store(self, attribute: _Attribute, value: Any, writes: dict[bytes, bytes]) -> bool:
         """Add the changed rows of an attribute. Return True if its old entries are void."""
-        value, where = fields.get(name), self._where(name)
-        if (kind := self._collection(name)) and isinstance(value, dict if kind is Map else list):
-            value = kind(value)
+        if attribute.plain and isinstance(value, attribute.plain):
+            value = attribute.declared(value)
         plain, head, replaces = b"", b"", True
         if isinstance(value, Map | Log):
-            sizes, replaces = self._entries(name).store(value, writes)
+            sizes, replaces = attribute.entries(self._rows).store(value, writes)
             head = _write_head(*sizes.items())
-        elif name in fields:
-            plain = payloads.encode_payload(value, self._hint(name), where)
-        rows = ((ATTRIBUTE + name.encode(), plain), (HEAD + name.encode(), head))
+        elif value is not _MISSING:
+            plain = payloads.encode_payload(value, attribute.hint, attribute.where)
+        rows = ((attribute.row, plain), (attribute.head, head))
         writes.update((key, data) for key, data in rows if data != self._rows.get(key))
         return replaces
 
-    def _collection(self, name: str) -> Any:
-        """``Map`` or ``Log``, if the attribute is declared as one."""
-        kind = self._declared(name)
-        return kind if kind is Map or kind is Log else None
 
-    def _declared(self, name: str) -> Any:
-        hint = self._definition.hints.get(name) or type(self._initial.get(name))
-        return getattr(hint, "__origin__", hint)
-
-    def _hint(self, name: str) -> Any:
-        # ``fa.Map[str, Order]()`` remembers its types.
-        initial = self._initial.get(name)
-        return self._definition.hints.get(name) or getattr(initial, "__orig_class__", Any)
-
-    def _entries(self, name: str) -> Entries:
-        types = (
-            typing.get_args(self._hint(name))
-            if self._declared(name) in (Map, Log, dict, list)
-            else ()
-        )
-        prefix = ENTRY + name.encode() + b"\x00"
-        return Entries(self._rows, prefix, types[-1] if types else Any, self._where(name))
-
-    def _where(self, name: str) -> str:
-        return f"{self._definition.name}.{name}"
-
-
-# Each message reads and writes the heads of all collections, and most have not changed.
+# Each message reads the heads of all collections, and most have not changed.
 @lru_cache(1024)
 def _read_head(row: bytes) -> Mapping[str, int]:
     return dict(payloads.decode_payload(row, dict[str, int], "head"))
