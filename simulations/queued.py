@@ -1,4 +1,4 @@
-"""A workload of a queue and a schedule, and how the swarm draws it."""
+"""A workload of a queue, a debounce and a schedule, and how the swarm draws it."""
 
 from dataclasses import dataclass, field
 from random import Random
@@ -7,14 +7,18 @@ from typing import Final
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.identity import DEBOUNCE_TYPE
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, Start
 from flowactor.simulation.world import World
+from flowactor.workflow.starting.schedules import Overlap
+from simulations import workflows
 from simulations.families import moves_near
 
-__all__ = ["check_queued", "with_queued"]
+__all__ = ["app_path", "check_debounced", "check_queued", "club", "with_queued"]
 
 CONCURRENCY: Final = 2
+QUIET: Final = 0.3
 
 
 @fa.actor
@@ -61,6 +65,55 @@ class Bouncer:
         )
 
 
+@fa.workflow
+class Draft:
+    async def run(self, number: int) -> int:
+        return number
+
+
+@fa.workflow
+class Typist:
+    """Sends what ``Client.debounce`` sends, with pauses around the quiet time."""
+
+    async def run(self, pauses: list[float]) -> list[tuple[str, int]]:
+        """Return the run of each call, and the call whose arguments that run had."""
+        debounce, names = fa.get_actor(DEBOUNCE_TYPE, "Draft/draft"), []
+        for number, pause in enumerate(pauses):
+            start = fa.call(Draft.run, number).to_bytes()
+            name, _ = await debounce.update("call", start, QUIET, 3 * QUIET)
+            names.append(name)
+            await fa.sleep(pause)
+        return [(name, await fa.get_handle(name).result()) for name in names]
+
+
+def club(rate: int, shards: int, overlap: Overlap) -> fa.App:
+    """The app of the swarm with this workload. ``rate`` is per half second; 0 is no limit."""
+    limit = fa.Rate(rate, per=0.5) if rate else None
+    own = (Door, Guest, Idler, Bouncer, Draft, Typist)
+    return fa.App(
+        [*(known.cls for known in workflows.app.definitions), *own],
+        name=f'club({rate}, {shards}, "{overlap}")',
+        queues=[fa.Queue("club", concurrency=CONCURRENCY, per_key=1, rate=limit, shards=shards)],
+        schedules=[fa.Schedule("beat", fa.call(Guest.run, "beat", ""), every=0.5, overlap=overlap)],
+    )
+
+
+def app_path(scenario: Scenario) -> str:
+    """How a script gets the app of a scenario of the swarm."""
+    name = scenario.app.name
+    return f"{__name__}:{name}" if name.startswith("club(") else f"{workflows.__name__}:app"
+
+
+def check_debounced(world: World) -> None:
+    """Each run of the debounce had the arguments of the last call that it was promised to."""
+    calls = world.results.get("typist", [])
+    if not isinstance(calls, list):
+        raise CheckFailed("results", f"typist ended with {calls!r}")
+    last = {name: number for number, (name, _) in enumerate(calls)}
+    if any(had != last[name] for name, had in calls):
+        raise CheckFailed("results", f"a debounced run lacks the last arguments: {calls}")
+
+
 def check_queued(world: World) -> None:
     """No guest has met too many others, or one of its own key."""
     for name, inside in world.results.items():
@@ -75,16 +128,10 @@ def with_queued(scenario: Scenario, depth: Depth) -> Scenario:
     if scenario.old:
         return scenario
     chance = Random(f"queued {scenario.seed}")
-    rate, shards = chance.choice((None, fa.Rate(2, per=0.5))), chance.choice((1, 1, 2))
-    beat = fa.call(Guest.run, "beat", "")
-    app = fa.App(
-        [*(known.cls for known in scenario.app.definitions), Door, Guest, Idler, Bouncer],
-        queues=[fa.Queue("club", concurrency=CONCURRENCY, per_key=1, rate=rate, shards=shards)],
-        schedules=[
-            fa.Schedule(
-                "beat", beat, every=0.5, overlap=chance.choice(("skip", "buffer_one", "buffer_all"))
-            )
-        ],
+    app = club(
+        chance.choice((0, 2)),
+        chance.choice((1, 1, 2)),
+        chance.choice(("skip", "buffer_one", "buffer_all")),
     )
     begin = round(chance.uniform(0, scenario.seconds / 3), 3)
     acts: list[Act] = [Start(begin, "Bouncer", "bouncer")]
@@ -97,11 +144,14 @@ def with_queued(scenario: Scenario, depth: Depth) -> Scenario:
                 Pause(at, start.id, client=start.client),
                 Resume(at + 0.1, start.id, client=start.client),
             ]
+    typing = Random(f"typist {scenario.seed}")
+    pauses = [round(typing.uniform(0, 1.3 * QUIET), 3) for _ in range(6)]
+    acts.append(Start(begin, "Typist", "typist", (pauses,)))
     scenario = evolve(
         scenario,
         app=app,
         acts=tuple(sorted((*scenario.acts, *acts), key=lambda act: act.at)),
-        invariants=(*scenario.invariants, check_queued),
+        invariants=(*scenario.invariants, check_queued, check_debounced),
     )
     if depth is Depth.CORE:
         return evolve(scenario, direct_messages=chance.choice((0, 1, scenario.direct_messages)))

@@ -52,7 +52,7 @@ from simulations.continuing import draw_tallies
 from simulations.families import with_families
 from simulations.filings import with_filings
 from simulations.keyed import draw_accounts
-from simulations.queued import with_queued
+from simulations.queued import app_path, with_queued
 from simulations.repairs import with_repairs
 from simulations.workflows import app
 from simulations.workloads import INVARIANTS, WORKLOADS, registers, workload
@@ -287,7 +287,7 @@ def play_all(options: argparse.Namespace, interrupted: Event) -> Campaign:
             partial(play_one, depth),
             script=lambda scenario, failure: script_of(
                 scenario,
-                app="simulations.workflows:app",
+                app=app_path(scenario),
                 depth=depth,
                 failure=failure,
                 strike=draw_strike(scenario.seed),

@@ -14,7 +14,7 @@ from flowactor.limits import NANOSECONDS
 from flowactor.simulation.changes import Change
 from flowactor.simulation.faults import Fault
 from flowactor.simulation.outcome import Failure
-from flowactor.simulation.scenario import Act, Depth, Invariant, Scenario
+from flowactor.simulation.scenario import Act, Depth, Invariant, Pause, Scenario
 from flowactor.simulation.strike import Strike
 from flowactor.simulation.timeline.wording import seconds_text
 
@@ -22,6 +22,8 @@ __all__ = ["script_of", "source_of_value"]
 
 WIDTH: Final = 100
 INDENT: Final = "    "
+_ALIASES: Final[dict[type, str]] = {Pause: "PauseRun"}
+"""A fault has the same name."""
 
 
 def script_of(
@@ -37,7 +39,7 @@ def script_of(
 
     Args:
         scenario: its importable invariants are imported; others are named in a comment.
-        app: import path of the scenario's app, ``module:attribute``.
+        app: import path of the scenario's app, ``module:attribute`` or ``module:function(1)``.
         depth: simulation depth.
         failure: the expected failure, quoted in the script's docstring.
         strike: the strike of an exhaustive search.
@@ -79,7 +81,7 @@ def _settings(
 ) -> list[str]:
     """Arguments of ``Scenario`` as source, without defaults."""
     module, _, attribute = app.partition(":")
-    imports.add(module, attribute.partition(".")[0])
+    imports.add(module, attribute.partition("(")[0].partition(".")[0])
     for one in (*scenario.faults, *scenario.changes, *scenario.acts):
         imports.name(type(one))
     settings = [f"app={attribute}"]
@@ -163,7 +165,7 @@ def _parts(value: Any, part: Callable[[str, Any], str]) -> tuple[str, list[str],
             for field in fields(type(value))
             if getattr(value, field.name) != field.default
         ]
-        return f"{type(value).__name__}(", given, ")"
+        return f"{_ALIASES.get(type(value), type(value).__name__)}(", given, ")"
     match value:
         case str():
             return _text(value), [], ""
@@ -216,7 +218,8 @@ class _Imports:
         self._names.setdefault(module, set()).add(name)
 
     def name(self, cls: type[Fault | Change | Act | Scenario | Depth | Strike]) -> None:
-        self.add(cls.__module__, cls.__name__)
+        alias = f" as {_ALIASES[cls]}" if cls in _ALIASES else ""
+        self.add(cls.__module__, cls.__name__ + alias)
 
     def lines(self) -> list[str]:
         """Imports of flowactor first, then those of the user's modules."""

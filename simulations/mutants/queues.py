@@ -2,7 +2,10 @@
 
 from typing import Any, Final
 
+from attrs import evolve
+
 from flowactor.library import QueueActor, ScheduleActor
+from flowactor.machine import holds
 from flowactor.machine.queue_news import QueueNews
 from flowactor.machine.replies import RunStatus
 from flowactor.simulation.scenario import Depth
@@ -31,3 +34,13 @@ def key_has_no_limit(original: Original, queue: QueueActor, key: str, admitted: 
 def buffered_time_does_not_wait(original: Original, schedule: ScheduleActor) -> Any:
     """It starts beside the open run."""
     return schedule.buffer or None
+
+
+@mutant(holds.postpone, rule="slot_until_the_end", workload=QUEUED)
+def debounce_keeps_the_first_arguments(
+    original: Original, live: Any, run: Any, message: Any, digest: bytes
+) -> Any:
+    """The run is delayed anew, but keeps its first arguments."""
+    if first := run.inbox.get(1):
+        message = evolve(message, arguments=first.arguments)
+    return original(live, run, message, digest)

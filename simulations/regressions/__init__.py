@@ -19,7 +19,6 @@ from importlib import import_module
 from pathlib import Path
 from pkgutil import iter_modules
 from types import ModuleType
-from typing import Final
 
 from attrs import frozen
 
@@ -28,6 +27,7 @@ from flowactor.simulation.outcome import Failure, Outcome
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Act, CompareAndSet, Depth, Read, Scenario, Write
 from flowactor.simulation.strike import Strike
+from simulations.queued import app_path
 from simulations.workflows import app
 
 __all__ = [
@@ -38,8 +38,6 @@ __all__ = [
     "replay",
     "variable_acts",
 ]
-
-APP: Final = "simulations.workflows:app"
 
 
 @frozen(kw_only=True)
@@ -121,7 +119,9 @@ def add_script(
         FileExistsError: there is a file of this name.
     """
     path = folder / f"{name.replace('-', '_')}.py"
-    script = script_of(scenario, app=APP, depth=depth, failure=failure, strike=strike)
+    script = script_of(
+        scenario, app=app_path(scenario), depth=depth, failure=failure, strike=strike
+    )
     # Here the modules of ``simulations`` and ``flowactor`` are imported in one block.
     script = script.replace("\n\nfrom simulations.", "\nfrom simulations.", 1)
     with path.open("x", encoding="utf-8") as file:

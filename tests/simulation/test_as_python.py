@@ -6,6 +6,7 @@ import types
 from typing import Any
 
 import pytest
+from attrs import evolve
 
 import flowactor as fa
 from flowactor.simulation.as_python import script_of, source_of_value
@@ -14,6 +15,8 @@ from flowactor.simulation.generate.scenarios import draw_scenario
 from flowactor.simulation.outcome import Failure, Outcome
 from flowactor.simulation.scenario import Depth, Scenario, Signal, Start
 from flowactor.simulation.strike import Strike
+from simulations import swarm
+from simulations.queued import app_path, with_queued
 
 
 @fa.workflow
@@ -187,3 +190,14 @@ def test_a_script_says_the_time_that_its_timeline_says():
     failure = Failure("I8", "broken", 1209604.0279)
     told = script(Scenario(app=Holder.app), Depth.CORE, failure=failure)
     assert "I8, at 1209604.027 s: broken" in told
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_script_of_the_swarm_has_its_queues(seed):
+    """They are drawn from the seed, so no module has that app. Seed 0 pauses a node and a run."""
+    scenario, names = with_queued(evolve(swarm.draw(seed), old=()), Depth.CORE), {}
+    exec(script_of(scenario, app=app_path(scenario), depth=Depth.CORE), names)
+    made = names["SCENARIO"].app
+    assert (names["SCENARIO"].acts, names["SCENARIO"].faults) == (scenario.acts, scenario.faults)
+    assert made.declarations == scenario.app.declarations != ()
+    assert made.registered == scenario.app.registered
