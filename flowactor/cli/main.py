@@ -18,6 +18,7 @@ __all__ = ["main"]
 PLACES: Final = {
     "cert": "cert_command:cert",
     "check": "check_command:check",
+    "debounce": "debounce_command:debounce",
     "demo": "demo:demo",
     "events": "cluster_commands:events",
     "export": "export_command:export",

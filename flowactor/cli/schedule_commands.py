@@ -1,6 +1,5 @@
 """``schedules``: runs that start by the calendar."""
 
-import json
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from typing import Any, get_args
@@ -19,7 +18,6 @@ from flowactor.cli.queue_commands import (
 from flowactor.cli.run_commands import arguments
 from flowactor.client import Client
 from flowactor.client.search_terms import parse_span
-from flowactor.client.typed_calls import call
 from flowactor.views import starting
 from flowactor.workflow import Schedule, ScheduleView
 from flowactor.workflow.starting.schedules import Overlap
@@ -108,11 +106,11 @@ async def put(
 ) -> None:
     """Make or replace a schedule that starts the newest version of TYPE.
 
-    JSON is an array with its arguments, or a single argument. Try them with 'schedules trigger'.
+    JSON is an array with its arguments, or a single argument.
     """
-    given = json.loads(arguments_json)
-    values = given if isinstance(given, list) else [given]
-    start = call(workflow_type, *values, queue=queue, key=queue_key, priority=priority)
+    start = await client.call_json(
+        workflow_type, arguments_json, queue=queue, key=queue_key, priority=priority
+    )
     schedule = Schedule(start=start, **settings)
     await client.schedules.put(schedule, paused=paused)
     _show(output, await client.schedules.describe(schedule))

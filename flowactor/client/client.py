@@ -12,6 +12,7 @@ from flowactor.client.built_in_actors import BuiltInActors
 from flowactor.client.bulk import BulkOperation
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.channel import Channel
+from flowactor.client.checked_calls import check_call, with_json
 from flowactor.client.cluster import Cluster
 from flowactor.client.cluster_variable import ClusterVariable
 from flowactor.client.criteria import Statuses, Types, moment_ns, status_names, type_names
@@ -173,6 +174,13 @@ class Client:
         )
         return expect(await self._sender.change(body), Started)
 
+    async def call_json(
+        self, workflow_type: str, arguments_json: str, **options: Unpack[RunOptions]
+    ) -> Call:
+        """Like ``fa.call``, with the arguments as for ``start_json``."""
+        call = typed_calls.call(workflow_type, **options)
+        return await with_json(self._sender, call, arguments_json)
+
     @overload
     async def execute(
         self,
@@ -227,7 +235,7 @@ class Client:
     @overload
     async def debounce(
         self,
-        workflow: type[object] | str,
+        workflow: type[object] | str | Call,
         /,
         *args: object,
         id: str,
@@ -249,7 +257,10 @@ class Client:
         ``quiet`` seconds, or ``at_latest`` after the first one. It has the arguments of the last
         call and the options of the first. A later call makes the next run. Raises like ``start``.
         """
-        call = typed_calls.call(workflow, *args, **options)
+        is_whole = isinstance(workflow, Call) and not (args or options)
+        call: Call = workflow if is_whole else typed_calls.call(workflow, *args, **options)
+        if isinstance(workflow, str | Call):  # wrong arguments would replace those of other calls
+            await check_call(self._sender, call)
         workflow_id, run_id = await BuiltInActors(self._sender, DEBOUNCE_TYPE).update(
             f"{quote(call.name, safe='')}/{checked_name(id, 'debounce (its id)')}",
             "call",

@@ -4,6 +4,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from flowactor.client.built_in_actors import BuiltInActors
+from flowactor.client.checked_calls import check_call
 from flowactor.client.criteria import moment_ns
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.queues import Queues
@@ -33,6 +34,7 @@ class Schedules:
 
         Raises:
             UnknownWorkflowType, NotFound: no node has the workflow, or its queue.
+            InvalidInput: the arguments do not fit the workflow.
         """
         given: object = schedule
         if not isinstance(given, Schedule):
@@ -43,6 +45,7 @@ class Schedules:
         if not any(each.version and call.version in (0, each.version) for each in known):
             version = f" v{call.version}" if call.version else ""
             raise UnknownWorkflowType(f"no node has registered a workflow {call.name!r}{version}")
+        await check_call(self._sender, call)
         if call.place is not None:
             await Queues(self._sender).describe(call.place.queue)
         await self._actors.update(schedule.name, "put", schedule, paused)

@@ -20,6 +20,7 @@ from flowactor.machine.tables import META_KEY
 from flowactor.ports import RowWrite
 
 __all__ = [
+    "CHECKED_CALLS",
     "CONDITIONS_ONE_BY_ONE",
     "EDGE_DURATIONS",
     "ENDLESS_LOOPS_FAIL",
@@ -104,6 +105,9 @@ KEYED_ACTORS: Final = 4
 
 REPAIR: Final = 4
 """From this level on, runs can be paused, delayed and forked, and workflow ids used again."""
+
+CHECKED_CALLS: Final = 5
+"""From this level on, nodes check the arguments for a debounce or a schedule."""
 
 SETS_IN_ORDER: Final = 3
 """In runs that start at this level or a later one, workflow code iterates over sets in a fixed

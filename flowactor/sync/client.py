@@ -42,6 +42,7 @@ from flowactor.placement.operations import ManagementBody
 from flowactor.sync.actor_handle import ActorHandle
 from flowactor.sync.built_in_actors import BuiltInActors
 from flowactor.sync.bulk import BulkOperation
+from flowactor.sync.checked_calls import check_call, with_json
 from flowactor.sync.cluster import Cluster
 from flowactor.sync.cluster_variable import ClusterVariable
 from flowactor.sync.handle import WorkflowHandle
@@ -166,6 +167,13 @@ class Client:
         )
         return expect(self._sender.change(body), Started)
 
+    def call_json(
+        self, workflow_type: str, arguments_json: str, **options: Unpack[RunOptions]
+    ) -> Call:
+        """Like ``fa.call``, with the arguments as for ``start_json``."""
+        call = typed_calls.call(workflow_type, **options)
+        return with_json(self._sender, call, arguments_json)
+
     @overload
     def execute(
         self,
@@ -218,7 +226,7 @@ class Client:
     @overload
     def debounce(
         self,
-        workflow: type[object] | str,
+        workflow: type[object] | str | Call,
         /,
         *args: object,
         id: str,
@@ -240,7 +248,10 @@ class Client:
         ``quiet`` seconds, or ``at_latest`` after the first one. It has the arguments of the last
         call and the options of the first. A later call makes the next run. Raises like ``start``.
         """
-        call = typed_calls.call(workflow, *args, **options)
+        is_whole = isinstance(workflow, Call) and not (args or options)
+        call: Call = workflow if is_whole else typed_calls.call(workflow, *args, **options)
+        if isinstance(workflow, str | Call):  # wrong arguments would replace those of other calls
+            check_call(self._sender, call)
         workflow_id, run_id = BuiltInActors(self._sender, DEBOUNCE_TYPE).update(
             f"{quote(call.name, safe='')}/{checked_name(id, 'debounce (its id)')}",
             "call",

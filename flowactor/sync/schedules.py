@@ -13,6 +13,7 @@ from flowactor.cluster.protocol.selection import Criteria, SelectRuns
 from flowactor.errors import InvalidInput, NotFound, UnknownWorkflowType
 from flowactor.identity import SCHEDULE_TYPE
 from flowactor.sync.built_in_actors import BuiltInActors
+from flowactor.sync.checked_calls import check_call
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.queues import Queues
 from flowactor.sync.request_sender import BlockingSender
@@ -37,6 +38,7 @@ class Schedules:
 
         Raises:
             UnknownWorkflowType, NotFound: no node has the workflow, or its queue.
+            InvalidInput: the arguments do not fit the workflow.
         """
         given: object = schedule
         if not isinstance(given, Schedule):
@@ -47,6 +49,7 @@ class Schedules:
         if not any(each.version and call.version in (0, each.version) for each in known):
             version = f" v{call.version}" if call.version else ""
             raise UnknownWorkflowType(f"no node has registered a workflow {call.name!r}{version}")
+        check_call(self._sender, call)
         if call.place is not None:
             Queues(self._sender).describe(call.place.queue)
         self._actors.update(schedule.name, "put", schedule, paused)

@@ -1,5 +1,7 @@
 """Workflows and queues that these tests share."""
 
+import datetime as dt
+
 import flowactor as fa
 
 Span = tuple[float, float]
@@ -26,6 +28,14 @@ class Echo:
     @fa.signal
     def poke(self) -> None:
         pass
+
+
+@fa.workflow
+class Stamp:
+    """JSON has no form of its own for these parameters."""
+
+    async def run(self, day: dt.date, data: bytes) -> str:
+        return f"{day:%d} {data.decode()}"
 
 
 @fa.workflow
@@ -62,7 +72,10 @@ class Report:
 def app_with(*schedules, release=0, **limits):
     queues = [fa.Queue("q", **limits)]
     return fa.App(
-        [Job, Echo, Laps, Parent, Report], queues=queues, schedules=schedules, release=release
+        [Job, Echo, Laps, Parent, Report, Stamp],
+        queues=queues,
+        schedules=schedules,
+        release=release,
     )
 
 

@@ -50,6 +50,16 @@ async def test_each_key_is_serial_across_groups(autojump_clock, nodes):
         assert max(spans[-1][1] for spans in others) < slow[0][1]
 
 
+async def test_a_start_returns_when_its_queue_knows_it(autojump_clock, nodes):
+    """Also one that comes with a signal, from any group. Or a later start could overtake it."""
+    async with nodes(size=3, groups=2) as c:
+        await c.client(1).queues.pause("q")
+        for number in range(1, 9):
+            start = fa.call(Echo.run, "", queue="q")
+            await c.client(1).get_handle(f"e{number}").signal(Echo.poke, start=start)
+            assert await depth(c.client(1)) == (number, 0)
+
+
 async def test_priority_then_turns_then_arrival(autojump_clock, nodes):
     """A key with a backlog does not starve the others."""
     async with nodes(concurrency=1) as c:
@@ -93,7 +103,8 @@ async def test_runs_that_park_before_they_begin_make_no_burst(autojump_clock, no
         await c.stop(1)
         await c.start(1, app=fa.App([Echo]))
         await trio.sleep(20)
-        assert await depth(client := c.client(1)) == (5, 2)
+        client = c.client(1)
+        assert await depth(client) == (5, 2)
         held = {run.id: (await client.get_handle(run.id).describe()).repair for run in runs}
         ended = next(name for name, repair in held.items() if not (repair and repair.queued_in))
         await client.get_handle(ended).terminate()
@@ -253,6 +264,10 @@ async def test_mistakes_are_refused_and_start_nothing(autojump_clock, nodes):
             await client.queues.change("q", concurrency=1)
         with pytest.raises(fa.UnknownWorkflowType):
             await client.debounce("Nothing", id="x", quiet=1)
+        with pytest.raises(fa.InvalidInput, match="seconds"):
+            await client.debounce("Job", "long", id="x", quiet=1)
+        with pytest.raises(fa.InvalidInput, match="seconds"):
+            await client.schedules.put(fa.Schedule("s", fa.call("Job", "long"), every=1))
         assert await client.select().count() == 0
     with pytest.raises(fa.ConfigurationError, match="twice"):
         fa.App([], queues=[fa.Queue("q")] * 2)

@@ -45,6 +45,21 @@ def test_commands(node):
     assert "30s, 5m" in command("schedules", "put", "s", "Report", "--every", "often").output
 
 
+def test_later_starts_take_json_like_start(node):
+    """A debounce and a schedule convert their arguments, and refuse those that do not fit."""
+    command, good = Commands(node.address), '["2026-03-04", "aGk="]'
+    debounce = ("debounce", "Stamp", "--id", "x", "--quiet")
+    put = ("schedules", "put", "s", "Stamp", "--cron", "@yearly")
+    first = command.json(*debounce, "600", '["2026-01-01", ""]', "--queue", "q")
+    assert first["id"] in command(*debounce, "600", good).output
+    for words in ((*debounce, "0"), put):
+        assert "$.day" in command(*words, '["soon", ""]').output
+    ended = command.json(*debounce, "600", good, "--at-latest", "0", "--wait")
+    assert (ended["id"], ended["result"]) == (first["id"], "04 hi")
+    command.json(*put, good)
+    assert node.client.schedules.trigger("s").result() == "04 hi"
+
+
 def test_pages_and_metrics(node):
     """What the forms do is seen by the sync client."""
     client = node.client
@@ -76,11 +91,13 @@ async def test_an_account_starts_only_its_own_types(autojump_clock, nodes):
         assert (await clerk.execute(Echo.run, "a", queue="q"))[0] == "a"
         assert (await (await clerk.debounce(Echo.run, "b", id="x", quiet=1)).result())[0] == "b"
         assert len(await reader.queues.list() + await reader.schedules.list()) == 2
+        await clerk.debounce("Echo", "c", id="x", quiet=1)
         job = fa.call(Job.run).to_bytes()
         for client in (clerk, reader):
             for attempt in (
                 client.start(Job.run, queue="q"),
                 client.debounce(Job.run, id="x", quiet=1),
+                client.debounce("Job", id="x", quiet=1),
                 client.queues.pause("q"),
                 client.schedules.put(schedule),
                 client.schedules.trigger("s"),

@@ -14,6 +14,7 @@ MODULES = (
     "actor_handle",
     "built_in_actors",
     "bulk",
+    "checked_calls",
     "client",
     "cluster",
     "cluster_variable",

@@ -11,7 +11,7 @@ from attrs import evolve
 
 from flowactor.cluster.api.run_lists import join_pages
 from flowactor.cluster.protocol.bulk import BULK_TYPE, StartBulk
-from flowactor.cluster.protocol.calls import GetUpdate
+from flowactor.cluster.protocol.calls import CheckCall, GetUpdate
 from flowactor.cluster.protocol.inspection import DescribeHosts
 from flowactor.cluster.protocol.requests import (
     Answer,
@@ -65,7 +65,7 @@ class TypeRights:
             case ListRuns() if not body.workflow_type:
                 parts = [evolve(request, body=evolve(body, workflow_type=name)) for name in types]
                 return await join_pages(body, parts, self._serve)
-            case ListRuns() | StartRun() | StartJson() | ImportRun():
+            case ListRuns() | StartRun() | StartJson() | CheckCall() | ImportRun():
                 self._check(request, body.workflow_type)
             case ForkRun():
                 self._check_fork(request, body)

@@ -5,7 +5,7 @@ from attrs import frozen
 from flowactor.codec.records import record
 from flowactor.identity import RunId
 from flowactor.machine.commands import AnswerUpdate
-from flowactor.machine.level import UPDATES
+from flowactor.machine.level import CHECKED_CALLS, UPDATES
 from flowactor.security import Role
 
 __all__ = [
@@ -13,6 +13,7 @@ __all__ = [
     "CallAnswer",
     "CallRead",
     "CallsView",
+    "CheckCall",
     "GetUpdate",
     "HeartbeatView",
     "PromiseView",
@@ -183,5 +184,21 @@ class ActorRowsPage:
     end: bytes
 
 
-CallRead = GetUpdate | ReadStream | ReadActorRows
+@record(850)
+@frozen
+class CheckCall:
+    """The arguments for a later start, as a ``payload`` or else as a JSON text. Answered with their
+    payload, if they fit the workflow.
+    """
+
+    needs = Role.READER
+    level = CHECKED_CALLS
+
+    workflow_type: str
+    version: int
+    payload: bytes = b""
+    arguments: str = ""
+
+
+CallRead = CheckCall | GetUpdate | ReadStream | ReadActorRows
 CallAnswer = UpdateState | StreamPage | ActorRowsPage

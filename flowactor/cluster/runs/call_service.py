@@ -18,6 +18,7 @@ from flowactor.cluster.protocol import validation
 from flowactor.cluster.protocol.calls import (
     ActorRowsPage,
     CallRead,
+    CheckCall,
     GetUpdate,
     ReadActorRows,
     ReadStream,
@@ -26,7 +27,7 @@ from flowactor.cluster.protocol.calls import (
     UpdateRunJson,
     UpdateState,
 )
-from flowactor.cluster.protocol.requests import Answer, DescribeRun, Request, RunView
+from flowactor.cluster.protocol.requests import Answer, DescribeRun, PayloadAnswer, Request, RunView
 from flowactor.cluster.runs.call_waiters import STREAMS
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.codec import records
@@ -101,6 +102,8 @@ class CallService:
                 f" level {self._group.machine.level}: upgrade all nodes of the cluster first"
             )
         match body:
+            case CheckCall():
+                return await self._check_call(request, body)
             case ReadStream():
                 return await self._read(request, body)
             case ReadActorRows():
@@ -124,6 +127,16 @@ class CallService:
                 view = await self._relay(request, run)
                 return view if isinstance(view, RunView) else None
         return None
+
+    async def _check_call(self, request: Request, body: CheckCall) -> Answer:
+        await self._parts.announced()
+        validation.check_level(body, self._group.machine.level, self._group.name)
+        version = body.version or self._parts.newest_version(body.workflow_type)
+        definition = self._app.find(body.workflow_type, version)
+        if definition is None:
+            return await self._parts.relay(request, body.workflow_type, version, NodeId(0))
+        validation.check_startable(definition, None)
+        return PayloadAnswer(await self.payload(body.payload or body.arguments, definition.run))
 
     # -- updates ----------------------------------------------------------------------------------
 

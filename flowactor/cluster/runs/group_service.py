@@ -338,6 +338,9 @@ class GroupService:
                 reply = await self._submit(operation, seconds)
         if isinstance(reply, Moved):
             raise WrongGroup(reply)
+        start = body if isinstance(body, StartRun) else getattr(body, "start", None)
+        if start and start.place and not isinstance(reply, Rejected):
+            await wait_until_queued(self.group, start.workflow_id)
         return reply
 
     async def _control(self, request: Request, body: RunControl) -> Answer:
@@ -389,10 +392,7 @@ class GroupService:
         )
         await self._leases.announced()
         validation.check_level(start, self.group.machine.level, self.group.name)
-        reply = await self._change(request, start)
-        if start.place:
-            await wait_until_queued(self.group, reply)
-        return reply
+        return await self._change(request, start)
 
     async def _signal(self, request: Request, body: SignalRun | requests.SignalJson) -> Answer:
         run = await self._locate(body.workflow_id, body.run_id, request)

@@ -5,18 +5,18 @@ import trio
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.limits import LOOK_SECONDS, QUEUE_BACKLOG_MAX, RESEND_SECONDS, TICK_SECONDS
 from flowactor.machine.messages.operations import Lane
-from flowactor.machine.replies import Started
 
 __all__ = ["wait_until_queued"]
 
 
-async def wait_until_queued(group: ExecutionGroup, reply: object) -> None:
+async def wait_until_queued(group: ExecutionGroup, workflow_id: str) -> None:
     """Otherwise the caller's next start could reach a queue in another group before this one."""
-    if not isinstance(reply, Started):
+    run = group.machine.find(workflow_id, "")
+    if run is None:
         return
-    queued = group.machine.records.resident["queued_runs"].get(reply.run_id, "")
+    queued = group.machine.records.resident["queued_runs"].get(run.run_id, "")
     if queued is not None:
-        lane, seconds = Lane(reply.workflow_id, reply.run_id, queued.actor), 0.002
+        lane, seconds = Lane(workflow_id, run.run_id, queued.actor), 0.002
         while group.machine.outbox.is_waiting(lane):
             await trio.sleep(seconds)
             seconds = min(1.5 * seconds, TICK_SECONDS)
