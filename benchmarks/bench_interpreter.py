@@ -5,6 +5,7 @@ python benchmarks/bench_interpreter.py [--quick] [--json]
 
 import time
 from collections.abc import Callable
+from functools import partial
 
 from common import Row, options, report, row
 
@@ -43,6 +44,19 @@ class Crowd:
         return len(self.items)
 
 
+@fa.workflow
+class Gates:
+    async def run(self, waiters: int) -> None:
+        self.gates = [fa.Semaphore(0) for _ in range(waiters)]
+        async with fa.open_nursery() as nursery:
+            for gate in self.gates:
+                nursery.start_soon(gate.acquire)
+
+    @fa.signal
+    def call(self, number: int) -> None:
+        self.gates[number].release()
+
+
 def arguments(*numbers: int) -> bytes:
     return encode_arguments(numbers, {"number": int}, "arguments")
 
@@ -59,18 +73,25 @@ def measure(name: str, load: int, times: int, operation: Callable[[int], object]
 def main() -> None:
     chosen = options(__doc__ or "")
     waiters = 1000 if chosen.quick else 3000
-    run = Interpreter(fa.App([Crowd]).find("Crowd", 1), RunInfo("crowd", RunId("1"), "Crowd", 1, 0))
-    run.activate(0, [RunStarted(arguments(waiters), LEVEL)])
+    app = fa.App([Crowd, Gates])
 
-    def signal(number: int) -> None:
+    def start(name: str) -> Interpreter:
+        run = Interpreter(app.find(name, 1), RunInfo(name, RunId("1"), name, 1, 0))
+        run.activate(0, [RunStarted(arguments(waiters), LEVEL)])
+        return run
+
+    def signal(run: Interpreter, number: int) -> None:
         run.activate(0, [SignalReceived("call", arguments(number))])
 
+    run, gates = start("Crowd"), start("Gates")
     rows = [
         measure("query beside a long list", ITEMS, 10, lambda _: run.query("small", arguments())),
         measure("query of a long list", ITEMS, 10, lambda _: run.query("large", arguments())),
-        measure("signal that ends one wait", waiters, waiters, signal),
+        measure("signal that ends one wait", waiters, waiters, partial(signal, run)),
+        measure("the same with semaphores", waiters, waiters, partial(signal, gates)),
     ]
     assert run.closed
+    assert gates.closed
     report("bench_interpreter", "size", rows, chosen)
 
 

@@ -236,3 +236,33 @@ def test_steps_may_have_no_limit():
     assert patient._plan.retry.maximum_ns > 100 * 365 * 24 * 3600 * 10**9
     with pytest.raises(fa.ConfigurationError, match="initial_interval is inf"):
         fa.RetryPolicy(initial_interval=math.inf)
+
+
+ASKED: list[int] = []
+
+
+@fa.workflow
+class RollCall:
+    def __init__(self) -> None:
+        self.called: set[int] = set()
+
+    async def wait(self, number: int) -> None:
+        await fa.wait_condition(lambda: ASKED.append(number) or number in self.called)
+
+    async def run(self, waiters: int) -> None:
+        async with fa.open_nursery() as nursery:
+            for number in range(waiters):
+                nursery.start_soon(self.wait, number)
+
+    @fa.signal
+    def call(self, numbers: list[int]) -> None:
+        self.called.update(numbers)
+
+
+@pytest.mark.parametrize(("woken", "asked"), [(0, 100), (1, 199), (60, 140), (100, 100)])
+def test_an_event_asks_each_condition_at_most_twice(woken: int, asked: int):
+    """However many waits it ends, unless their tasks make further conditions true."""
+    run = Driver(RollCall, 100, replays=False)
+    ASKED.clear()
+    run.signal(RollCall.call, list(range(woken)))
+    assert len(ASKED) == asked
