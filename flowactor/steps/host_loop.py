@@ -34,10 +34,13 @@ class HostLoop(ABC):
         self._watch: Final = watch
         self._watched: WatchedLoop | None = None
         self._jobs: Final[set[Job]] = set()
+        self._has_jobs = trio.Event()
 
     def begin(self, job: Job) -> None:
         """See ``Place``."""
         self._jobs.add(job)
+        if not self._has_jobs.is_set():
+            self._has_jobs.set()
         self._here.call(self._host, self._begin, job, copy_context())
 
     def cancel(self, job: Job, taker: object) -> None:
@@ -51,9 +54,12 @@ class HostLoop(ABC):
 
     async def watch_end(self) -> None:
         """Fail the bodies of a loop that has ended: a program may close it before it leaves the
-        node.
+        node. Nobody is told of that, so this polls, but only while there are bodies.
         """
-        while not self._host.has_ended:  # noqa: ASYNC110  # nobody is told
+        while not self._host.has_ended:
+            if not self._jobs:
+                self._has_jobs = trio.Event()
+                await self._has_jobs.wait()
             await trio.sleep(WATCH_SECONDS)
         for job in list(self._jobs):
             self._settle(job, _closed(job))

@@ -5,6 +5,7 @@ from itertools import count
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from flowactor.cluster.user_code import watch
 from flowactor.limits import NANOSECONDS
@@ -33,3 +34,22 @@ def test_a_thread_between_two_runs_is_not_interrupted(monkeypatch, ends):
     watching._look()
     watching._look()
     assert interrupted == ([] if ends else [thread.thread])
+
+
+async def test_an_idle_watch_looks_ever_more_rarely(autojump_clock, nursery):
+    """A day without work costs few looks. New work brings the short intervals back."""
+    looks = []
+
+    def look() -> int:
+        looks.append(trio.current_time())
+        return round(looks[-1] * NANOSECONDS)
+
+    clock = SimpleNamespace(monotonic_ns=look)
+    watching = watch.CodeWatch(clock, watch.CodeLimits(), ignore, lambda _: False)
+    nursery.start_soon(watching.run)
+    await trio.sleep(86_400)
+    assert len(looks) < 30
+    looks.clear()
+    watching.stir()
+    await trio.sleep(2)
+    assert [at - 86_400 for at in looks] == pytest.approx([0.05, 1.1])

@@ -129,7 +129,7 @@ async def test_idle_cluster_sleeps(tmp_path, autojump_clock, monkeypatch):
     """
     async with sleeping(tmp_path) as nodes:
         handled, sent = [], []
-        process, put = GroupActor.process, Outbox.put
+        process, add = GroupActor.process, Outbox.add
 
         def processed(group, messages):
             handled.append(group.name)
@@ -137,11 +137,11 @@ async def test_idle_cluster_sleeps(tmp_path, autojump_clock, monkeypatch):
 
         def queued(outbox, message):
             sent.append(message)
-            return put(outbox, message)
+            return add(outbox, message)
 
         await trio.sleep(2 * MARK_SECONDS)  # what was done last is marked
         monkeypatch.setattr(GroupActor, "process", processed)
-        monkeypatch.setattr(Outbox, "put", queued)
+        monkeypatch.setattr(Outbox, "add", queued)
         await trio.sleep(60)
         assert handled == []
         assert {type(decode(message)) for message in sent} == {Heartbeat}

@@ -290,7 +290,8 @@ class PeerConnections:
             if heartbeat is not None:
                 heartbeat = self._clocks.with_reading(heartbeat, link.peer)
                 bare = _REQUESTING if heartbeat.asks else _ANSWERING
-                link.outbox.put(encode(heartbeat) if heartbeat.wall_ns else bare)
+                link.outbox.add(encode(heartbeat) if heartbeat.wall_ns else bare)
+                link.outbox.flush()
             link.heartbeats_left -= not link.is_member
             if link.heartbeats_left <= 0:
                 link.scope.cancel()

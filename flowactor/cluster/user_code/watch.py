@@ -39,7 +39,7 @@ __all__ = ["CodeLimits", "CodeWatch", "Task", "Watched"]
 _LOOKS_AT_REST: Final = 4
 """Looks without any code at work, after which the watch rests."""
 _REST_SECONDS: Final = 1.0
-"""Interval between looks at rest."""
+"""The first interval between looks at rest. Each further one is twice as long."""
 _SOON_LOOKS: Final = 3
 """Quick looks after a thread was displaced, because many runs may block at the same time."""
 _RUNNING_SHARE: Final = 0.02
@@ -212,12 +212,13 @@ class CodeWatch:
 
     async def run(self) -> None:
         """Look again and again, as long as there is work."""
-        looks_at_rest = 0
+        looks_at_rest, rest_seconds = 0, _REST_SECONDS
         while True:
             if looks_at_rest > _LOOKS_AT_REST:
                 self._stirred = stirred = trio.Event()
-                with trio.move_on_after(_REST_SECONDS):  # a thread may have begun late
+                with trio.move_on_after(rest_seconds):  # a thread may have begun late
                     await stirred.wait()
+                rest_seconds = _REST_SECONDS if stirred.is_set() else 2 * rest_seconds
             await trio.sleep(CODE_DISPLACED_SECONDS)
             soon = _SOON_LOOKS if self._look() else 0
             while soon:
@@ -225,6 +226,8 @@ class CodeWatch:
                 soon = _SOON_LOOKS if self._look() else soon - 1
             is_busy = self._postponed or any(thread.work for thread in self._threads)
             looks_at_rest = 0 if is_busy else looks_at_rest + 1
+            if is_busy:
+                rest_seconds = _REST_SECONDS
 
     def _look(self) -> bool:
         """Look at all threads. Return True if one was displaced."""
