@@ -62,7 +62,8 @@ class Visitor:
 
 
 def node_in(folder: str) -> fa.Node:
-    return fa.Node(fa.App([Long, Visitor]), fa.NodeConfig(data=folder, bootstrap=True))
+    config = fa.NodeConfig(data=folder, listen="127.0.0.1:0", bootstrap=True)
+    return fa.Node(fa.App([Long, Visitor]), config)
 
 
 async def long_run(folder: str, steps: int) -> Figures:

@@ -14,6 +14,13 @@ __all__ = ["load_one"]
 _PAIR: Final = b"\x82"
 _MARK: Final = b"one item"
 _MARK_BYTES: Final = cbor2.dumps(_MARK)
+_SIZES: Final = {
+    **{major + number: 1 for major in (0x00, 0x20) for number in range(24)},  # small integers
+    **{major + 24 + power: 1 + 2**power for major in (0x00, 0x20) for power in range(4)},
+    **{major + length: 1 + length for major in (0x40, 0x60) for length in range(24)},  # strings
+    **dict.fromkeys((0xF4, 0xF5, 0xF6), 1),  # False, True, None
+}
+"""The sizes of items that their first byte determines."""
 
 
 def load_one(data: bytes, *, depth_max: int, immutable: bool = False) -> Any:
@@ -24,6 +31,8 @@ def load_one(data: bytes, *, depth_max: int, immutable: bool = False) -> Any:
             ``RecursionError`` on hostile input). Callers convert all of them to their own error
             type.
     """
+    if data and _SIZES.get(data[0]) == len(data):
+        return cbor2.loads(data)
     if data.endswith(_MARK_BYTES):
         return _load_slowly(data, depth_max, immutable=immutable)
     # Decode the item as the first half of a pair whose second half is a fixed mark. This is three

@@ -42,9 +42,9 @@ _REPORTED: Final[set[tuple[str, int]]] = set()
 """Bounded by the lines of the program."""
 
 
-def calls_noticed(cls: type, *, is_live: bool) -> AbstractContextManager[object]:
+def calls_noticed(cls: type) -> AbstractContextManager[object]:
     """Inside the block, code of the workflow class ``cls`` is watched, if it should be."""
-    if not is_live or _LEFT.get(cls, 1) <= 0 or sys.getprofile() is not None:
+    if _LEFT.get(cls, 1) <= 0 or sys.getprofile() is not None:
         return _NOTHING
     if cls.__module__ in _BUILT_IN:
         return _NOTHING

@@ -1,6 +1,7 @@
 """The line of user code that issued a command: ``module:function:line``. For diagnostics only."""
 
 import sys
+from functools import cache
 from types import CodeType, FrameType, TracebackType
 from typing import Final
 
@@ -12,8 +13,8 @@ _CALLERS: Final = frozenset({"_resume", "consume"})
 """
 
 
-def _is_user(frame: FrameType) -> bool:
-    module = frame.f_globals.get("__name__", "")
+@cache
+def _is_user(module: str) -> bool:
     return not (module.startswith(_PACKAGES) or module == "contextlib")
 
 
@@ -27,7 +28,7 @@ def here(fallback: str) -> str:
     """
     frame: FrameType | None = sys._getframe(1)  # noqa: SLF001  # inspect.currentframe is the same, slower
     while frame is not None:
-        if _is_user(frame):
+        if _is_user(frame.f_globals.get("__name__", "")):
             return _text(frame, frame.f_lineno)
         if frame.f_code.co_name in _CALLERS:
             break
@@ -44,7 +45,7 @@ def of_traceback(traceback: TracebackType | None) -> str:
     """The innermost user frame that the exception passed through."""
     found = ""
     while traceback is not None:
-        if _is_user(traceback.tb_frame):
+        if _is_user(traceback.tb_frame.f_globals.get("__name__", "")):
             found = _text(traceback.tb_frame, traceback.tb_lineno)
         traceback = traceback.tb_next
     return found

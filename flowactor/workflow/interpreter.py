@@ -63,6 +63,9 @@ __all__ = ["Activation", "ActiveRun", "Interpreter"]
 
 T = TypeVar("T")
 
+_IDLE, _FULL, _PAUSED = Rest.IDLE, Rest.FULL, Rest.PAUSED  # slow to look up in Python 3.11
+_NO_HOOKS: Final = (None, None)
+
 
 @fact
 class Activation:
@@ -209,7 +212,7 @@ class Interpreter:
         while self._run_slice(work):
             yield
         self._events = list(work.events)
-        self.unfinished = not self._root.done and work.rest is Rest.FULL
+        self.unfinished = work.rest is _FULL and not self._root.done
         unread_from = None
         if self._root.done:
             if not self._continuation() and any(
@@ -237,12 +240,13 @@ class Interpreter:
     def _run_slice(self, work: "_Work") -> bool:
         """Go on with an activation. Returns False at its end."""
         self._scheduler.live = self.live
-        with (
-            ActiveRun(self._scheduler, strict=self._strict),
-            calls_noticed(self.definition.cls, is_live=self.live),
-        ):
-            self._call_user_code(self.consume, work)
-        return work.rest is Rest.PAUSED and not self._root.done
+        with ActiveRun(self._scheduler, self._strict):
+            if self.live:
+                with calls_noticed(self.definition.cls):
+                    self._call_user_code(self.consume, work)
+            else:
+                self._call_user_code(self.consume, work)
+        return work.rest is _PAUSED and not self._root.done
 
     def query(self, name: str, arguments: bytes) -> bytes:
         """Call a query method and return its encoded result. The run does not change.
@@ -354,8 +358,10 @@ class Interpreter:
         """
         scheduler, root = self._scheduler, self._root
         try:
-            while not root.done and (work.rest is Rest.PAUSED or self._deliver_next(work)):
+            while not root.done and (work.rest is _PAUSED or self._deliver_next(work)):
                 work.rest = scheduler.settle()
+                if work.rest is _IDLE and not self._unread and not self._updates:
+                    continue
                 if self._unread and (work.rest is Rest.IDLE or root.done) and self._release():
                     work.rest = scheduler.settle()
                 if work.rest is Rest.IDLE and self._updates and self._updates.cancel_unfinished():
@@ -388,11 +394,16 @@ class Interpreter:
     def _deliver_next(self, work: "_Work") -> bool:
         """Deliver the events of the next turn. Returns False if none is left."""
         resumes = self.unfinished and not work.turns  # the previous activation
-        waits_first = resumes and self._scheduler.level < EVENTS_REACH_BUSY_CODE
-        count = None if work.turns == work.last_turn else int(not waits_first)
-        events = list(islice(work.events, count))
-        if not events and not resumes:
-            return False
+        if not resumes and work.turns != work.last_turn:
+            if (event := next(work.events, None)) is None:
+                return False
+            events = [event]
+        else:
+            waits_first = resumes and self._scheduler.level < EVENTS_REACH_BUSY_CODE
+            count = None if work.turns == work.last_turn else int(not waits_first)
+            events = list(islice(work.events, count))
+            if not events and not resumes:
+                return False
         work.turns += 1
         for event in events:
             self._deliver(event, work)
@@ -552,14 +563,15 @@ class ActiveRun:
 
     __slots__ = ("_before", "_hooks", "_profile", "_scheduler", "_strict")
 
-    def __init__(self, scheduler: Scheduler, *, strict: bool = False) -> None:
+    def __init__(self, scheduler: Scheduler, strict: bool = False) -> None:
         self._scheduler = scheduler
         self._strict = strict
 
     def __enter__(self) -> None:
         self._before, ACTIVE.scheduler = ACTIVE.scheduler, self._scheduler
         self._hooks = sys.get_asyncgen_hooks()
-        sys.set_asyncgen_hooks(None, None)
+        if self._hooks != _NO_HOOKS:
+            sys.set_asyncgen_hooks(None, None)
         if self._strict:
             self._profile = sys.getprofile()
             sys.setprofile(nondeterminism.watch)
@@ -567,5 +579,6 @@ class ActiveRun:
     def __exit__(self, *_: object) -> None:
         if self._strict:
             sys.setprofile(self._profile)
-        sys.set_asyncgen_hooks(*self._hooks)
+        if self._hooks != _NO_HOOKS:
+            sys.set_asyncgen_hooks(*self._hooks)
         ACTIVE.scheduler = self._before

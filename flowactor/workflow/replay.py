@@ -56,23 +56,20 @@ def activations(history: Iterable[HistoryRecord]) -> Iterator[Activated]:
     inbox: dict[int, RunEvent] = {}
     position = first = 0
     for record in history:
-        match record:
-            case Arrived(number=number, event=event):
-                inbox[number] = event
-                if isinstance(event, RunStarted):
-                    position = first = event.position
-            case Advance() if record.position != position:
+        if isinstance(record, Advance):
+            if record.position != position:
                 raise MalformedDataError(
                     f"activation {record.position} stands where {position} belongs"
                 )
-            case Advance():
-                events = _events(record, inbox, first)
-                yield Activated(
-                    record.now_ns, events, record.commands, record.last_turn, record.loop_turns
-                )
-                position += 1
-            case _:
-                continue  # it was not delivered to the code
+            events = _events(record, inbox, first)
+            yield Activated(
+                record.now_ns, events, record.commands, record.last_turn, record.loop_turns
+            )
+            position += 1
+        elif isinstance(record, Arrived):  # other records are not delivered to the code
+            inbox[record.number] = record.event
+            if isinstance(record.event, RunStarted):
+                position = first = record.event.position
 
 
 def _events(advance: Advance, inbox: dict[int, RunEvent], first: int) -> tuple[RunEvent, ...]:
@@ -86,8 +83,10 @@ def _events(advance: Advance, inbox: dict[int, RunEvent], first: int) -> tuple[R
             raise MalformedDataError(
                 f"activation {advance.position} consumes what never arrived: item {item.number}"
             )
-    starts = [number for number, event in enumerate(events) if isinstance(event, RunStarted)]
-    if starts != ([0] if advance.position == first else []):
+    starts = 0
+    for event in events:
+        starts += type(event) is RunStarted
+    if starts != (advance.position == first) or (starts and type(events[0]) is not RunStarted):
         raise MalformedDataError(f"activation {advance.position}: a run starts once, at first")
     return tuple(events)
 
