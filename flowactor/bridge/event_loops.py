@@ -78,7 +78,10 @@ class TrioLoop(EventLoop, trio.abc.Instrument):
         self._full: Final[dict[Crossing, None]] = {}
         token = trio.lowlevel.current_trio_token()  # simulations may open no socket
         self.inbox.open(token.run_sync_soon if has_mock_clock() else waker())
-        trio.lowlevel.add_instrument(self)
+        # An instrument slows every pass, and most simulations have no other loop to call.
+        self._is_installed = not has_mock_clock()
+        if self._is_installed:
+            trio.lowlevel.add_instrument(self)
 
     @property
     def has_ended(self) -> bool:
@@ -88,6 +91,9 @@ class TrioLoop(EventLoop, trio.abc.Instrument):
     def flush_later(self, crossing: Crossing) -> None:
         """See ``EventLoop``."""
         self._full[crossing] = None
+        if not self._is_installed:
+            self._is_installed = True
+            trio.lowlevel.add_instrument(self)
 
     def reply(self) -> Reply[Any]:
         """See ``EventLoop``."""

@@ -164,9 +164,9 @@ class Raft:
     def _finish(self) -> None:
         """The part of a step that is done once for all its events."""
         state = self._state
-        if isinstance(state.role, Candidate):
+        if type(state.role) is Candidate:
             election.count_own_vote(state, state.role)
-        if isinstance(state.role, Leader):
+        if type(state.role) is Leader:
             replication.settle(state, state.role)
             changes.settle(state, state.role)
             handover.settle(state, state.role)

@@ -108,7 +108,8 @@ class Durability:
         assert number <= self.number, f"write {number} was never handed out"
         while self.pending and self.pending[0].number <= number:
             write = self.pending.popleft()
-            self.index = max(self.index, write.last_index)
+            if write.last_index > self.index:
+                self.index = write.last_index
             self.term, self.vote = write.term, write.vote
 
     def waiting_ticks(self, tick: int) -> int:

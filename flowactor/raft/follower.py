@@ -21,7 +21,8 @@ def on_append(state: RaftState, sender: NodeId, append: Append) -> None:
         return
     role.answer_due |= not _append_new(state, append.entries)
     matched = append.previous_index + len(append.entries)
-    role.matched = max(role.matched, matched)
+    if matched > role.matched:
+        role.matched = matched
     known = min(append.commit, matched)  # rule commit_at_most_matched: by this message alone
     if known > state.commit:
         state.commit_to(known)
@@ -39,7 +40,8 @@ def on_install(state: RaftState, sender: NodeId, install: InstallSnapshot) -> No
         return
     role = _follow_sender(state, sender, install)
     snapshot, log = install.snapshot, state.log
-    role.matched = max(role.matched, snapshot.index)
+    if snapshot.index > role.matched:
+        role.matched = snapshot.index
     in_log = log.previous_index <= snapshot.index <= log.last_index
     if snapshot.index <= state.commit:
         role.answer_due = True
@@ -61,7 +63,8 @@ def _follow_sender(state: RaftState, sender: NodeId, message: Append | InstallSn
         assert isinstance(state.role, Follower)
         role = state.role
     state.election_elapsed = 0
-    role.round = max(role.round, message.round)
+    if message.round > role.round:
+        role.round = message.round
     return role
 
 

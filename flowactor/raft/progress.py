@@ -96,8 +96,8 @@ class FollowerProgress:
         A probe stays unanswered if the answer confirms less than the position it asked about.
         """
         news = index > self.match_index
-        if index >= self.match_index:
-            self.round_matched = max(self.round_matched, round_)
+        if index >= self.match_index and round_ > self.round_matched:
+            self.round_matched = round_
         if news:
             self.match_index = index
             while self.inflight and self.inflight[0][0] <= index:

@@ -32,8 +32,9 @@ def reached(configuration: Configuration, values: Mapping[NodeId, int]) -> int:
 
 def _reached(voters: Sequence[NodeId], values: Mapping[NodeId, int]) -> int:
     assert voters, "a quorum of nobody agrees to everything"
-    ordered = sorted([values.get(voter, 0) for voter in voters])
-    return ordered[len(ordered) - majority(len(ordered))]
+    ordered = [values.get(voter, 0) for voter in voters]
+    ordered.sort()
+    return ordered[-majority(len(ordered))]
 
 
 def verdict(configuration: Configuration, answers: Mapping[NodeId, bool]) -> VoteResult:

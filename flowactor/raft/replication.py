@@ -153,7 +153,8 @@ def on_append_reply(state: RaftState, sender: NodeId, reply: AppendReply) -> Non
     if progress is None or reply.round < progress.first_round:
         return
     progress.ticks_unanswered = 0
-    progress.round_acked = max(progress.round_acked, reply.round)
+    if reply.round > progress.round_acked:
+        progress.round_acked = reply.round
     progress.quiet_round = reply.round if reply.quiet else 0
     if reply.success:
         assert reply.index <= state.log.last_index, f"{sender} acknowledges what was never sent"

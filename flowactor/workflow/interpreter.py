@@ -185,13 +185,13 @@ class Interpreter:
         Raises:
             KeyboardInterrupt: it is meant for the process; the run is unusable afterwards.
         """
-        slices = self.activate_in_slices(now_ns, events, last_turn, loop_turns, recorded)
-        while True:
-            try:
-                next(slices)
-            except StopIteration as end:
-                activation: Activation = end.value
-                return activation
+        if self.closed:
+            return Activation(())
+        self._scheduler.begin(now_ns, recorded)
+        work = _Work(iter([*self._events, *events]), last_turn, loop_turns, recorded)
+        while self._run_slice(work):
+            pass
+        return self._conclude(work)
 
     def activate_in_slices(
         self,
@@ -206,11 +206,14 @@ class Interpreter:
         """
         if self.closed:
             return Activation(())
-        scheduler = self._scheduler
-        scheduler.begin(now_ns, recorded)
+        self._scheduler.begin(now_ns, recorded)
         work = _Work(iter([*self._events, *events]), last_turn, loop_turns, recorded)
         while self._run_slice(work):
             yield
+        return self._conclude(work)
+
+    def _conclude(self, work: "_Work") -> Activation:
+        scheduler = self._scheduler
         self._events = list(work.events)
         self.unfinished = work.rest is _FULL and not self._root.done
         unread_from = None

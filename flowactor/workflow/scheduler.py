@@ -84,6 +84,9 @@ class Rest(enum.Enum):
     """The task ``first`` is in an endless loop."""
 
 
+_IDLE: Final = Rest.IDLE  # slow to look up in Python 3.11
+
+
 class Scheduler:
     """All tasks of a run and everything they wait for.
 
@@ -241,7 +244,7 @@ class Scheduler:
                 has_run = False
                 self._ready.append(iter(list(self._conditions)))
             else:
-                return Rest.IDLE
+                return _IDLE
 
     def _pause(self) -> Rest:
         if self.loop_turns >= self._turns_max:

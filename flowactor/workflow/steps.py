@@ -307,7 +307,7 @@ class Step(Generic[P, R]):
                 return self._directly(args, kwargs)
             result: Coroutine[Any, Any, R] = self.function(*args, **kwargs)
             return result
-        body: Any = self._durably(args, kwargs)
+        body: Any = _perform(self._plan, self.signature, args, kwargs)
         body.__qualname__ = f"step {self.name}"  # Python warns of coroutines by name
         if ACTIVE.scheduler.level >= MISUSE_IS_EXPLAINED:
             ACTIVE.scheduler.forgotten.called(self.name, body, sys._getframe(1))  # noqa: SLF001
@@ -332,10 +332,6 @@ class Step(Generic[P, R]):
 
     async def _directly(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
         result: R = self.function(*args, **kwargs)
-        return result
-
-    async def _durably(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
-        result: R = await _perform(self._plan, self.signature, args, kwargs)
         return result
 
     def __repr__(self) -> str:

@@ -1,6 +1,6 @@
 """Mutants of runs: sessions, owners, steps, signals, timers and the clock of the log."""
 
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from attrs import evolve
@@ -268,12 +268,10 @@ def run_ends_before_signals(original: Original, run: RunState, proposed: Advance
     return run.refused_ends > 0 and bool(original(run, proposed))
 
 
-@mutant(Interpreter.activate_in_slices, rule="one_delivery_path", workload=SWARM)
-def signals_after_the_end(
-    original: Original, interpreter: Interpreter, *arguments: Any, **named: Any
-) -> Generator[None, None, Activation]:
+@mutant(Interpreter._conclude, rule="one_delivery_path", workload=SWARM)
+def signals_after_the_end(original: Original, interpreter: Interpreter, work: Any) -> Activation:
     """The last activation consumes signals that the code of the run never sees."""
-    activation: Activation = yield from original(interpreter, *arguments, **named)
+    activation: Activation = original(interpreter, work)
     return evolve(activation, unread_from=None)
 
 

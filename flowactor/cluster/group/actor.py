@@ -462,7 +462,8 @@ class GroupActor(Generic[M]):
         if self.is_leader:
             self._next.exchange(batch, self.applied)
             operations = batch.operations + batch.forwarded
-            if operations or self._stamps.is_due(self.machine.next_due_ns):
+            due_ns = self._stamps.next_due_ns(self.machine, self.applied)
+            if operations or self._stamps.is_due(due_ns):
                 payloads = self._stamps.encode(operations, self.machine.clock_ns)
                 batch.events.append(Propose(_PROPOSAL_TOKEN, payloads))
         elif batch.operations and self.leader:
@@ -577,7 +578,8 @@ class GroupActor(Generic[M]):
         """Schedule the next wake-up: the next tick unless the group rests, or an earlier timer."""
         rests, left_ns = self._may_rest(), None
         if self.is_leader:
-            left_ns = self._stamps.left_ns(self.machine.next_due_ns, rests=rests)
+            due_ns = self._stamps.next_due_ns(self.machine, self.applied)
+            left_ns = self._stamps.left_ns(due_ns, rests=rests)
             if self._next.is_holding:
                 held_ns = self._next.left_ns()
                 left_ns = held_ns if left_ns is None else min(left_ns, held_ns)

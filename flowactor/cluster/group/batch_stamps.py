@@ -5,6 +5,7 @@ from typing import Final
 
 from flowactor.cluster.group.log_clock import LogClock
 from flowactor.cluster.group.messages import chunks
+from flowactor.cluster.group.state_machine import StateMachine
 from flowactor.machine.entries import encode_batch
 
 __all__ = ["BatchStamps"]
@@ -18,6 +19,13 @@ class BatchStamps:
     def __init__(self, clock: LogClock) -> None:
         self._clock: Final = clock
         self._last_ns = 0
+        self._due: tuple[int, int | None] = (-1, None)
+
+    def next_due_ns(self, machine: StateMachine, applied: int) -> int | None:
+        """That of the machine, which is asked once for each applied index."""
+        if self._due[0] != applied:
+            self._due = applied, machine.next_due_ns
+        return self._due[1]
 
     def encode(self, operations: Sequence[bytes], machine_ns: int) -> tuple[bytes, ...]:
         """Return the operations as stamped batches; without operations, one empty batch.

@@ -47,7 +47,7 @@ from flowactor.simulation.checks.topology import TopologyChecker
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.event_queue import EventQueue
 from flowactor.simulation.runtime import NodeClock
-from flowactor.simulation.trace import Kind, Trace
+from flowactor.simulation.trace import Detail, Kind, Trace
 from flowactor.workflow import App
 
 __all__ = ["FIRST_GROUP", "Checkers", "Copied", "GroupChecks", "in_group"]
@@ -277,6 +277,10 @@ class Checkers:
         """Write a line to the trace."""
         self.trace.add_line((self._agenda.now_ns, node, kind, details))
 
+    def write_line(self, node: int, kind: str, details: tuple[Detail, ...]) -> None:
+        """Like ``write``, with the details as a tuple."""
+        self.trace.add_line((self._agenda.now_ns, node, kind, details))
+
     def _told(self, node: int, kind: str, details: tuple[int | str, ...]) -> None:
         place = _NODE_AMONG.get(kind)
         if place is not None:
@@ -335,7 +339,7 @@ class _GroupProbe(Probe):
         checks.shared_commits.stepped(node, core, events, effects)
         if self._is_first:
             for event in events:
-                if isinstance(event, Tick) and checks.leadership.is_leading(node):
+                if type(event) is Tick and checks.leadership.is_leading(node):
                     checkers.ticked(self._place)
         if effects.status_changed:
             status = core.status()
@@ -400,4 +404,4 @@ class _GroupProbe(Probe):
 
     def _write(self, kind: str, *details: int | str | bytes | None) -> None:
         told = kind if self._is_first else in_group(kind, self._group)
-        self._checkers.write(self._place, told, *details)
+        self._checkers.write_line(self._place, told, details)

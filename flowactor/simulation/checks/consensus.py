@@ -38,7 +38,7 @@ from flowactor.raft import (
     WritePersisted,
 )
 from flowactor.simulation.checks.durable_log import DurableLog
-from flowactor.simulation.checks.group_members import Members, disjoint_quorums, is_quorum
+from flowactor.simulation.checks.group_members import LEADER, Members, disjoint_quorums, is_quorum
 from flowactor.simulation.checks.process_views import View as _View
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed
@@ -220,7 +220,7 @@ class ConsensusChecker:
         view = self._views[node]
         appends: list[_FromLeader] = []
         for event in events:
-            if isinstance(event, Receive):
+            if type(event) is Receive:
                 sender, message = event.sender, event.message
                 if isinstance(message, AppendReply):
                     if message.term == view.term and message.round >= view.rounds.get(sender, 0):
@@ -229,29 +229,29 @@ class ConsensusChecker:
                     appends.append(message)
                 elif isinstance(message, Vote) and not message.pre and not appends:
                     self._asked(node, view, sender, message)
-            elif isinstance(event, WritePersisted):
+            elif type(event) is WritePersisted:
                 self._persisted(node, view, event.number)
-            elif isinstance(event, Tick):
+            elif type(event) is Tick:
                 view.ticks += 1
                 view.commits.append(view.commit)
-                if view.role is Role.LEADER:
+                if view.role is LEADER:
                     self._check_leadership(node, view, core)
-            elif isinstance(event, ReadIndex):
+            elif type(event) is ReadIndex:
                 self._asked_to_read(view, event.token)
             elif type(event) is ChangeConfiguration and event.token not in dict(effects.refused):
                 view.lost_before_change = frozenset(self._lost)
         if effects.write is not None:
             self._written(node, view, effects.write, appends)
-        led_in = view.term if view.role is Role.LEADER else 0
+        led_in = view.term if view.role is LEADER else 0
         if effects.status_changed:
             self._status(node, view, core.status())
         truncates = effects.write is not None and effects.write.truncate_from
-        if truncates and view.role is Role.LEADER and view.term == led_in:
+        if truncates and view.role is LEADER and view.term == led_in:
             raise CheckFailed("I4", f"node {node} truncates its log while it leads")
         view.counted = view.members.counted(effects.write, view.term)
         if core.commit_index != view.commit:
             # A leader that commits its own removal has stepped down by the end of the step.
-            leads = view.role is Role.LEADER or view.term == led_in
+            leads = view.role is LEADER or view.term == led_in
             self._commit(node, view, core.commit_index, appends, leads=leads)
         if effects.write is not None and view.term == led_in:
             self._changes_members(node, view, effects.write.entries)
@@ -265,7 +265,7 @@ class ConsensusChecker:
             self._reads(node, view, effects)
         if effects.loads:
             self._marks["entries read back"] += len(effects.loads)
-        if view.role is Role.LEADER:
+        if view.role is LEADER:
             self._look_for_figure_8(view, events)
 
     def _asked_to_read(self, view: _View, token: int) -> None:
@@ -428,7 +428,8 @@ class ConsensusChecker:
             entry, committed = view.log[index], self.committed[index]
             if entry is not committed and entry != committed:
                 raise CheckFailed(name, f"node {node} has a different entry {index + 1}")
-        view.verified = max(view.verified, last)
+        if last > view.verified:
+            view.verified = last
 
     def _emitted(self, node: int, view: _View, entries: list[Entry]) -> None:
         """I6, I11: entries are applied in order, once committed and locally durable."""
@@ -510,7 +511,8 @@ class ConsensusChecker:
         match message:
             case Append():
                 previous, entries = message.previous_index, message.entries
-                view.round = max(view.round, message.round)
+                if message.round > view.round:
+                    view.round = message.round
                 if state.term < message.term:
                     raise CheckFailed("I10", f"node {node} sends entries in a term not yet durable")
                 if view.term == message.term and entries != tuple(
@@ -574,7 +576,7 @@ class ConsensusChecker:
         counting.
         """
         for event in events:
-            if isinstance(event, Receive) and isinstance(event.message, AppendReply):
+            if type(event) is Receive and isinstance(event.message, AppendReply):
                 index = event.message.index
                 term = self._term_at(view, index)
                 if event.message.success and view.commit < index and 0 < term < view.term:

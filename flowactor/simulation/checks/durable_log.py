@@ -52,11 +52,10 @@ class DurableLog:
 
     def term_at(self, index: int) -> int | None:
         """The term at ``index``; None if there is no entry, or no longer one."""
-        if index == self.previous_index:
-            return self.previous_term
-        if self.previous_index < index <= self.last_index:
-            return self.entries[index - self.previous_index - 1].term
-        return None
+        offset = index - self.previous_index
+        if 0 < offset <= len(self.entries):
+            return self.entries[offset - 1].term
+        return None if offset else self.previous_term
 
     def holds(self, index: int, term: int) -> bool:
         """True if this entry, or a state that includes it, would survive a power cut now."""
@@ -73,8 +72,8 @@ class DurableLog:
 
     def between(self, first: int, last: int) -> list[Entry]:
         """The existing entries from ``first`` to ``last``."""
-        above = self.previous_index + 1
-        return self.entries[max(first - above, 0) : max(last + 1 - above, 0)]
+        start, stop = first - self.previous_index - 1, last - self.previous_index
+        return self.entries[start if start > 0 else 0 : stop if stop > 0 else 0]
 
     def persist(self, write: LogWrite) -> None:
         """Apply a synced write.

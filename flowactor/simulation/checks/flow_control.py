@@ -12,8 +12,9 @@ from attrs import Factory, define, frozen
 
 from flowactor import limits
 from flowactor.codec.records import decode
-from flowactor.raft import Append, AppendReply, Effects, EntryKind, RaftEvent, Receive
+from flowactor.raft import Append, AppendReply, Effects, RaftEvent, Receive
 from flowactor.raft.log import size_bytes
+from flowactor.simulation.checks.group_members import CONFIGURATION
 from flowactor.simulation.failure import CheckFailed
 
 __all__ = ["USUAL", "WindowChecker", "Windows"]
@@ -81,13 +82,13 @@ class WindowChecker:
             CheckFailed: a message exceeds the window.
         """
         for event in events:
-            if isinstance(event, Receive) and isinstance(event.message, AppendReply):
+            if type(event) is Receive and isinstance(event.message, AppendReply):
                 reply = event.message
                 peers = self._sent.get((node, reply.term))
                 if peers is not None and reply.success and event.sender in peers:
                     peers[event.sender].heard(reply.index)
         for entry in () if effects.write is None else effects.write.entries:
-            if entry.kind is EntryKind.CONFIGURATION:
+            if entry.kind is CONFIGURATION:
                 self._members[node] = decode(entry.data).members
         if node in self._members:
             self._forget_strangers(node, set(self._members[node]))

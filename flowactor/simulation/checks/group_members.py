@@ -2,11 +2,16 @@
 
 from collections.abc import Collection, Iterable, Iterator
 from itertools import combinations
+from typing import Final
 
 from flowactor.codec.records import decode
-from flowactor.raft import Configuration, Entry, EntryKind, LogWrite
+from flowactor.raft import Configuration, Entry, EntryKind, LogWrite, Role
 
-__all__ = ["Members", "disjoint_quorums", "is_quorum"]
+__all__ = ["CONFIGURATION", "LEADER", "Members", "disjoint_quorums", "is_quorum"]
+
+# For checks of every step: members of an enum are slow to look up in Python 3.11.
+CONFIGURATION: Final = EntryKind.CONFIGURATION
+LEADER: Final = Role.LEADER
 
 
 class Members:
@@ -52,7 +57,7 @@ class Members:
         """
         if write is not None and len(self._known) > 1:
             for entry in write.entries:
-                if entry.kind is EntryKind.CONFIGURATION and entry.term == term:
+                if entry.kind is CONFIGURATION and entry.term == term:
                     return self.at(entry.index - 1)[1]
         return self._known[-1][1]
 
@@ -72,7 +77,7 @@ class Members:
 
     def _grow(self, entries: Iterable[Entry]) -> None:
         for entry in entries:
-            if entry.kind is EntryKind.CONFIGURATION:
+            if entry.kind is CONFIGURATION:
                 self._known.append((entry.index, decode(entry.data)))
 
 

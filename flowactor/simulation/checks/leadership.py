@@ -40,7 +40,7 @@ from flowactor.raft import (
     WakeGroup,
     WritePersisted,
 )
-from flowactor.simulation.checks.group_members import Members, is_quorum
+from flowactor.simulation.checks.group_members import LEADER, Members, is_quorum
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed
 
@@ -181,16 +181,16 @@ class LeadershipChecker:
         ticked = self._take(node, view, events)
         if view.owed > view.term and not effects.status_changed:
             raise CheckFailed("I40", f"node {node} ignores term {view.owed}, of which it was told")
-        led_on = led = view.role is Role.LEADER
+        led_on = led = view.role is LEADER
         first_term = view.term
         if effects.status_changed:
             led_on = self._changed(node, view, core) and led_on
         for event in events:
-            if isinstance(event, WakeGroup):
+            if type(event) is WakeGroup:
                 self._check_reported_silence(node, view, event, slept=slept)
-        if led_on and view.role is not Role.LEADER:
+        if led_on and view.role is not LEADER:
             self._check_step_down(node, view, effects)
-        if (ticked or not led_on) and view.role is Role.LEADER:
+        if (ticked or not led_on) and view.role is LEADER:
             self._note_silence(view)
             if led_on:
                 self._check_leads(node, view)
@@ -206,11 +206,12 @@ class LeadershipChecker:
             elif message.pre and not message.granted:
                 terms = range(first_term, view.term + 1)  # it may pass through all of them
                 self._check_refused(node, peer, message.term, terms)
-            elif message.pre and (not led or view.role is Role.LEADER):
+            elif message.pre and (not led or view.role is LEADER):
                 self._check_granted(node, view, peer)  # a leader may step down in this step first
         if effects.write is not None:
             self._writes(view, effects.write)
-        self._check_elected(node, view)
+        if view.votes and not view.has_led:
+            self._check_elected(node, view)
         if ticked and view.outdated_leaders and could_speak:
             self._check_outdated_leaders(node, view)
         if view.told or view.free:
@@ -241,14 +242,14 @@ class LeadershipChecker:
         """Count messages and ticks. Returns True if time passed."""
         ticked, slept = False, view.quiet
         for event in events:
-            if isinstance(event, Receive):
+            if type(event) is Receive:
                 if view.has_begun:
                     view.heard_ns[event.sender] = view.clock.monotonic_ns()
                 self._heard(view, event.sender, event.message)
-            elif isinstance(event, WritePersisted):
+            elif type(event) is WritePersisted:
                 while view.writing and view.writing[0][0] <= event.number:
                     del view.writing[0]
-            elif isinstance(event, Tick) and not slept:
+            elif type(event) is Tick and not slept:
                 ticked = True
                 self._tick(NodeId(node), view)
         while view.uncommitted and view.uncommitted[0][0] <= view.commit:
@@ -272,19 +273,24 @@ class LeadershipChecker:
         if sender in view.silence:
             view.silence[sender] = 0
         term = message.term
+        if type(message) is AppendReply:
+            if term == view.term and sender in view.unanswered:
+                view.unanswered[sender] = 0
+            self._told(view, term)
+        elif type(message) is Append:
+            if term >= view.term:
+                view.leader_silence = 0
+            else:
+                view.outdated_leaders.setdefault(sender, view.ticks)
+            self._told(view, term)
+        else:
+            self._heard_other(view, sender, message)
+
+    def _heard_other(self, view: _NodeView, sender: int, message: Message) -> None:
+        term = message.term
         if isinstance(message, Vote) and sender not in view.members.current.members:
             self._marks["stranger asked for votes"] += 1
         match message:
-            case AppendReply():
-                if term == view.term and sender in view.unanswered:
-                    view.unanswered[sender] = 0
-                self._told(view, term)
-            case Append():
-                if term >= view.term:
-                    view.leader_silence = 0
-                else:
-                    view.outdated_leaders.setdefault(sender, view.ticks)
-                self._told(view, term)
             case Vote(pre=True):  # a pre-vote does not oblige anyone to enter its term
                 if not view.in_lease:
                     view.free.add(sender)
@@ -438,9 +444,7 @@ class LeadershipChecker:
         """A node with the votes of a quorum must lead, even if the votes were delayed. Once another
         node leads the term, later changes of members cannot make these votes a quorum.
         """
-        if not view.votes or view.has_led or view.leader not in (0, node):
-            return
-        if is_quorum({node, *view.votes}, view.members.current):
+        if view.leader in (0, node) and is_quorum({node, *view.votes}, view.members.current):
             raise CheckFailed(
                 "I32", f"node {node} is elected in term {view.term}, but does not lead"
             )

@@ -74,13 +74,13 @@ class SharedCommitChecker:
         if shared is None:
             return
         for event in events:
-            if isinstance(event, Receive):
+            if type(event) is Receive:
                 reply = event.message
                 if isinstance(reply, AppendReply) and reply.success and reply.term == shared.term:
                     shared.acked[event.sender] = reply.index
-            elif isinstance(event, ShareCommit):
+            elif type(event) is ShareCommit:
                 shared.owed.update(dict.fromkeys(event.peers, core.commit_index))
-            elif isinstance(event, EntriesLoaded):
+            elif type(event) is EntriesLoaded:
                 shared.loading.discard(event.peer)
         for request in effects.loads:
             shared.loading.add(request.peer)

@@ -54,7 +54,7 @@ class DiskSpeed:
 
     def job_ns(self) -> int:
         """Draw the duration of the next job."""
-        latency = self._random.randrange(LATENCY_NS_MIN, LATENCY_NS_MAX)
+        latency = LATENCY_NS_MIN + self._random.randrange(LATENCY_NS_MAX - LATENCY_NS_MIN)
         return latency + self._random.randrange(self._slower_ns + 1)
 
     def acknowledgement_ns(self) -> int:

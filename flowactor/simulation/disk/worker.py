@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Callable
 from contextvars import copy_context
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from flowactor.simulation.disk.speed import DiskSpeed
@@ -36,7 +37,7 @@ class SimulatedWorker:
         assert not self._closed, f"the worker {self._name} is closed"
         # ``done`` must run in the context of the caller, not in that of the event.
         asking = copy_context()
-        self._jobs.append((job, lambda outcome: asking.run(done, outcome)))
+        self._jobs.append((job, partial(asking.run, done)))
         if not self._under_way:
             self._under_way = True
             self._pace.when_moving(self._begin)
@@ -82,7 +83,7 @@ class SimulatedWorker:
     def _later(self, delay_ns: int, action: Callable[[], None]) -> None:
         """Call ``action`` after this time; if the disk is stalled then, when it continues."""
         due_ns = self._agenda.now_ns + delay_ns
-        self._agenda.at(due_ns, lambda: self._pace.when_moving(action))
+        self._agenda.at(due_ns, partial(self._pace.when_moving, action))
 
     # -- single jobs ------------------------------------------------------------------------------
 

@@ -182,7 +182,7 @@ class ProcessObserver:
         """The node's ``on_event``. Exceptions are reported here, because a node would only log
         them.
         """
-        self._guarded(lambda: self._observe(event))
+        self._guarded(self._observe, event)
 
     def _observe(self, event: ObservedEvent) -> None:
         number = self._life.number
@@ -195,11 +195,11 @@ class ProcessObserver:
             case _:
                 pass
 
-    def _guarded(self, look: Callable[[], None]) -> None:
+    def _guarded(self, look: Callable[..., None], *arguments: object) -> None:
         if not self._life.alive:
             return
         try:
-            look()
+            look(*arguments)
         except Exception as error:
             self._on_failure(error)
             raise
@@ -214,7 +214,7 @@ class _ProcessProbe(Probe):
         group: GroupId,
         inner: Probe,
         messages: MessageLog,
-        guarded: Callable[[Callable[[], None]], None],
+        guarded: Callable[..., None],
     ) -> None:
         self._life: Final = life
         self._group: Final = group
@@ -224,7 +224,7 @@ class _ProcessProbe(Probe):
 
     def recovered(self, core: Raft, restored: Restored, machine: AnyMachine) -> None:
         """See ``Probe``."""
-        self._guarded(lambda: self._inner.recovered(core, restored, machine))
+        self._guarded(self._inner.recovered, core, restored, machine)
 
     def stepped(self, core: Raft, events: Sequence[RaftEvent], effects: Effects) -> None:
         """See ``Probe``."""
@@ -234,21 +234,21 @@ class _ProcessProbe(Probe):
         for event in events:
             if isinstance(event, Receive):
                 messages.received(group, number, event.sender, event.message)
-        self._guarded(lambda: self._inner.stepped(core, events, effects))
+        self._guarded(self._inner.stepped, core, events, effects)
         for receiver, message in effects.messages:
             messages.sent(group, number, receiver, message)
 
     def copying(self, index: int) -> None:
         """See ``Probe``."""
-        self._guarded(lambda: self._inner.copying(index))
+        self._guarded(self._inner.copying, index)
 
     def restored(self, snapshot: Snapshot, machine: AnyMachine) -> None:
         """See ``Probe``."""
-        self._guarded(lambda: self._inner.restored(snapshot, machine))
+        self._guarded(self._inner.restored, snapshot, machine)
 
     def applied(self, entry: Entry, outcome: ApplyResult) -> None:
         """See ``Probe``."""
-        self._guarded(lambda: self._inner.applied(entry, outcome))
+        self._guarded(self._inner.applied, entry, outcome)
 
     def closed(self) -> None:
         """See ``Probe``."""
