@@ -256,10 +256,10 @@ class WebSocketConnection:
             raise self._gone("connection lost") from error
         finally:
             self._writing = False
-            if complete:
-                self._turns.unpark()
-            else:
+            if not complete:
                 self._end_sending("connection lost")
+            elif self._turns:
+                self._turns.unpark()
 
     def _end_sending(self, why: str) -> None:
         if self._send_end is None:

@@ -39,6 +39,9 @@ class SimulatedStream(trio.abc.Stream):
             if end.machine.frozen:
                 await end.machine.thawed.park()
                 continue
+            if 0 < len(rest) <= end.room:
+                end.send(bytes(rest))
+                return
             if (size := min(len(rest), end.room)) > 0:
                 end.send(bytes(rest[:size]))
                 rest = rest[size:]
