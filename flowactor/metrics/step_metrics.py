@@ -1,6 +1,7 @@
 """Measures step bodies: a ``StepExecutor`` around that of the node."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import trio
@@ -11,6 +12,7 @@ from flowactor.metrics.exposition import OTHER, Counter, Sample
 from flowactor.observability.histogram import SLOW_SECONDS, Histogram
 from flowactor.ports import Clock
 from flowactor.steps import Outcome, StepExecutor
+from flowactor.steps.outcomes import BeginBody, Body
 from flowactor.workflow import Lifespan, Resources, StepCall, StepInfo
 
 __all__ = ["MeasuredSteps", "StepTotals"]
@@ -58,6 +60,7 @@ class MeasuredSteps:
         self._totals: Final = totals
         self._clock: Final = clock
         self.slots = inner.slots
+        self.begin: BeginBody | None = inner.begin and partial(self._begin, inner.begin)
 
     async def open_resources(
         self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
@@ -76,3 +79,32 @@ class MeasuredSteps:
             return outcome
         finally:
             self._totals.count(info, name, self._clock.monotonic_ns() - begun_ns)
+
+    def _begin(
+        self, begin: BeginBody, call: StepCall, info: StepInfo, ended: Callable[[], None]
+    ) -> Body:
+        return _MeasuredBody(begin(call, info, ended), info, self._totals, self._clock)
+
+
+class _MeasuredBody:
+    __slots__ = ("_begun_ns", "_clock", "_info", "_inner", "_totals", "outcome")
+
+    def __init__(self, inner: Body, info: StepInfo, totals: StepTotals, clock: Clock) -> None:
+        self._inner: Final = inner
+        self._info: Final = info
+        self._totals: Final = totals
+        self._clock: Final = clock
+        self._begun_ns: Final = clock.monotonic_ns()
+        self.outcome = inner.outcome
+
+    def result(self) -> Outcome | None:
+        outcome = self._inner.result()
+        self._count(_OUTCOMES[type(outcome)])
+        return outcome
+
+    async def cancel(self) -> None:
+        await self._inner.cancel()
+        self._count("cancelled")
+
+    def _count(self, name: str) -> None:
+        self._totals.count(self._info, name, self._clock.monotonic_ns() - self._begun_ns)

@@ -12,10 +12,10 @@ from flowactor.observability.events import Observer
 from flowactor.ports import Clock
 from flowactor.steps.block_watch import BlockWatch
 from flowactor.steps.host_loop import host_loop
-from flowactor.steps.jobs import Job, Place, attend
+from flowactor.steps.jobs import BegunJob, Job, Place, attend
 from flowactor.steps.loop_threads import AsyncioThread, LoopThread, TrioThread
 from flowactor.steps.loops import OwnLoops
-from flowactor.steps.outcomes import InlineSteps, Outcome, StepExecutor
+from flowactor.steps.outcomes import BeginBody, Body, InlineSteps, Outcome, StepExecutor
 from flowactor.steps.processes import WorkerProcesses
 from flowactor.steps.slots import Slots
 from flowactor.steps.threads import WorkerThreads
@@ -49,6 +49,7 @@ class IsolatedSteps:
         processes: WorkerProcesses,
     ) -> None:
         self.slots = slots
+        self.begin: BeginBody | None = self._begin
         self._watch: Final = watch
         self._loops: Final = loops
         self._own_loops: Final = own_loops
@@ -69,11 +70,16 @@ class IsolatedSteps:
         """See ``StepExecutor``."""
         if call.in_process:
             return await self._processes.run(call, info, seconds, ended)
-        job = Job(call, info, seconds, ended)
+        return await attend(Job(call, info, seconds, ended), self._place_for(call))
+
+    def _begin(self, call: StepCall, info: StepInfo, ended: Callable[[], None]) -> Body:
+        return BegunJob(Job(call, info, None, ended), self._place_for(call))
+
+    def _place_for(self, call: StepCall) -> Place:
         if call.is_plain:
-            return await attend(job, self._threads)
+            return self._threads
         self._watch.stir()
-        return await attend(job, self._loops[call.loop or self._default_loop]())
+        return self._loops[call.loop or self._default_loop]()
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from flowactor.limits import STEP_GRACE_SECONDS
 from flowactor.steps.outcomes import Outcome
 from flowactor.workflow import StepCall, StepInfo, encode_failure
 
-__all__ = ["Job", "Place", "attend"]
+__all__ = ["BegunJob", "Job", "Place", "attend"]
 
 
 @define(eq=False)
@@ -58,13 +58,13 @@ class Job:
 
     def settle(self, outcome: Outcome | None) -> None:
         """The body has ended. In the node's event loop."""
-        self.outcome.set(outcome)
         self.ended()
+        self.outcome.set(outcome)
 
     def fail(self, stop: BaseException) -> None:
         """Like ``settle``, with an error that ends the node."""
-        self.outcome.fail(stop)
         self.ended()
+        self.outcome.fail(stop)
 
 
 class Place(Protocol):
@@ -82,18 +82,31 @@ class Place(Protocol):
         """Cancel the body, which ``taker`` runs."""
 
 
+class BegunJob:
+    """Begins a job without a time limit, and is its ``Body``."""
+
+    __slots__ = ("_job", "_place", "outcome")
+
+    def __init__(self, job: Job, place: Place) -> None:
+        self._job, self._place, self.outcome = job, place, job.outcome
+        _begin(job, place)
+
+    def result(self) -> Outcome | None:
+        """See ``Body``."""
+        return self.outcome.result()
+
+    async def cancel(self) -> None:
+        """See ``Body``."""
+        await _end(self._job, self._place)
+
+
 async def attend(job: Job, place: Place) -> Outcome | None:
     """Run the job at ``place`` and wait for its outcome; see ``StepExecutor.run``.
 
     The time limit counts from the beginning of the body, which may be late in a busy event loop. A
     cancelled body has ``STEP_GRACE_SECONDS`` to clean up. Then it is abandoned.
     """
-    try:
-        place.begin(job)
-    except RuntimeError as error:  # the system has no more threads
-        job.give_up()
-        job.ended()
-        return encode_failure(error)
+    _begin(job, place)
     try:
         if job.seconds is None:
             return await job.outcome.wait()
@@ -108,8 +121,18 @@ async def attend(job: Job, place: Place) -> Outcome | None:
     return await _end(job, place)
 
 
+def _begin(job: Job, place: Place) -> None:
+    try:
+        place.begin(job)
+    except RuntimeError as error:  # the system has no more threads
+        job.give_up()
+        job.settle(encode_failure(error))
+
+
 async def _end(job: Job, place: Place) -> Outcome | None:
     """Cancel the job. Return the outcome that the body has all the same, if it ends in time."""
+    if job.outcome.done:
+        return job.outcome.result()
     taker = job.give_up()
     if taker is None:
         job.ended()

@@ -8,6 +8,7 @@ from typing import Final, Protocol
 
 import trio
 
+from flowactor.actors import Promise
 from flowactor.errors import NonRetryableError
 from flowactor.limits import STEPS_RUNNING_MAX
 from flowactor.machine.events import Failure
@@ -24,7 +25,16 @@ from flowactor.workflow import (
 )
 from flowactor.workflow.tracebacks import stopped_at
 
-__all__ = ["InlineSteps", "Outcome", "StepExecutor", "Stops", "failure_of", "perform"]
+__all__ = [
+    "BeginBody",
+    "Body",
+    "InlineSteps",
+    "Outcome",
+    "StepExecutor",
+    "Stops",
+    "failure_of",
+    "perform",
+]
 
 Outcome = bytes | Failure
 """The encoded result of a body, or its encoded error."""
@@ -41,15 +51,37 @@ _LOOP_MISSING: Final = {
 """How the errors begin that asyncio and Trio raise outside of their event loops."""
 
 
+class Body(Protocol):
+    """A body under way for which no task waits. Call either ``result`` or ``cancel``, once.
+
+    Attributes:
+        outcome: settled when the body has ended.
+    """
+
+    outcome: Promise[Outcome | None]
+
+    def result(self) -> Outcome | None:
+        """Return or raise what ``StepExecutor.run`` would. The body must have ended."""
+
+    async def cancel(self) -> None:
+        """Cancel the body, and give it time to clean up, even if the caller is cancelled."""
+
+
+BeginBody = Callable[[StepCall, StepInfo, Callable[[], None]], Body]
+
+
 class StepExecutor(Protocol):
     """Runs step bodies.
 
     Attributes:
         slots: those of the node. Whoever calls ``run`` takes them first, and returns them when the
             body has ended.
+        begin: like ``run`` without a time limit, but returns at once. Not for bodies in processes.
+            None if bodies run in the task of the caller.
     """
 
     slots: Slots
+    begin: BeginBody | None
 
     async def open_resources(
         self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
@@ -82,6 +114,7 @@ class InlineSteps:
 
     def __init__(self, slots: int = STEPS_RUNNING_MAX, default_loop: LoopKind = "trio") -> None:
         self.slots = Slots(slots)
+        self.begin: BeginBody | None = None
         self._default_loop: Final[LoopKind] = default_loop
 
     async def open_resources(

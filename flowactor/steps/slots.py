@@ -42,11 +42,18 @@ class Slots:
 
     async def acquire(self, count: int) -> "TakenSlots":
         """Wait for ``count`` slots and take them."""
+        if taken := self.take(count):  # nearly always; a checkpoint would cost more
+            return taken
+        count = min(count, self.total)
+        await self._wait(count)
+        return TakenSlots(self, count)
+
+    def take(self, count: int) -> "TakenSlots | None":
+        """Like ``acquire``, but return None instead of waiting."""
         count = min(count, self.total)
         if self._waiting or self._free < count or self._drained is not None:
-            await self._wait(count)
-        else:
-            self._free -= count  # nearly always; a checkpoint would cost more
+            return None
+        self._free -= count
         return TakenSlots(self, count)
 
     async def drain(self) -> None:

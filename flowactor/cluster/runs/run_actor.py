@@ -23,6 +23,7 @@ from flowactor.actors import Mailbox, MailboxClosed
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.runs.code_session import CodeSession, QueryRequest
+from flowactor.cluster.runs.direct_attempt import DirectAttempt
 from flowactor.cluster.runs.next_activation import next_activation
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.replay_history import replay_of, source_of, with_state
@@ -52,11 +53,12 @@ from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage, Fa
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.level import ENDLESS_LOOPS_FAIL, awaits_level
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
-from flowactor.machine.operations import Advance, FailAttempt, KeepResult, ParkRun
+from flowactor.machine.operations import Advance, FailAttempt, ParkRun
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import Parking, RunState, StepState
 from flowactor.observability.events import Observer, RunDiverged
 from flowactor.ports import Clock
+from flowactor.steps import Outcome
 from flowactor.workflow import CallUserCode, StepCall, WorkflowDefinition, outcome_at_level
 
 __all__ = ["QueryRequest", "Recheck", "RunActor", "RunActorMessage"]
@@ -142,7 +144,7 @@ class RunActor:
         self._advance_refused = False  # an Advance was refused since the last turn
         self._blocked = 0  # how often in a row the code was interrupted
         self._check_steps = True
-        self._bodies: Final[dict[StepKey, tuple[int, trio.CancelScope]]] = {}
+        self._bodies: Final[dict[StepKey, tuple[int, trio.CancelScope | DirectAttempt]]] = {}
         self._results: Final[dict[StepKey, StepCompleted]] = {}
         # Keys: _ADVANCE, _PARK, and (step, attempt) for failed attempts.
         self._proposals: Final = PendingProposals(group.propose, clock)
@@ -367,7 +369,8 @@ class RunActor:
             return
         self._steps.propose(run, self._group.machine.progress)
         if self._is_held:
-            self._keep_results(run)
+            self._stop_dropped(run)
+            self._steps.keep_results(run, self._results)
             return
         if not self._code.is_open:
             self._give_up(run)
@@ -377,7 +380,7 @@ class RunActor:
         if self._check_steps and self._code.activating is None:
             self._start_steps(run, tasks)
         if self._proposals:
-            self._settle_failures(run)
+            self._steps.settle_failures(run)
         if self._code.activating is not None:
             self._code.proceed(run)
         elif self._proposed is None and self._code.is_ready:
@@ -507,11 +510,20 @@ class RunActor:
                 return
         self._check_steps = False
         for step, attempt in due:
-            begun = self._bodies[step] = (attempt, trio.CancelScope())
-            name = f"{self.name} step {describe_key(step)}"
-            tasks.start_soon(self._execute, step, calls.pop(step), begun, name=name)
+            self._start_step(run, step, attempt, tasks)
         if self._proposed is None:
             calls.clear()  # cancelled before they began
+
+    def _start_step(self, run: RunState, step: StepKey, attempt: int, tasks: Tasks) -> None:
+        call, pending = self._code.calls.pop(step), run.steps[step]
+        if taken := self._steps.runner.take_at_once(call, run, pending):
+            direct = DirectAttempt(self._steps, call, (run, pending), taken, tasks, self.wake)
+            self._bodies[step] = (attempt, direct)
+            direct.then(self._step_ended)
+        else:
+            begun = self._bodies[step] = (attempt, trio.CancelScope())
+            name = f"{self.name} step {describe_key(step)}"
+            tasks.start_soon(self._execute, step, call, begun, name=name)
 
     async def _execute(
         self, step: StepKey, call: StepCall, begun: tuple[int, trio.CancelScope]
@@ -520,16 +532,19 @@ class RunActor:
         with scope:
             due = partial(self._due, step, begun)
             outcome = await self._steps.execute(call, (step, attempt), due, self.wake)
-            if outcome is None or self._bodies.get(step) != begun:
-                return
-            outcome = outcome_at_level(outcome, self._group.machine.level)
-            if isinstance(outcome, bytes):
-                self._results[step] = StepCompleted(step, attempt, outcome)
-            else:
-                epoch, _ = self._ownership
-                failed = FailAttempt(self.run_id, epoch, step, attempt, outcome)
-                self._proposals.add((step, attempt), encode(failed))
-            self.tell(Recheck())
+            self._step_ended(step, attempt, scope, outcome)
+
+    def _step_ended(self, step: StepKey, attempt: int, by: object, outcome: Outcome | None) -> None:
+        if outcome is None or self._bodies.get(step) != (attempt, by):
+            return
+        outcome = outcome_at_level(outcome, self._group.machine.level)
+        if isinstance(outcome, bytes):
+            self._results[step] = StepCompleted(step, attempt, outcome)
+        else:
+            epoch, _ = self._ownership
+            failed = FailAttempt(self.run_id, epoch, step, attempt, outcome)
+            self._proposals.add((step, attempt), encode(failed))
+        self.tell(Recheck())
 
     def _due(self, step: StepKey, begun: tuple[int, trio.CancelScope]) -> DueAttempt | None:
         """Return the attempt if it must still start, or None.
@@ -545,25 +560,6 @@ class RunActor:
         if self._is_held and self._bodies.get(step) == begun:
             del self._bodies[step]  # the end of the pause begins it
         return (run, pending) if as_begun and self._bodies.get(step) == begun else None
-
-    def _keep_results(self, run: RunState) -> None:
-        """Record the results of steps without an activation."""
-        self._stop_dropped(run)
-        self._settle_failures(run)
-        for step, result in list(self._results.items()):
-            if step not in run.steps:
-                del self._results[step]
-            elif (key := (step, result.attempt)) not in self._proposals:
-                self._proposals.add(key, encode(KeepResult(self.run_id, run.epoch, result)))
-
-    def _settle_failures(self, run: RunState) -> None:
-        """Drop proposals of failed attempts that the machine has applied."""
-        for key in self._proposals.pending():
-            if isinstance(key, tuple):
-                step, attempt = key
-                pending = run.steps.get(step)
-                if not pending or (pending.attempt, pending.state) != (attempt, StepState.RUNNING):
-                    self._proposals.settle(key)
 
     # -- queries ----------------------------------------------------------------------------------
 

@@ -12,7 +12,9 @@ from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.steps import DueAttempt, StepRunner
 from flowactor.codec.records import encode
 from flowactor.identity import StepKey
-from flowactor.machine.state import RunState
+from flowactor.machine.events import StepCompleted
+from flowactor.machine.operations import KeepResult
+from flowactor.machine.state import RunState, StepState
 from flowactor.machine.step_progress import ReportProgress, StepProgress
 from flowactor.steps import Outcome
 from flowactor.steps.reports import AttemptReports
@@ -34,10 +36,10 @@ class _Reporting:
 class StepReports:
     """The part of a run's actor that executes attempts together with their reports."""
 
-    __slots__ = ("_active", "_proposals", "_runner")
+    __slots__ = ("_active", "_proposals", "runner")
 
     def __init__(self, runner: StepRunner, proposals: PendingProposals) -> None:
-        self._runner: Final = runner
+        self.runner: Final = runner
         self._proposals: Final = proposals
         self._active: Final[dict[AttemptReports, _Reporting]] = {}
 
@@ -61,27 +63,44 @@ class StepReports:
         """Like ``StepRunner.execute``. Returns when all that the body has sent is recorded.
         ``wake`` makes the actor call ``propose``.
         """
+        reports = self.open(call, attempt, wake)
+        try:
+            outcome = await self.runner.execute(call, due, reports)
+            if recorded := self.end(reports, attempt, outcome):
+                wake()
+                await recorded.wait()
+        finally:
+            self.close(reports)
+        return outcome
+
+    def open(
+        self, call: StepCall, attempt: tuple[StepKey, int], wake: Callable[[], None]
+    ) -> AttemptReports:
+        """Return what the body of an attempt reports to, until ``close``."""
 
         def on_news(reports: AttemptReports) -> None:
             if not reports.is_over:
                 self._active.setdefault(reports, _Reporting(*attempt))
                 wake()
 
-        reports = AttemptReports(on_news, is_plain=call.is_plain)
-        try:
-            outcome = await self._runner.execute(call, due, reports)
-            reports.is_over = True
-            if isinstance(outcome, bytes):
-                reports.drop_details()
-            if reports.has_news or reports in self._proposals:
-                reporting = self._active.setdefault(reports, _Reporting(*attempt))
-                wake()
-                await reporting.recorded.wait()
-        finally:
-            reports.is_over = True
-            if self._active.pop(reports, None):
-                self._proposals.settle(reports)
-        return outcome
+        return AttemptReports(on_news, is_plain=call.is_plain)
+
+    def end(
+        self, reports: AttemptReports, attempt: tuple[StepKey, int], outcome: Outcome | None
+    ) -> Promise[None] | None:
+        """The body has ended. If reports are left, return what tells that they are recorded."""
+        reports.is_over = True
+        if isinstance(outcome, bytes):
+            reports.drop_details()
+        if reports.has_news or reports in self._proposals:
+            return self._active.setdefault(reports, _Reporting(*attempt)).recorded
+        return None
+
+    def close(self, reports: AttemptReports) -> None:
+        """Forget an attempt, with all that is not recorded."""
+        reports.is_over = True
+        if self._active.pop(reports, None):
+            self._proposals.settle(reports)
 
     def propose(self, run: RunState, progress: StepProgress) -> None:
         """Propose the next report of each attempt whose last one is applied."""
@@ -97,3 +116,21 @@ class StepReports:
                 self._proposals.add(reports, encode(ReportProgress(*place, details, values)))
             elif reports.is_over and not sent.recorded.done:
                 sent.recorded.set(None)
+
+    def keep_results(self, run: RunState, results: dict[StepKey, StepCompleted]) -> None:
+        """Record the results of steps without an activation."""
+        self.settle_failures(run)
+        for step, result in list(results.items()):
+            if step not in run.steps:
+                del results[step]
+            elif (key := (step, result.attempt)) not in self._proposals:
+                self._proposals.add(key, encode(KeepResult(run.run_id, run.epoch, result)))
+
+    def settle_failures(self, run: RunState) -> None:
+        """Drop proposals of failed attempts that the machine has applied."""
+        for key in self._proposals.pending():
+            if isinstance(key, tuple):
+                step, attempt = key
+                pending = run.steps.get(step)
+                if not pending or (pending.attempt, pending.state) != (attempt, StepState.RUNNING):
+                    self._proposals.settle(key)

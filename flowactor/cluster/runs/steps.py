@@ -18,6 +18,7 @@ from flowactor.cluster.runs.noted_calls import NotedCalls
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.trials import Trial
 from flowactor.errors import StepTimedOut
+from flowactor.facts import fact
 from flowactor.identity import GroupId, StepKey, describe_key
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import Failure
@@ -32,14 +33,33 @@ from flowactor.observability.events import (
     StepStarted,
 )
 from flowactor.steps import InlineSteps, StepExecutor, TakenSlots
+from flowactor.steps.outcomes import Body
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure, error_texts
 from flowactor.workflow.tracebacks import attach
 
-__all__ = ["DueAttempt", "StepRunner"]
+__all__ = ["Attempt", "DueAttempt", "StepRunner"]
 
 DueAttempt = tuple[RunState, PendingStep]
 """A step that must run now, according to the log as applied here."""
+
+
+@fact
+class Attempt:
+    """An attempt that has its slots. ``forget`` removes it from the flight recorder."""
+
+    run: RunState
+    pending: PendingStep
+    name: str
+    call: StepCall
+    info: StepInfo
+    taken: TakenSlots
+    forget: Callable[[], None]
+
+    def ended(self) -> None:
+        """The body has really ended."""
+        self.forget()
+        self.taken.release()
 
 
 class StepRunner:
@@ -94,6 +114,43 @@ class StepRunner:
             begun = await self._take_slots(call, due)
             return None if begun is None else await self._execute(call, *begun, trial, reports)
 
+    def take_at_once(
+        self, call: StepCall, run: RunState, pending: PendingStep
+    ) -> TakenSlots | None:
+        """Return the slots for ``begin``, or None if the attempt needs ``execute``: it has
+        something else to wait for than the end of its body.
+        """
+        command = pending.command
+        needs_task = (
+            self._executor.begin is None
+            or command.start_to_close_ns
+            or command.schedule_to_close_ns
+            or call.heartbeat
+            or call.in_process
+            or call.name.startswith("flowactor.")
+            or run.suspicion
+            or (self._spans is not None and self._spans.is_on)
+        )
+        return None if needs_task else self._slots.take(call.slots)
+
+    def begin(
+        self, call: StepCall, due: DueAttempt, taken: TakenSlots, reports: AttemptReports
+    ) -> tuple[Attempt, Body]:
+        """Begin an attempt without waiting for it. The caller must ``finish`` it."""
+        assert self._executor.begin is not None, "the slots are from take_at_once"
+        attempt = self._prepare(call, *due, taken, None, reports)
+        return attempt, self._executor.begin(attempt.call, attempt.info, attempt.ended)
+
+    def finish(self, attempt: Attempt, outcome: bytes | Failure | None) -> None:
+        """Report the end of an attempt; None if it was cancelled. Abandons a body that goes on."""
+        run_id, number = attempt.info.run_id, attempt.info.attempt
+        self._observer(StepFinished(run_id, attempt.name, number, _outcome_name(outcome)))
+        if isinstance(outcome, Failure):
+            self._report(attempt.run, attempt.pending, number, outcome)
+        if not attempt.taken.is_returned:
+            attempt.taken.abandon()
+            self._observer(StepAbandoned(run_id, attempt.name, number))
+
     async def _in_engine(
         self, call: StepCall, due: DueAttempt | None, serve: Serve
     ) -> bytes | Failure | None:
@@ -118,7 +175,7 @@ class StepRunner:
             return None
         return (*attempt, taken)
 
-    async def _execute(
+    def _prepare(
         self,
         call: StepCall,
         run: RunState,
@@ -126,7 +183,7 @@ class StepRunner:
         taken: TakenSlots,
         trial: Trial | None,
         reports: AttemptReports,
-    ) -> bytes | Failure:
+    ) -> Attempt:
         key, attempt, level = pending.command.step, pending.attempt, self._group.machine.level
         name = describe_key(key)
         info = StepInfo(
@@ -141,17 +198,25 @@ class StepRunner:
         )
         reports.is_recorded = level >= UPDATES
         reports.last_details = self._group.machine.progress.of(run.run_id, key).details
-        outcome: bytes | Failure | None = None
-        kind, seconds = self._limit(pending)
         self._observer(StepStarted(run.run_id, name, attempt))
         call, forget = self._calls.begin_step(call, run.run_id, trial)
+        return Attempt(run, pending, name, call, info, taken, forget)
 
-        def ended() -> None:
-            forget()
-            taken.release()
-
+    async def _execute(
+        self,
+        call: StepCall,
+        run: RunState,
+        pending: PendingStep,
+        taken: TakenSlots,
+        trial: Trial | None,
+        reports: AttemptReports,
+    ) -> bytes | Failure:
+        outcome: bytes | Failure | None = None
+        kind, seconds = self._limit(pending)
+        attempt = self._prepare(call, run, pending, taken, trial, reports)
+        info = attempt.info
         try:
-            body = self._runner(run)(call, info, seconds, ended)
+            body = self._runner(run)(attempt.call, info, seconds, attempt.ended)
             if not call.heartbeat:
                 outcome = await body
             else:
@@ -161,18 +226,13 @@ class StepRunner:
             if outcome is None:
                 text = (
                     f"step {pending.command.name} exceeded {kind} of {seconds:g} s"
-                    f" in attempt {attempt}"
+                    f" in attempt {info.attempt}"
                 )
                 timed_out = StepTimedOut(text, kind)
                 attach(timed_out, info.stopped_at)
-                outcome = encode_failure(timed_out, level=level)
+                outcome = encode_failure(timed_out, level=info.level)
         finally:
-            self._observer(StepFinished(run.run_id, name, attempt, _outcome_name(outcome)))
-            if isinstance(outcome, Failure):
-                self._report(run, pending, attempt, outcome)
-            if not taken.is_returned:
-                taken.abandon()
-                self._observer(StepAbandoned(run.run_id, name, attempt))
+            self.finish(attempt, outcome)
         return outcome
 
     def _runner(self, run: RunState) -> Callable[..., Awaitable[bytes | Failure | None]]:

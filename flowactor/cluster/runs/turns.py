@@ -46,7 +46,11 @@ class RunTurns:
         """Give turns until cancelled. Raises only for a broken invariant."""
         try:
             async with trio.open_nursery() as self._tasks:
-                await self._due.serve(self._give_turns)
+                try:
+                    await self._due.serve(self._give_turns)
+                finally:
+                    for life in self._lives:
+                        life.cancel_steps()
         finally:
             for life in self._lives:
                 life.stop()
@@ -85,6 +89,10 @@ class _Life:
         self.stop()
         self._one_ended()
         return False
+
+    def cancel_steps(self) -> None:
+        """Cancel the steps while they can still get a task to wait for their bodies."""
+        self._actor.cancel_steps()
 
     def stop(self) -> None:
         """End the actor and cancel its steps."""

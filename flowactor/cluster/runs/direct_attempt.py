@@ -1,0 +1,111 @@
+"""An attempt of a step without a task in the engine.
+
+A task that only waits for a body in another thread costs more than the body's way there and back.
+So this takes the same steps as ``StepReports.execute`` in callbacks. It gets a task only to wait
+for something else: for a cancelled body to clean up, or for its last reports to be recorded.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import trio
+
+from flowactor.actors import Promise
+from flowactor.cluster.group.nursery import Tasks
+from flowactor.cluster.runs.step_reports import StepReports
+from flowactor.cluster.runs.steps import DueAttempt
+from flowactor.identity import StepKey
+from flowactor.steps import Outcome, TakenSlots
+from flowactor.workflow import StepCall
+
+__all__ = ["DirectAttempt"]
+
+OnEnd = Callable[[StepKey, int, object, Outcome | None], None]
+"""Called with the step, the number of the attempt, the attempt itself, and its outcome."""
+
+
+class DirectAttempt:
+    """Begins the body at once.
+
+    Args:
+        taken: from ``StepRunner.take_at_once``.
+        tasks: those of the run's actor. Cancel the attempt before they end.
+        wake: see ``StepReports.execute``.
+    """
+
+    def __init__(
+        self,
+        steps: StepReports,
+        call: StepCall,
+        due: DueAttempt,
+        taken: TakenSlots,
+        tasks: Tasks,
+        wake: Callable[[], None],
+    ) -> None:
+        _, pending = due
+        self._steps: Final = steps
+        self._tasks: Final = tasks
+        self._wake: Final = wake
+        self._key: Final = (pending.command.step, pending.attempt)
+        self._reports: Final = steps.open(call, self._key, wake)
+        self._attempt, self._body = steps.runner.begin(call, due, taken, self._reports)
+        self._is_running = True
+        self._recording: trio.CancelScope | None = None
+
+    def then(self, on_end: OnEnd) -> None:
+        """Call ``on_end`` when the body has ended and its reports are recorded; perhaps at once."""
+        if self._body.outcome.done:
+            self._ended(on_end)
+        else:
+            self._body.outcome.then(partial(self._ended, on_end))
+
+    def cancel(self) -> None:
+        """Cancel the body. Its outcome no longer counts."""
+        if self._is_running:
+            self._is_running = False
+            self._tasks.start_soon(self._cancel, name=f"end of step {self._attempt.name}")
+        elif self._recording is not None:
+            self._recording.cancel()
+
+    async def _cancel(self) -> None:
+        try:
+            await self._body.cancel()
+        finally:
+            self._steps.runner.finish(self._attempt, None)
+            self._steps.close(self._reports)
+
+    def _ended(self, on_end: OnEnd) -> None:
+        if not self._is_running:
+            return
+        self._is_running = False
+        try:
+            outcome = self._body.result()
+            self._steps.runner.finish(self._attempt, outcome)
+            if recorded := self._steps.end(self._reports, self._key, outcome):
+                self._recording = scope = trio.CancelScope()
+                self._tasks.start_soon(self._record, scope, recorded, outcome, on_end)
+                self._wake()
+            else:
+                self._steps.close(self._reports)
+                on_end(*self._key, self, outcome)
+        except BaseException as error:  # noqa: BLE001  # raised where the actor is supervised
+            self._tasks.start_soon(_raise, error)
+
+    async def _record(
+        self,
+        scope: trio.CancelScope,
+        recorded: Promise[None],
+        outcome: Outcome | None,
+        on_end: OnEnd,
+    ) -> None:
+        with scope:
+            try:
+                await recorded.wait()
+            finally:
+                self._steps.close(self._reports)
+            on_end(*self._key, self, outcome)
+
+
+async def _raise(error: BaseException) -> None:
+    raise error
