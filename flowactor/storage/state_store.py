@@ -118,6 +118,7 @@ class StateStore:
         self._durable_index = self._applied_index if everything_synced else 0
         self._waiting: _Overlay = {name: {} for name in self._sql}
         self._flushing: _Overlay = {name: {} for name in self._sql}
+        self._is_used: Final[dict[str, bool]] = {}  # False if the table in the file is empty
         self._busy = False
         self._done_now: list[_Flushed] = []
         self._done_next: list[_Flushed] = []
@@ -152,8 +153,12 @@ class StateStore:
             if full_key in overlay:
                 return overlay[full_key]
         sql = self._sql[table]
+        if not self._is_used.get(table, True):
+            return None  # each run asks the tables of features that its app may never use
         for row in self.select(sql.get, full_key):
             return row[sql.key_width :]
+        if table not in self._is_used:
+            self._is_used[table] = bool(self.select(sql.any_row))
         return None
 
     def scan(self, table: str, prefix: Sequence[Any] = ()) -> list[_Row]:
@@ -339,6 +344,7 @@ class StateStore:
         """Move the waiting rows to the overlay that the worker writes. Reads still find them."""
         self._flushing, self._waiting = self._waiting, self._flushing
         self._flushing_index = self._written_index
+        self._is_used.update({table: True for table, rows in self._flushing.items() if rows})
 
     def _begin(self) -> None:
         self._busy = True
@@ -429,7 +435,7 @@ class StateStore:
         return True
 
     def _put(self, sql: TableSql, rows: Mapping[_Row, _Row | None]) -> None:
-        kept = [(*key, *values) for key, values in rows.items() if values is not None]
+        kept = [key + values for key, values in rows.items() if values is not None]
         for some in _chunks(kept):
             self._writer.execute(sql.put(len(some)), list(chain.from_iterable(some)))
         gone = [key for key, values in rows.items() if values is None]

@@ -21,6 +21,7 @@ class TableSql:
 
     Attributes:
         get: selects the row with a complete key.
+        any_row: selects one row, unless the table is empty.
         key_width: the number of key columns. They are the first columns of every row.
     """
 
@@ -32,6 +33,7 @@ class TableSql:
         self._key: Final = f"({', '.join('?' * len(table.key))})"
         self._scans: Final = [self._scan(width) for width in range(self.key_width + 1)]
         self.get: Final = self._scans[-1]
+        self.any_row: Final = f"SELECT 1 FROM {self._table} LIMIT 1"
 
     def scan(self, width: int) -> str:
         """Selects the rows with given values in the first ``width`` key columns, in key order."""
