@@ -5,7 +5,8 @@ bytes are written to every log. Client requests are wrapped in ``ClientOperation
 most once, identified by session and sequence.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
 from typing import Final
 
 from flowactor.codec import records
@@ -40,6 +41,7 @@ __all__ = [
     "decode_batch",
     "encode_batch",
     "encode_kept",
+    "kept_bytes",
 ]
 
 
@@ -90,6 +92,8 @@ class Batch:
 
 _BATCH_HEAD: Final = b"\x83" + records.encode_plain(SCHEMA_VERSION)
 """The start of an array with three items."""
+_STRING_HEADS: Final = {0x58: 2, 0x59: 3, 0x5A: 5}
+"""The length of the head of a byte string by its first byte, unless it is 1."""
 
 
 def encode_kept(operation: Operation) -> bytes:
@@ -99,14 +103,19 @@ def encode_kept(operation: Operation) -> bytes:
     return records.encode_plain(records.encode(operation))
 
 
+def kept_bytes(encoded: bytes) -> bytes:
+    """The bytes that the machine will keep of a result of ``encode_kept``."""
+    return encoded[_STRING_HEADS.get(encoded[0], 1) :]
+
+
 def encode_batch(stamp_ns: int, operations: Sequence[bytes]) -> bytes:
     """Encode a log entry from encoded operations. An empty batch only advances the log time."""
     # Encode the items separately: cbor2 takes ten times as long for an array as for its items.
     return _BATCH_HEAD + records.encode_plain(stamp_ns) + records.join(operations)
 
 
-def decode_batch(data: bytes) -> Batch:
-    """Decode a log entry.
+def decode_batch(data: bytes, known: Mapping[bytes, Advance] = MappingProxyType({})) -> Batch:
+    """Decode a log entry. ``known`` has operations that need no decoding, by their kept bytes.
 
     Raises:
         MalformedDataError: the entry is not a batch, or has a schema that this version does not
@@ -121,7 +130,9 @@ def decode_batch(data: bytes) -> Batch:
         if type(item) is tuple:
             kept.append(None)
             operations.append(records.from_plain(item))
+        elif type(item) is bytes:
+            kept.append(item)
+            operations.append(known.get(item) or records.decode(item))
         else:
-            kept.append(item if type(item) is bytes else None)
-            operations.append(records.decode(item))
+            raise MalformedDataError(f"not an operation: {item!r:.80}")
     return Batch(plain[1], tuple(operations), tuple(kept))

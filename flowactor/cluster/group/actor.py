@@ -63,6 +63,7 @@ from flowactor.limits import (
     STATE_FLUSH_SECONDS,
 )
 from flowactor.machine import Machine
+from flowactor.machine.operations import Advance
 from flowactor.observability.events import LeaderChanged, Observer, SnapshotInstalled
 from flowactor.placement import ManagementMachine
 from flowactor.ports import Clock, RowReader
@@ -128,6 +129,7 @@ class GroupActor(Generic[M]):
         status: the status of the core at its last change.
         is_leader: derived from ``status``, stored because it is read very often.
         ticking: the schedule of the group's next wake-up.
+        known: what this node has encoded since the last tick; see ``decode_batch``.
     """
 
     def __init__(
@@ -196,6 +198,7 @@ class GroupActor(Generic[M]):
         self._next = NextEntry(clock)
         self._stamps: Final = BatchStamps(self.clock)
         self._flush: Promise[None] = Promise()
+        self.known: Final[dict[bytes, Advance]] = {}
         self.ticking: Final = Ticking(clock)
         self._next_flush_ns = clock.monotonic_ns()
 
@@ -412,6 +415,7 @@ class GroupActor(Generic[M]):
             action()
         if ticked:
             self._snapshots.tick(self._driver.core.status(), self.applied)
+            self.known.clear()
             self._on_tick()
             self._flush_if_due()
         self._set_alarm()
@@ -525,7 +529,7 @@ class GroupActor(Generic[M]):
         share: dict[NodeId, None] = {}
         for entry in entries:
             assert entry.index == self.applied + 1, "entries are applied in order, each once"
-            outcome = apply_entry(self.machine, entry)
+            outcome = apply_entry(self.machine, entry, self.known)
             if outcome is not None:
                 if self._probe is not None:
                     self._probe.applied(entry, outcome)

@@ -1,6 +1,6 @@
 """The interface between a group's actor and the state machine that its log drives."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeVar, assert_never
 
 from flowactor.codec.records import decode
@@ -10,7 +10,7 @@ from flowactor.machine.commands import AnswerUpdate, SendValue
 from flowactor.machine.entries import Batch, ClientOperation, decode_batch
 from flowactor.machine.messages.operations import Deliver, Settle
 from flowactor.machine.notices import Advanced, ProgressRecorded, RunClosed
-from flowactor.machine.operations import OpenSession
+from flowactor.machine.operations import Advance, OpenSession
 from flowactor.placement import ManagementMachine
 from flowactor.placement.notices import MovesChanged
 from flowactor.placement.operations import ManagementRequest
@@ -71,11 +71,13 @@ def reply_key(operation: AwaitedOperation) -> tuple[SessionId, int]:
     return operation.session, sequence
 
 
-def apply_entry(machine: StateMachine, entry: Entry) -> ApplyResult | None:
+def apply_entry(
+    machine: StateMachine, entry: Entry, known: Mapping[bytes, Advance]
+) -> ApplyResult | None:
     """Apply a committed log entry to the machine. Returns None if the entry has no content."""
     match entry.kind:
         case EntryKind.PAYLOAD:
-            return machine.apply(entry.index, entry.term, decode_batch(entry.data))
+            return machine.apply(entry.index, entry.term, decode_batch(entry.data, known))
         case EntryKind.CONFIGURATION:
             members: Configuration = decode(entry.data)
             # In a joint configuration the old voters count too, and keep the runs they own.

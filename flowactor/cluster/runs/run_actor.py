@@ -50,6 +50,7 @@ from flowactor.limits import (
 )
 from flowactor.machine.advance import Terminal, is_overtaken, leaves_signals, level_of
 from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage, FailRun
+from flowactor.machine.entries import kept_bytes
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.level import ENDLESS_LOOPS_FAIL, awaits_level
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
@@ -315,7 +316,7 @@ class RunActor:
         self._proposals.settle(_ADVANCE)
         self._followed += 1
         if proposed is not None:
-            if proposed == committed.advance:
+            if proposed is committed.advance or proposed == committed.advance:
                 return
             # Another owner's activation was committed in place of ours, which is void.
             self._discard_code()
@@ -460,6 +461,7 @@ class RunActor:
             self._refuse(run, _TOO_LARGE.format(len(outcome.encoded)))
         else:
             self._proposed, self._blocked = advance, 0
+            self._group.known[kept_bytes(outcome.encoded)] = advance
             self._proposals.add(_ADVANCE, outcome.encoded)
 
     def _is_due(self, run: RunState, ticket: Ticket) -> bool:
