@@ -6,6 +6,7 @@ them.
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import count
 from typing import Final, Protocol, assert_never
 
@@ -111,7 +112,7 @@ class CodeSession:
         self._run_id: Final = run_id
         self._source: Final = source
         self._side: Final = side
-        self._client: Final = client
+        self._client = client
         self._code: RunCode | None = None
         self._generation = 0
         self._pages: HistoryPages | None = None
@@ -153,6 +154,12 @@ class CodeSession:
         self._code = self.activating = self._awaited = None
         self._is_paused = False
         self.calls.clear()
+
+    def close(self) -> None:
+        """The client has ended. Without a reference cycle, the memory of both is free at once."""
+        self.discard()
+        with suppress(AttributeError):  # closed before
+            del self._client
 
     def replay(self, request: Replay) -> None:
         """Create an interpreter that replays the history."""
@@ -198,8 +205,8 @@ class CodeSession:
 
     def _submit(self, request: Request, run: RunState | None = None) -> None:
         assert self._code is not None, "only an open session takes requests"
-        at = (0, 0) if run is None else (run.epoch, run.position)
-        ticket = Ticket(self._run_id, self._generation, *at)
+        epoch, position = (0, 0) if run is None else (run.epoch, run.position)
+        ticket = Ticket(self._run_id, self._generation, epoch, position)
         before, self._is_submitting = self._is_submitting, True
         try:
             self._code.submit(ticket, request)

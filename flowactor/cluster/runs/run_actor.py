@@ -230,6 +230,8 @@ class RunActor:
     def close(self) -> None:
         """Discard the interpreter and fail all waiting queries."""
         self._discard_code()
+        self._code.close()
+        self.on_mail = lambda: None
         for query in self._queries:
             query.promise.fail(
                 Unavailable("the run's actor stopped on this node while a query waited")
