@@ -15,8 +15,7 @@ class SystemClock(Clock):
     def now_ns(self) -> int:
         return time.time_ns()
 
-    def monotonic_ns(self) -> int:
-        return time.monotonic_ns()
+    monotonic_ns = staticmethod(time.monotonic_ns)  # no frame: each step reads it often
 
     async def sleep(self, seconds: float) -> None:
         await trio.sleep(seconds)

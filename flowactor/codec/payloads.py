@@ -168,6 +168,12 @@ def at_level(value: T, level: int) -> T:
         ) from None
 
 
+def _are_flat(values: Sequence[Any], hints: Mapping[str, Any]) -> bool:
+    """True if there is a value for each hint, of just that type, which needs no conversion."""
+    kinds = [*map(type, values)]
+    return _FLAT.issuperset(kinds) and kinds == [*hints.values()]
+
+
 def _arguments(
     plain: Any,
     hints: Mapping[str, Any],
@@ -177,6 +183,8 @@ def _arguments(
     from_json: bool = False,
     strict: bool = False,
 ) -> tuple[Any, ...]:
+    if type(plain) is list and not from_json and _are_flat(plain, hints):
+        return tuple(plain)
     if not isinstance(plain, list | tuple):
         raise InvalidInput(f"{where}: expected an array of arguments, got {plain!r:.80}")
     if plain and not hints:

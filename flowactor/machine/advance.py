@@ -88,8 +88,9 @@ def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes
         advance, kept = attrs.evolve(advance, now_ns=run.now_ns), None
     run.now_ns = advance.now_ns
     run.position += 1
-    live.count_refused_end(run, 0)
-    live.suspect(run, 0)
+    if run.refused_ends or run.suspicion:
+        live.count_refused_end(run, 0)
+        live.suspect(run, 0)
     events = tuple([_consume(live, run, item) for item in advance.consumed])
     live.record(run, advance, 1 + len(events) + len(advance.commands), kept)
     live.notices.append(Advanced(run.run_id, run.position, advance, events))
@@ -122,7 +123,7 @@ def level_of(advance: Advance) -> int:
 def _stale(run: RunState, advance: Advance) -> str:
     if run.status is not RunStatus.RUNNING:
         return f"the run is {run.status.value}"
-    if (advance.epoch, advance.position) != (run.epoch, run.position):
+    if advance.epoch != run.epoch or advance.position != run.position:
         return (
             f"made at epoch {advance.epoch}, position {advance.position};"
             f" the run is at {run.epoch}, {run.position}"
@@ -136,9 +137,6 @@ def _unavailable(run: RunState, advance: Advance) -> str:
     for item in advance.consumed:
         name: int | StepKey
         match item:
-            case InboxRef():
-                name = item.number
-                there = name in run.inbox
             case StepCompleted():
                 name = item.step
                 step = run.steps.get(item.step)
@@ -147,6 +145,9 @@ def _unavailable(run: RunState, advance: Advance) -> str:
                     and step.state is StepState.RUNNING
                     and step.attempt == item.attempt
                 )
+            case InboxRef():
+                name = item.number
+                there = name in run.inbox
             case _:
                 assert_never(item)
         if not there or name in taken:
@@ -159,7 +160,7 @@ def _impossible(run: RunState, advance: Advance) -> str:
     """The reason why a command cannot be carried out; empty if all can."""
     if len(advance.commands) == 1:  # the usual case
         only = advance.commands[0]
-        if isinstance(only, ScheduleStep) and only.step not in run.steps:
+        if (type(only) is ScheduleStep and only.step not in run.steps) or type(only) is CompleteRun:
             return ""
     if any(isinstance(command, Terminal) for command in advance.commands[:-1]):
         return "it has commands after the one that ends the run"
@@ -198,6 +199,8 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
     match command:
         case ScheduleStep():
             live.begin_attempt(run, PendingStep(command, 1, StepState.RUNNING, live.clock_ns))
+        case CompleteRun(result):
+            live.close_run(run, RunStatus.COMPLETED, result=result)
         case Send():
             is_fork = live.lineage.is_open_fork(run.run_id)
             send = _of_fork(live, run, command) if is_fork else command
@@ -225,8 +228,6 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
             live.drop_waits(run)  # ``KeyedActors`` does the rest
         case ContinueAsNew():
             continue_run(live, run, command)
-        case CompleteRun(result):
-            live.close_run(run, RunStatus.COMPLETED, result=result)
         case FailRun(failure):
             live.close_run(run, RunStatus.FAILED, failure=failure)
         case RunEndedCancelled(reason):

@@ -198,8 +198,9 @@ class Journal:
         run.history_length += 1
         data = kept or records.encode(fact)
         key = (run.run_id, run.history_length)
-        place = (self._index, self._ordinal, max(self._stamp_ns, run.floor_ns))
-        self._rows.append(RowWrite("history", key, (*place, KINDS[type(fact)], run.owner, data)))
+        stamp_ns = max(run.floor_ns, self._stamp_ns)
+        values = (self._index, self._ordinal, stamp_ns, KINDS[type(fact)], run.owner, data)
+        self._rows.append(RowWrite("history", key, values))
         self._ordinal += ordinals
         self._unchained += (run.run_id.encode(), data)
 

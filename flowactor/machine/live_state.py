@@ -269,7 +269,7 @@ class LiveState:
         run.failure = failure
         run.closed_ns = max(self.clock_ns, run.floor_ns) if closed_ns is None else closed_ns
         unread: tuple[str, ...] = ()
-        if self._level.number >= SIGNALS_BEFORE_THE_END:
+        if run.inbox and self._level.number >= SIGNALS_BEFORE_THE_END:
             unread = tuple(event.name for event in waiting_signals(run).values())
         never_began = status is RunStatus.CANCELLED and not run.position
         self.record(run, Closed(status, reason, unread, never_began), 1 + len(unread))
@@ -490,12 +490,11 @@ class LiveState:
     def take_notices(self) -> list[Notice]:
         """Return all notices of this log entry. Hints about a run are merged and come last."""
         notices, self.notices = self.notices, []
-        notices.extend(InboxGrew(run_id) for run_id in self._grew if run_id in self.open)
-        notices.extend(
-            StepsDue(run_id, tuple(steps))
-            for run_id, steps in self._steps_due.items()
-            if run_id in self.open
-        )
+        if self._grew:
+            notices += [InboxGrew(run_id) for run_id in self._grew if run_id in self.open]
+        for run_id, steps in self._steps_due.items():
+            if run_id in self.open:
+                notices.append(StepsDue(run_id, tuple(steps)))
         self._grew.clear()
         self._steps_due.clear()
         self._begun.clear()

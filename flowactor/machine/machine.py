@@ -176,7 +176,8 @@ class Machine:
                     self.actors.advanced(operation, row)
             else:
                 self._perform(operation, term)
-            self._exchange.handle_new()
+            if self.outbox.new:
+                self._exchange.handle_new()
         # An activation that was recorded late may have set timers that are already due. The leader
         # relies on a batch to fire everything up to its timestamp.
         self._fire_due()

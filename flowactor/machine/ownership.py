@@ -47,9 +47,10 @@ class Ownership:
         """Choose an owner: ``first`` if it is a candidate, else the least loaded candidate,
         else 0.
         """
-        able = [node for node in self._candidates() if node.has(workflow_type, version)]
-        if any(node.node == first for node in able):
+        wanted = self._live.nodes.get(first) if first in self.voters else None
+        if wanted and wanted.alive and not wanted.draining and wanted.has(workflow_type, version):
             return first
+        able = [node for node in self._candidates() if node.has(workflow_type, version)]
         return min(((node.owned, node.node) for node in able), default=(0, NodeId(0)))[1]
 
     def _candidates(self) -> list[RegisteredNode]:

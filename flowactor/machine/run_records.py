@@ -111,8 +111,9 @@ class RunRecords:
     def close(self, run_id: RunId) -> None:
         """Delete the resident records of a run that has ended."""
         for table in self.resident.values():
-            for key in sorted(table.by_run.get(run_id, ())):
-                table.delete(run_id, key)
+            if run_id in table.by_run:
+                for key in sorted(table.by_run[run_id]):
+                    table.delete(run_id, key)
 
     def unload(self, run_id: RunId) -> None:
         """Remove a run from memory. Its rows must have been taken."""

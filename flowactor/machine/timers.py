@@ -63,7 +63,8 @@ class DueQueue:
     @property
     def next_ns(self) -> int | None:
         """When the next entry falls due."""
-        self._drop_stale()
+        if self._heap:
+            self._drop_stale()
         return self._heap[0][0] if self._heap else None
 
     def pop(self, now_ns: int) -> DueItem | None:

@@ -14,7 +14,7 @@ from flowactor.limits import NANOSECONDS
 from flowactor.machine import Machine, notices
 from flowactor.machine.message_kinds import describe_message
 from flowactor.machine.replies import Rejected, RunStatus
-from flowactor.machine.state import RunSummary
+from flowactor.machine.state import RunState, RunSummary
 from flowactor.metrics.exposition import Counter, Durations
 from flowactor.observability.histogram import FAST_SECONDS
 from flowactor.ports import Clock
@@ -193,11 +193,11 @@ class GroupMetrics:
             if is_new and kind is notices.RunClosed and self._counts(self._find(run_id)):
                 self._totals.closed.add(workflow_type, notice.status.value)
 
-    def _find(self, run_id: RunId) -> RunSummary | None:
+    def _find(self, run_id: RunId) -> RunState | RunSummary | None:
         assert isinstance(self._machine, Machine)
-        return self._machine.find("", run_id)
+        return self._machine.runs.get(run_id) or self._machine.find("", run_id)
 
-    def _counts(self, run: RunSummary | None) -> bool:
+    def _counts(self, run: RunState | RunSummary | None) -> bool:
         """True on one node of the cluster: the owner of the run, or the leader if it has none."""
         if run is None or not run.owner:
             return self._leads

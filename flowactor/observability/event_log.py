@@ -220,4 +220,4 @@ def _record(
 
 
 def _logger_of(event: ObservedEvent | None) -> logging.Logger:
-    return _AUDIT_LOGGER if isinstance(event, AccountActed | AccountRefused) else _LOGGER
+    return _AUDIT_LOGGER if type(event) in (AccountActed, AccountRefused) else _LOGGER

@@ -127,7 +127,7 @@ class Signature:
         )
         if self._errors:
             values = self._convert(values, lambda form: form.read)
-        if any(value is payloads.LEFT_OUT for value in values):
+        if id(payloads.LEFT_OUT) in map(id, values):  # ``==`` would call classes of users
             values = tuple(
                 self.defaults[name] if value is payloads.LEFT_OUT else value
                 for name, value in zip(self.names, values, strict=False)

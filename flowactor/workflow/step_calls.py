@@ -196,17 +196,31 @@ def step_info_of(context: contextvars.Context) -> StepInfo | None:
     return context.get(_STEP_INFO)
 
 
-@contextlib.contextmanager
-def step_context(info: StepInfo) -> Iterator[None]:
+def step_context(info: StepInfo) -> contextlib.AbstractContextManager[None]:
     """Make ``step_info()`` return ``info`` inside the block. For the code that executes steps."""
-    token = _STEP_INFO.set(info)
-    if info.reporter is not None:
-        info.reporter.begin()
-    try:
-        if info.around is None:
-            yield
-        else:
-            with info.around():
-                yield
-    finally:
-        _STEP_INFO.reset(token)
+    return _InStep(info) if info.around is None else _in_span(info, info.around)
+
+
+class _InStep:
+    """A class costs half as much as a generator."""
+
+    __slots__ = ("_info", "_token")
+
+    def __init__(self, info: StepInfo) -> None:
+        self._info = info
+
+    def __enter__(self) -> None:
+        self._token = _STEP_INFO.set(self._info)
+        if self._info.reporter is not None:
+            self._info.reporter.begin()
+
+    def __exit__(self, *_: object) -> None:
+        _STEP_INFO.reset(self._token)
+
+
+@contextlib.contextmanager
+def _in_span(
+    info: StepInfo, around: Callable[[], contextlib.AbstractContextManager[object]]
+) -> Iterator[None]:
+    with _InStep(info), around():
+        yield

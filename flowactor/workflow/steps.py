@@ -507,17 +507,18 @@ class AwaitedStep(Wait):
 
     def call(self) -> StepCall:
         """How to execute the step, with its own copy of the arguments."""
+        plan = self.plan
         return StepCall(
-            name=self.plan.name,
-            function=self.plan.function,
-            arguments=self.arguments,
-            signature=self.signature,
-            where=self.plan.where,
-            is_plain=self.plan.is_plain,
-            in_process=self.plan.in_process,
-            loop=self.plan.loop,
-            slots=self.plan.slots,
-            heartbeat=self.plan.heartbeat,
+            plan.name,
+            plan.function,
+            self.arguments,
+            self.signature,
+            plan.where,
+            plan.is_plain,
+            plan.in_process,
+            plan.loop,
+            plan.slots,
+            plan.heartbeat,
         )
 
 

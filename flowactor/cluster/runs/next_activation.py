@@ -34,7 +34,12 @@ def next_activation(
         singly: the code has blocked or killed a process. A keyed actor then gets one message at a
             time, so that it is parked at the message that is to blame.
     """
-    numbers, completed = sorted(run.inbox), _next_results(run, results)
+    completed = _next_results(run, results)
+    if not run.inbox:  # the usual case
+        if not completed and not continues:
+            return None
+        return Activate(max(group.clock.now_ns(), run.now_ns), completed, completed)
+    numbers = sorted(run.inbox)
     if actor := group.machine.actors.active.get(run.run_id):
         messages = [number for number in numbers if is_actor_message(run.inbox[number])]
         numbers = sorted(run.inbox.keys() - messages)
@@ -47,13 +52,18 @@ def next_activation(
     return Activate(_activation_time(group, run, events), consumed, tuple(events))
 
 
-def _next_results(run: RunState, results: dict[StepKey, StepCompleted]) -> list[StepCompleted]:
+def _next_results(
+    run: RunState, results: dict[StepKey, StepCompleted]
+) -> tuple[StepCompleted, ...]:
     """Return step results for the next activation: at least one, and no more than fit.
 
     Each result is kept until it is recorded, so that it survives a lost proposal.
     """
-    for step in [step for step in results if step not in run.steps]:
-        del results[step]
+    for step in list(results):
+        if step not in run.steps:
+            del results[step]
+    if len(results) <= 1:
+        return tuple(results.values())
     batch: list[StepCompleted] = []
     size = 0
     for result in results.values():
@@ -61,7 +71,7 @@ def _next_results(run: RunState, results: dict[StepKey, StepCompleted]) -> list[
         if batch and size > ACTIVATION_BYTES_MAX:
             break
         batch.append(result)
-    return batch
+    return tuple(batch)
 
 
 def _activation_time(group: ExecutionGroup, run: RunState, events: list[RunEvent]) -> int:

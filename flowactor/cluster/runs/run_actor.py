@@ -213,9 +213,10 @@ class RunActor:
         run = self._group.machine.runs.get(self.run_id)
         if run is None or self.mailbox.waiting or self.diverged or self._has_left:
             return False
-        return (not run.inbox or self._is_held) and all(
-            step.state is not StepState.RUNNING for step in run.steps.values()
-        )
+        for step in run.steps.values():
+            if step.state is StepState.RUNNING:
+                return False
+        return not run.inbox or self._is_held
 
     @property
     def _is_held(self) -> bool:
@@ -253,7 +254,7 @@ class RunActor:
             ahead = self._proposed
             if ahead is not None and (leaves_signals(run, ahead) or is_overtaken(run, ahead)):
                 self._discard_code()  # activate again, with what is in the inbox now
-        if self._is_held and (self._proposed or self._code.activating):
+        if (self._proposed or self._code.activating) and self._is_held:
             self._discard_code()
         self._catch_up(run)
         self._perform(run, tasks)
@@ -280,7 +281,7 @@ class RunActor:
     def _catch_up(self, run: RunState) -> None:
         """Replay the history if the interpreter missed a committed activation."""
         is_behind = self._followed != run.position
-        if self._code.is_open and (is_behind or run.parking is Parking.KILLS):
+        if (is_behind or run.parking is Parking.KILLS) and self._code.is_open:
             self._discard_code()
         if not self._code.is_open and not self.diverged:
             self._replay(run)
@@ -499,7 +500,9 @@ class RunActor:
         ahead = self._proposed.commands if self._proposed is not None else ()
         if ahead and any(isinstance(command, _ENDS) for command in ahead):
             return  # the code has ended, and does not know them any more
-        given_up = {command.step for command in ahead if isinstance(command, CancelStep)}
+        given_up = (
+            {command.step for command in ahead if isinstance(command, CancelStep)} if ahead else ()
+        )
         due: list[tuple[StepKey, int]] = []
         for step, pending in run.steps.items():
             if pending.state is not StepState.RUNNING or step in self._results or step in given_up:

@@ -151,6 +151,12 @@ class RunActors:
             match notice:
                 case notices.Advanced():
                     self._advanced(notice)
+                case notices.InboxGrew() | notices.RunResumed() | notices.ProgressRecorded():
+                    self._tell(notice.run_id, Recheck())
+                case notices.RunOpened():
+                    self._opened(notice.run_id)
+                case notices.RunClosed():
+                    self._run_closed(notice)
                 case notices.StepsDue():
                     self._tell(notice.run_id, notice)
                 case notices.HoldChanged():
@@ -161,16 +167,10 @@ class RunActors:
                     self._variables.changed(notice.name)
                 case notices.SlotsLeft():
                     self._variables.slots_left(frozenset(notice.slots))
-                case notices.InboxGrew() | notices.RunResumed() | notices.ProgressRecorded():
-                    self._tell(notice.run_id, Recheck())
-                case notices.RunOpened():
-                    self._opened(notice.run_id)
                 case notices.RunArrived() | notices.ActorWoke():
                     self._start_actor(notice.run_id)
                 case notices.RunLeft() | notices.ActorIdled():
                     self._remove(notice.run_id)
-                case notices.RunClosed():
-                    self._run_closed(notice)
                 case notices.OwnerChanged():
                     self._owner_changed(notice)
                 case notices.RunParked():
@@ -351,11 +351,11 @@ class RunActors:
 
     def _advanced(self, notice: notices.Advanced) -> None:
         run_id = notice.run_id
-        if run_id not in self._actors:
-            if run_id in self._young:
-                return
+        if actor := self._actors.get(run_id):
+            actor.tell(notice)
+        elif run_id not in self._young:
             self._wake(run_id)
-        self._tell(run_id, notice)
+            self._tell(run_id, notice)
 
     def _start_actor(self, run_id: RunId) -> None:
         run = self._group.machine.runs.get(run_id)

@@ -189,7 +189,7 @@ class HostedRun:
             request.last_turn,
             activation.loop_turns,
         )
-        scheduled = (item.step for item in activation.commands if isinstance(item, ScheduleStep))
+        scheduled = [item.step for item in activation.commands if isinstance(item, ScheduleStep)]
         return Activated(
             advance,
             encode_kept(advance),
