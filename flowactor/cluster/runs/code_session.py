@@ -6,7 +6,6 @@ them.
 """
 
 from collections.abc import Sequence
-from contextlib import suppress
 from itertools import count
 from typing import Final, Protocol, assert_never
 
@@ -155,11 +154,9 @@ class CodeSession:
         self._is_paused = False
         self.calls.clear()
 
-    def close(self) -> None:
-        """The client has ended. Without a reference cycle, the memory of both is free at once."""
-        self.discard()
-        with suppress(AttributeError):  # closed before
-            del self._client
+    def release(self) -> None:
+        """Forget the client, which has discarded the interpreter and will open no other."""
+        del self._client
 
     def replay(self, request: Replay) -> None:
         """Create an interpreter that replays the history."""

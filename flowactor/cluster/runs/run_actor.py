@@ -231,12 +231,15 @@ class RunActor:
     def close(self) -> None:
         """Discard the interpreter and fail all waiting queries."""
         self._discard_code()
-        self._code.close()
-        self.on_mail = lambda: None
         for query in self._queries:
             query.promise.fail(
                 Unavailable("the run's actor stopped on this node while a query waited")
             )
+
+    def release(self) -> None:
+        """After the last turn and ``close``: without reference cycles, memory is free at once."""
+        self._code.release()
+        self.on_mail = lambda: None
 
     def turn(self, messages: Sequence[RunActorMessage], tasks: Tasks) -> bool:
         """Handle all ``messages`` from the mailbox. Step bodies are started in ``tasks``. Return
@@ -500,9 +503,7 @@ class RunActor:
         ahead = self._proposed.commands if self._proposed is not None else ()
         if ahead and any(isinstance(command, _ENDS) for command in ahead):
             return  # the code has ended, and does not know them any more
-        given_up = (
-            {command.step for command in ahead if isinstance(command, CancelStep)} if ahead else ()
-        )
+        given_up = {item.step for item in ahead if type(item) is CancelStep} if ahead else ()
         due: list[tuple[StepKey, int]] = []
         for step, pending in run.steps.items():
             if pending.state is not StepState.RUNNING or step in self._results or step in given_up:

@@ -87,6 +87,7 @@ class _Life:
                 raise
             self._crash = crash
         self.stop()
+        actor.release()
         self._one_ended()
         return False
 
