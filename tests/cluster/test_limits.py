@@ -281,7 +281,7 @@ async def test_oversized_activation_parks_the_run(tmp_path, autojump_clock, monk
     """
     async with cluster(tmp_path, APP) as c:
         with monkeypatch.context() as patched:
-            patched.setattr("flowactor.cluster.runs.run_actor.OPERATION_BYTES_MAX", 5000)
+            patched.setattr("flowactor.cluster.runs.next_activation.OPERATION_BYTES_MAX", 5000)
             run = await c.client(1).start(Hoards.run, 10, 1000)
             other = await c.client(1).start(Takes.run, b"")
             await c.until(lambda: c.owner(run) == 0, "it is parked")

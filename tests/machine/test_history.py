@@ -6,7 +6,13 @@ from flowactor.codec import records
 from flowactor.errors import MalformedDataError, StorageRefused
 from flowactor.machine import TABLES, Machine
 from flowactor.machine.commands import CompleteRun, SetVariable
-from flowactor.machine.entries import ClientOperation, decode_batch, encode_batch
+from flowactor.machine.entries import (
+    ClientOperation,
+    decode_batch,
+    encode_batch,
+    encode_kept,
+    kept_bytes,
+)
 from flowactor.machine.events import RunStarted, SignalReceived, StepCompleted
 from flowactor.machine.history import KINDS, Arrived, Closed, HistoryRecord, Opened
 from flowactor.machine.operations import Advance, InboxRef
@@ -161,3 +167,14 @@ def test_rows_of_another_schema_are_refused(group, make_rows):
     rows.tables["meta"] = {("machine",): (99, 0, b"")}
     with pytest.raises(StorageRefused, match="level 99"):
         Machine(group.voters, rows)
+
+
+@pytest.mark.parametrize("size", [0, 30, 300, 70_000])
+def test_a_known_activation_is_not_decoded(size):
+    """The batch is the same as on the nodes that decode it."""
+    known = Advance("r", 1, 0, 0, (), (CompleteRun(bytes(size)),))
+    encoded = encode_kept(known)
+    entry = encode_batch(0, [encoded])
+    batch = decode_batch(entry, {kept_bytes(encoded): known})
+    assert batch.operations[0] is known
+    assert batch == decode_batch(entry)

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.processes
 
 SEEN: list[str] = []
 MAY_END = threading.Event()
-WORDS = fa.Stream[str]("words")
+WORDS = fa.Stream("words", str)
 
 
 @fa.step

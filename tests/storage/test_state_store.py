@@ -46,6 +46,17 @@ def test_rows_are_read_before_they_are_flushed(store):
     assert store.select("SELECT count(*) FROM runs") == [(1,)]
 
 
+def test_an_empty_table_is_searched_only_once(store, monkeypatch):
+    """Until its first row is flushed."""
+    store.write([run_row("a", 1)], 1)
+    assert store.get("runs", ("b", 1)) is None
+    with monkeypatch.context() as patch:
+        patch.delattr(StateStore, "select")
+        assert store.get("runs", ("c", 1)) is None
+    store.flush()
+    assert store.get("runs", ("a", 1)) == ("open", b"x")
+
+
 def test_deleted_row_is_gone_at_once(store):
     """A deletion hides the flushed row, and the flush removes it."""
     store.write([run_row("a", 1), run_row("a", 2)], 1)

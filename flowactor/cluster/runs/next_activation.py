@@ -1,17 +1,24 @@
-"""Chooses the events and the time of a run's next activation."""
+"""Chooses the events and the time of a run's next activation, and checks its outcome."""
 
 from typing import Final
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.cluster.user_code import Activate
+from flowactor.cluster.user_code import Activate, Activated
 from flowactor.identity import StepKey
-from flowactor.limits import ACTIVATION_BYTES_MAX, ACTOR_MESSAGES_MAX
+from flowactor.limits import ACTIVATION_BYTES_MAX, ACTOR_MESSAGES_MAX, LEVEL, OPERATION_BYTES_MAX
+from flowactor.machine.advance import level_of
+from flowactor.machine.commands import FailRun
 from flowactor.machine.events import Reminder, RunEvent, StepCompleted, TimerFired, is_actor_message
+from flowactor.machine.level import ENDLESS_LOOPS_FAIL, awaits_level
 from flowactor.machine.operations import Consumed, InboxRef
 from flowactor.machine.state import RunState
 
-__all__ = ["next_activation"]
+__all__ = ["next_activation", "why_unrecordable"]
 
+_TOO_LARGE: Final = (
+    "one activation records {} bytes, more than a message can carry: let the workflow wait in"
+    " between, for example with fa.checkpoint"
+)
 _RESULT_BYTES: Final = 64
 """The overhead that is counted for a result beside its payload."""
 
@@ -80,3 +87,17 @@ def _activation_time(group: ExecutionGroup, run: RunState, events: list[RunEvent
     """
     dues = (event.due_ns for event in events if isinstance(event, TimerFired | Reminder))
     return max(group.clock.now_ns(), run.now_ns, *dues)
+
+
+def why_unrecordable(outcome: Activated, level: int) -> str:
+    """Return why the log of a group at this level cannot take the outcome; empty if it can."""
+    advance = outcome.advance
+    if advance.loop_turns and level < ENDLESS_LOOPS_FAIL:
+        end = advance.commands[-1]
+        assert isinstance(end, FailRun), "an endless loop fails the run"
+        return end.failure.message  # with file and line
+    if level < LEVEL and level < level_of(advance):
+        return awaits_level(level_of(advance))
+    if len(outcome.encoded) > OPERATION_BYTES_MAX:
+        return _TOO_LARGE.format(len(outcome.encoded))
+    return ""

@@ -24,7 +24,7 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.runs.code_session import CodeSession, QueryRequest
 from flowactor.cluster.runs.direct_attempt import DirectAttempt
-from flowactor.cluster.runs.next_activation import next_activation
+from flowactor.cluster.runs.next_activation import next_activation, why_unrecordable
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.replay_history import replay_of, source_of, with_state
 from flowactor.cluster.runs.step_reports import StepReports
@@ -44,15 +44,12 @@ from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, describe_k
 from flowactor.limits import (
     CODE_TRIES_MAX,
     INSTANCE_MESSAGES_MAX,
-    LEVEL,
-    OPERATION_BYTES_MAX,
     RESEND_SECONDS,
 )
-from flowactor.machine.advance import Terminal, is_overtaken, leaves_signals, level_of
-from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage, FailRun
+from flowactor.machine.advance import Terminal, is_overtaken, leaves_signals
+from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage
 from flowactor.machine.entries import kept_bytes
 from flowactor.machine.events import StepCompleted
-from flowactor.machine.level import ENDLESS_LOOPS_FAIL, awaits_level
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
 from flowactor.machine.operations import Advance, FailAttempt, ParkRun
 from flowactor.machine.replies import RunStatus
@@ -76,10 +73,6 @@ class Recheck:
 
 RunActorMessage = Advanced | StepsDue | OwnerChanged | OperationRefused | Recheck | QueryRequest
 
-_TOO_LARGE: Final = (
-    "one activation records {} bytes, more than a message can carry: let the workflow wait in"
-    " between, for example with fa.checkpoint"
-)
 _ENDS: Final = Terminal | EndMessage | ContinueAsNew
 _ADVANCE: Final = "advance"
 _PARK: Final = "park"
@@ -459,12 +452,8 @@ class RunActor:
                 self._code.activate(run, evolve(request, last_turn=outcome.unread_from))
             return
         advance = outcome.advance
-        if advance.loop_turns and machine.level < ENDLESS_LOOPS_FAIL:
-            self._refuse(run, _loop_of(advance))
-        elif machine.level < LEVEL and machine.level < level_of(advance):
-            self._refuse(run, awaits_level(level_of(advance)))
-        elif len(outcome.encoded) > OPERATION_BYTES_MAX:
-            self._refuse(run, _TOO_LARGE.format(len(outcome.encoded)))
+        if reason := why_unrecordable(outcome, machine.level):
+            self._refuse(run, reason)
         else:
             self._proposed, self._blocked = advance, 0
             self._group.known[kept_bytes(outcome.encoded)] = advance
@@ -593,10 +582,3 @@ class RunActor:
         run = self._group.machine.runs.get(self.run_id)
         reason = self.diverged or (run.reason if run is not None else "")
         query.promise.fail(Unavailable(f"this node cannot answer queries of the run: {reason}"))
-
-
-def _loop_of(advance: Advance) -> str:
-    """Why the run was stopped, with file and line."""
-    end = advance.commands[-1]
-    assert isinstance(end, FailRun), "an endless loop fails the run"
-    return end.failure.message
