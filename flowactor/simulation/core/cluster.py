@@ -16,10 +16,9 @@ from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.checks.flow_control import Windows
 from flowactor.simulation.core.cluster_context import ClusterContext
 from flowactor.simulation.core.heap import Heap
+from flowactor.simulation.core.host import MEMORY_BYTES, CoreHost
 from flowactor.simulation.core.network import CoreNetwork
 from flowactor.simulation.core.node_process import (
-    MEMORY_BYTES,
-    CoreHost,
     NodeProcess,
 )
 from flowactor.simulation.core.snapshots import SnapshotStore

@@ -43,53 +43,19 @@ from flowactor.raft import (
     Snapshot,
 )
 from flowactor.simulation.core.cluster_context import ClusterContext
-from flowactor.simulation.core.heap import Heap
-from flowactor.simulation.core.snapshots import CoreCopy, CoreIncoming, CoreStates, SnapshotStore
+from flowactor.simulation.core.host import CoreHost
+from flowactor.simulation.core.snapshots import CoreCopy, CoreIncoming
 from flowactor.simulation.core.step_tasks import ProcessDied, ProcessStepTasks, StepPlace
-from flowactor.simulation.core.storage import CoreLog
 from flowactor.simulation.late_code import LateCode
-from flowactor.simulation.runtime import NodeClock, stream
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.steps import InlineSteps
 from flowactor.storage import LogSize
 from flowactor.workflow.step_calls import current_step
 
-__all__ = ["GROUP", "CoreHost", "NodeProcess"]
+__all__ = ["GROUP", "NodeProcess"]
 
 GROUP: Final = GroupId(1)
-MEMORY_BYTES: Final = 1 << 14
 _BEAT_NS: Final = round(BEAT_SECONDS * NANOSECONDS)
-
-
-class CoreHost:
-    """The machine under a node. It outlives the node's processes.
-
-    Attributes:
-        life: the running process, if any.
-        lives: number of processes so far.
-        lost: True if no process can start here any more: the disk is damaged, or the cluster
-            refuses its replaced disk.
-        held: number of faults that keep the process from starting.
-        memory: what the flight recorder keeps.
-    """
-
-    def __init__(
-        self,
-        node: int,
-        heap: Heap,
-        seed: int,
-        vault: SnapshotStore,
-        sync_failed: Callable[[], None],
-    ) -> None:
-        self.node: Final = node
-        self.clock: Final = NodeClock(heap.time)
-        self.disk: Final = CoreLog(heap, stream(seed, f"disk {node}"), sync_failed)
-        self.states: Final = CoreStates(heap, stream(seed, f"states {node}"), self.disk, vault)
-        self.life: NodeProcess | None = None
-        self.lives = 0
-        self.lost = False
-        self.held = 0
-        self.memory = bytearray(MEMORY_BYTES)
 
 
 class NodeProcess:

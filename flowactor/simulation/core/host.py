@@ -1,0 +1,47 @@
+"""What outlives the processes of a node at core depth."""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from flowactor.simulation.core.heap import Heap
+from flowactor.simulation.core.snapshots import CoreStates, SnapshotStore
+from flowactor.simulation.core.storage import CoreLog
+from flowactor.simulation.runtime import NodeClock, stream
+
+if TYPE_CHECKING:
+    from flowactor.simulation.core.node_process import NodeProcess
+
+__all__ = ["MEMORY_BYTES", "CoreHost"]
+
+MEMORY_BYTES: Final = 1 << 14
+
+
+class CoreHost:
+    """The machine under a node. It outlives the node's processes.
+
+    Attributes:
+        life: the running process, if any.
+        lives: number of processes so far.
+        lost: True if no process can start here any more: the disk is damaged, or the cluster
+            refuses its replaced disk.
+        held: number of faults that keep the process from starting.
+        memory: what the flight recorder keeps.
+    """
+
+    def __init__(
+        self,
+        node: int,
+        heap: Heap,
+        seed: int,
+        vault: SnapshotStore,
+        sync_failed: Callable[[], None],
+    ) -> None:
+        self.node: Final = node
+        self.clock: Final = NodeClock(heap.time)
+        self.disk: Final = CoreLog(heap, stream(seed, f"disk {node}"), sync_failed)
+        self.states: Final = CoreStates(heap, stream(seed, f"states {node}"), self.disk, vault)
+        self.life: NodeProcess | None = None
+        self.lives = 0
+        self.lost = False
+        self.held = 0
+        self.memory = bytearray(MEMORY_BYTES)
