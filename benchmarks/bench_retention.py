@@ -25,6 +25,9 @@ from flowactor.identity import slot_of
 from flowactor.machine.filing import Filing, Keep
 from flowactor.storage.file_names import state_file
 
+START_DELAY_MS_MAX = 20
+"""What deleting may add to the p99 of starts, on a machine without other work."""
+
 FILE_ALL = """
     INSERT INTO attributes
         SELECT run_id, 'tenant', substr(workflow_id, -3), type, status, started_ns
@@ -112,6 +115,9 @@ def main(data: Path) -> None:
     for before, during in zip(calm, busy, strict=True):
         rows += [before, attrs.evolve(during, ratio=during.p99_ms / before.p99_ms)]
     report(f"Beside {runs:,} closed runs", "being deleted", rows, chosen, "x p99 before")
+    added_ms = busy[0].p99_ms - calm[0].p99_ms
+    verdict = "kept" if added_ms <= START_DELAY_MS_MAX else "MISSED"
+    progress(f"p99 of starts: {added_ms:+.1f} ms; the bound of {START_DELAY_MS_MAX} is {verdict}")
 
 
 if __name__ == "__main__":

@@ -514,5 +514,5 @@ SWEEP_NS: Final = 20_000_000
 SWEEP_RUNS: Final = 5
 SWEEP_ROWS: Final = 256
 """In each such period a group deletes so many expired runs, or about so many rows of them. That
-takes about two milliseconds, which other requests must wait. They are rules of level 4.
+takes one or two milliseconds, which other requests must wait. They are rules of level 4.
 """

@@ -57,6 +57,7 @@ async def test_a_start_returns_when_its_queue_knows_it(autojump_clock, nodes):
         for number in range(1, 9):
             start = fa.call(Echo.run, "", queue="q")
             await c.client(1).get_handle(f"e{number}").signal(Echo.poke, start=start)
+            assert not any(each.machine.outbox.unanswered for each in c.node(1).groups.values())
             assert await depth(c.client(1)) == (number, 0)
 
 
