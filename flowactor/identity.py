@@ -1,5 +1,6 @@
 """Types of identifiers. Keys are tuples, never joined strings (rule *structured_keys*)."""
 
+from collections.abc import Iterable
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Final, NewType
@@ -22,6 +23,7 @@ __all__ = [
     "TimerKey",
     "actor_of",
     "describe_key",
+    "describe_types",
     "describe_version",
     "shard_id",
     "slot_of",
@@ -93,3 +95,8 @@ def describe_version(version: int) -> str:
 def shard_id(queue: str, shard: int) -> str:
     """The id or key of a shard of a queue, given that of its first one."""
     return f"{queue}/{shard}" if shard else queue
+
+
+def describe_types(registered: Iterable[tuple[str, int]]) -> str:
+    """Types and their versions for people: ``Cart actor, Order v2``."""
+    return ", ".join(f"{name} {describe_version(version)}" for name, version in registered)

@@ -141,6 +141,8 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
             *keyed.choice((draw_accounts, draw_accounts, draw_tallies))(keyed, scenario.seconds),
         )
         scenario = evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
+        if depth is Depth.CORE and keyed.random() < 0.5:
+            scenario = evolve(scenario, direct_messages=keyed.choice((1, 2)))
     if Random(f"has repairs {seed}").random() < REPAIRS_SHARE:
         scenario = with_repairs(scenario, depth)
     if Random(f"has queued {seed}").random() < QUEUED_SHARE:

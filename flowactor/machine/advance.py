@@ -218,6 +218,7 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
             live.drop_step(run, key)
         case AnswerUpdate():
             live.updates.answer(run, command)
+            live.old_answers.answered(run.run_id, "update_answers", command.id, live.clock_ns)
         case SendValue(stream, value):
             live.streams.append(run.run_id, stream, (value,))
         case CreatePromise():

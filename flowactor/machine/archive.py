@@ -97,9 +97,13 @@ class Archive:
         keep = filing.keep or Keep()
         if span_ns := keep.completed_ns if run.status is RunStatus.COMPLETED else keep.failed_ns:
             expires_ns = min(max(clock_ns, run.closed_ns) + span_ns, REQUEST_NUMBER_MAX)
-            self._filings.put(run.run_id, "", evolve(filing, expires_ns=expires_ns))
-            self.expiries.add(run.slot, expires_ns, run.run_id, b"")
-            self.added += 1
+            self.expire(run, filing, expires_ns)
+
+    def expire(self, run: RunState, filing: Filing, expires_ns: int) -> None:
+        """Have a closed run or an idle actor deleted at this time, unless ``remove`` is called."""
+        self._filings.put(run.run_id, "", evolve(filing, expires_ns=expires_ns))
+        self.expiries.add(run.slot, expires_ns, run.run_id, b"")
+        self.added += 1
 
     def remove(self, slot: Slot, run_id: RunId) -> None:
         """Delete the filing of a closed run."""

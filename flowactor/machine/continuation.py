@@ -9,6 +9,7 @@ from flowactor.machine.events import (
     UpdateReceived,
 )
 from flowactor.machine.history import Arrived, Held, Released
+from flowactor.machine.level import LONG_LIVES
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.state import RunState
 
@@ -24,7 +25,11 @@ def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None
         live.take_from_inbox(run, number)
     live.drop_waits(run)
     live.promises.drop(run.run_id)
-    live.history.forget(run.run_id, range(live.history.first(run.run_id), run.history_length + 1))
+    if live.level >= LONG_LIVES:
+        live.history.cut(run, live.piece_rows)
+        live.old_answers.continued(run.run_id)
+    else:
+        live.history.cut(run, run.history_length)
     for event in (RunStarted(command.arguments, live.level, run.position), *unread):
         live.enqueue(run, event)
     if queued := live.queued.of(run):  # a fork finds its queue in the history

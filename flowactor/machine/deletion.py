@@ -20,7 +20,7 @@ __all__ = ["Deletion"]
 
 _ONLY_WHILE_OPEN: Final = {
     *("open_runs", "inbox", "steps", "timers", "refused_ends", "suspicion"),
-    *("children", "watchers", "actors", "actor_answers", "actor_state", *RESIDENT_RECORDS),
+    *("children", "watchers", "fresh_entries", "actor_state", *RESIDENT_RECORDS),
 }
 _NOT_SEARCHED: Final = {*_ONLY_WHILE_OPEN, "filings", "attributes", "history", "outbox"}
 """Messages in the outbox are delivered even if their sender is gone."""

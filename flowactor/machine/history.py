@@ -209,6 +209,11 @@ class Journal:
         self._unchained.append(check)
 
     @property
+    def ordinals(self) -> int:
+        """How many the current log entry has used: at least one for each of its rows."""
+        return self._ordinal
+
+    @property
     def chain(self) -> bytes:
         """The digest of all history rows so far. Read it only between log entries."""
         return self._chain

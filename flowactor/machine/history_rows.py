@@ -1,6 +1,7 @@
 """Reads and cuts histories while an entry is applied. Row 1, which opened the run, is never cut."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
 
 from attrs import frozen
 
@@ -8,18 +9,46 @@ from flowactor.codec import records
 from flowactor.identity import RunId
 from flowactor.machine.history import Held, HistoryRecord, Journal
 from flowactor.machine.row_overlay import RowOverlay
+from flowactor.machine.run_records import RunRecords
 from flowactor.machine.state import RunState
-from flowactor.ports import RowWrite
+from flowactor.ports import RowReader, RowWrite
 
-__all__ = ["HistoryRows"]
+__all__ = ["HistoryRows", "history_start", "kept_rows"]
 
 
+def history_start(rows: RowReader, run_id: RunId) -> int:
+    """Rows between row 1 and this one are void: they were cut, and wait to be deleted."""
+    first: int = (rows.get("history_starts", (run_id, "")) or (2,))[0]
+    return first
+
+
+def kept_rows(rows: RowReader, run_id: RunId) -> list[tuple[Any, ...]]:
+    """All rows of a history that are not void."""
+    void = range(2, history_start(rows, run_id))
+    return [row for row in rows.scan("history", (run_id,)) if row[1] not in void]
+
+
+@records.record(832)
 @frozen
-class HistoryRows:
-    """All history rows, including those that are still in the journal."""
+class OldHistory:
+    """The void rows of an open run: from ``first`` up to ``stop``. Since level 5."""
 
-    _overlay: RowOverlay
-    _journal: Journal
+    first: int
+    stop: int
+
+
+class HistoryRows:
+    """All history rows, including those that are still in the journal.
+
+    Attributes:
+        old: has the open runs with void rows, read-only.
+    """
+
+    def __init__(self, overlay: RowOverlay, journal: Journal, tables: RunRecords) -> None:
+        self._overlay: Final = overlay
+        self._journal: Final = journal
+        self._old: Final = tables.resident["old_histories"]
+        self.old: Final[Mapping[RunId, object]] = self._old.by_run
 
     def _rows(self) -> RowOverlay:
         self._overlay.add(self._journal.take_rows())
@@ -33,7 +62,8 @@ class HistoryRows:
     def newest_first(self, run: RunState) -> Iterator[HistoryRecord]:
         """The rows back to the last cut."""
         rows, number = self._rows(), run.history_length
-        while row := rows.get("history", (run.run_id, number)):
+        first = history_start(rows, run.run_id)
+        while number >= first and (row := rows.get("history", (run.run_id, number))):
             yield records.decode(row[-1])
             number -= 1
 
@@ -48,3 +78,24 @@ class HistoryRows:
     def forget(self, run_id: RunId, numbers: range) -> None:
         """Delete rows."""
         self._rows().add(RowWrite("history", (run_id, number), None) for number in numbers)
+
+    def cut(self, run: RunState, count: int) -> None:
+        """Make all rows after row 1 void, and delete the oldest ``count`` of them."""
+        stop = run.history_length + 1
+        self._old.put(run.run_id, "", OldHistory(self.first(run.run_id), stop))
+        self.sweep(run.run_id, count)
+        if run.run_id in self.old:
+            self._overlay.add((RowWrite("history_starts", (run.run_id, ""), (stop,)),))
+
+    def sweep(self, run_id: RunId, count: int) -> int:
+        """Delete up to ``count`` void rows, and return how many. The oldest go first, because
+        moves and deletions of runs expect a single gap.
+        """
+        old: OldHistory = self._old.get(run_id, "")
+        numbers = range(old.first, min(old.first + count, old.stop))
+        self.forget(run_id, numbers)
+        if numbers.stop < old.stop:
+            self._old.put(run_id, "", OldHistory(numbers.stop, old.stop))
+        else:
+            self._old.delete(run_id, "")
+        return len(numbers)

@@ -1,7 +1,8 @@
 """Keyed actors: runs that the first message creates, that never end, and whose state is in rows.
 
 An actor is *active* while it is among the open runs. Otherwise it is *idle*: it has no owner, and
-takes no memory on any node.
+takes no memory on any node. A *deleted* one has a ``closed_ns`` until it gets state again. It is
+in no list, and expires when it has been idle for as long as its answers are kept.
 """
 
 from hashlib import blake2b
@@ -12,9 +13,8 @@ from attrs import evolve, frozen
 
 from flowactor.codec import records
 from flowactor.codec.records import record
-from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, NodeId, RunId, actor_of
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, SCHEDULE_TYPE, NodeId, RunId, actor_of
 from flowactor.limits import (
-    ACTOR_ANSWER_SECONDS,
     ACTOR_HISTORY_ROWS,
     ACTOR_IDLE_SECONDS,
     ACTORS_RESTING_MAX,
@@ -39,10 +39,12 @@ from flowactor.machine.events import (
     handler_name,
     is_actor_message,
 )
-from flowactor.machine.level import KEYED_ACTORS
+from flowactor.machine.filing import Filing
+from flowactor.machine.level import KEYED_ACTORS, LONG_LIVES
 from flowactor.machine.library_counts import SCHEDULE_COUNTS, new_outcomes
 from flowactor.machine.live_state import INTEGER_MAX, LiveState
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
+from flowactor.machine.old_answers import ANSWER_NS
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.reminders import Reminders
@@ -53,6 +55,7 @@ from flowactor.machine.state import Parking, RunState
 from flowactor.machine.timers import DueKind, DueQueue, earliest
 
 __all__ = [
+    "DELETED",
     "IDLE",
     "NEVER_ENDS",
     "NOT_STARTED",
@@ -64,6 +67,8 @@ __all__ = [
 
 IDLE: Final = "idle"
 """The ``reason`` of an idle actor."""
+DELETED: Final = "deleted"
+"""The ``reason`` that clients see for a deleted actor."""
 NOT_STARTED: Final = (
     "{0} is an actor type, and is not started: send an update to get_actor({0}, key), or to the id"
     " {0}/KEY"
@@ -119,7 +124,7 @@ class KeyedActors:
     def __init__(
         self, rows: RowOverlay, slots: Slots, live: LiveState, ownership: Ownership
     ) -> None:
-        self.rows: Final = ActorRows(rows)
+        self.rows: Final = ActorRows(rows, live.records)
         self.active: Final[dict[RunId, ActorState]] = {}
         self._live: Final = live
         self._ownership: Final = ownership
@@ -186,6 +191,8 @@ class KeyedActors:
         """Make an idle actor active."""
         run = self._live.load_run(run_id)
         run.reason = ""
+        if run.closed_ns:
+            self._live.archive.remove(run.slot, run_id)
         self._live.set_owner(run, self._ownership.choose(run.workflow_type, ACTOR_VERSION))
         self._live.notices.append(ActorWoke(run_id, run.owner))
         return self._activated(run, self._states.get(run_id, ""))
@@ -223,10 +230,11 @@ class KeyedActors:
 
     def _may_idle(self, run: RunState) -> bool:
         """If not, the activation that ends its last message lets it rest again."""
-        return not run.inbox and not self._live.hold_of(run.run_id)
+        is_clearing = run.run_id in self.rows.cleared.by_run
+        return not (run.inbox or self._live.hold_of(run.run_id) or is_clearing)
 
     def resumed(self, run: RunState) -> None:
-        """Let an actor rest after its pause, in case that no message follows."""
+        """Let an actor rest after a pause or a clearing, in case that no message follows."""
         if state := self.active.get(run.run_id):
             self._put(run, state, rests=state.current is None)
 
@@ -236,6 +244,8 @@ class KeyedActors:
         self._live.suspect(run, 0)
         run.status, run.parking, run.reason = RunStatus.RUNNING, Parking.NOT, IDLE
         run.epoch += 1
+        if run.closed_ns and not self._live.outbox.relations.of((run.slot, run.run_id)).children:
+            self._live.archive.expire(run, Filing(), self._live.clock_ns + ANSWER_NS)
         self._live.unload_run(run)
         self._live.notices.append(ActorIdled(run.run_id, run.epoch))
 
@@ -257,11 +267,19 @@ class KeyedActors:
                 failure = (before if isinstance(before, AnswerUpdate) else command).failure
                 outcome = "completed" if failure is None else "failed"
                 self._live.notices.append(ActorHandled(run.workflow_type, outcome))
+        if state.current is not None:
+            run.closed_ns = 0
         if ends or state.current_row in (0, row):
             self._put(run, state, rests=state.current is None)
 
     def _change(self, run: RunState, end: EndMessage) -> None:
+        if end.writes:
+            run.closed_ns = 0
         for prefix in end.cleared:
+            if self._live.level >= LONG_LIVES:
+                self.rows.void_large(run.run_id, prefix, self._live.piece_rows)
+                if not prefix and run.workflow_type not in BUILT_IN_TYPES:
+                    run.closed_ns = self._live.clock_ns
             for key in [key for key, _ in self.rows.between(run.run_id, prefix, prefix + PAST_ALL)]:
                 self._write(run, key, b"")
         for key, value in end.writes:
@@ -293,7 +311,7 @@ class KeyedActors:
         if len(rows) < ACTOR_HISTORY_ROWS:
             return state
         self._live.history.forget(run.run_id, rows)
-        first, old_ns = state.first_answer, self._live.clock_ns - ACTOR_ANSWER_SECONDS * NANOSECONDS
+        first, old_ns = state.first_answer, self._live.clock_ns - ANSWER_NS
         while first < min(state.next_answer, state.first_answer + ACTOR_HISTORY_ROWS):
             kept: KeptAnswers = self._answers.get(run.run_id, str(first))
             if kept.answered_ns > old_ns:

@@ -29,6 +29,7 @@ __all__ = [
     "FILINGS",
     "IMPORTS",
     "KEYED_ACTORS",
+    "LONG_LIVES",
     "MESSAGES",
     "MISUSE_IS_EXPLAINED",
     "MOVES_AFTER_A_SPLIT",
@@ -108,6 +109,12 @@ REPAIR: Final = 4
 
 CHECKED_CALLS: Final = 5
 """From this level on, nodes check the arguments for a debounce or a schedule."""
+
+LONG_LIVES: Final = 5
+"""From this level on, long histories and large collections are deleted in pieces, a run that
+continues as new forgets old answers, and a deleted actor leaves lists and then expires. Refusals
+name actor types as such.
+"""
 
 SETS_IN_ORDER: Final = 3
 """In runs that start at this level or a later one, workflow code iterates over sets in a fixed

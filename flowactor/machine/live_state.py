@@ -31,6 +31,7 @@ from flowactor.machine.notices import (
     RunOpened,
     StepsDue,
 )
+from flowactor.machine.old_answers import OldAnswers
 from flowactor.machine.promises import Promises
 from flowactor.machine.queue_news import QueueNews
 from flowactor.machine.replies import RunStatus
@@ -64,13 +65,20 @@ class LiveState:
     """
 
     def __init__(
-        self, rows: RowOverlay, slots: Slots, journal: Journal, level: Level, clock_ns: int
+        self,
+        rows: RowOverlay,
+        slots: Slots,
+        journal: Journal,
+        level: Level,
+        clock_ns: int,
+        piece_rows: int,
     ) -> None:
         self._rows = rows
         self._level = level
         self._slots = slots
         self.journal = journal
-        self.history = HistoryRows(rows, journal)
+        self.piece_rows = piece_rows
+        """How many rows of ``leftovers`` are deleted at once."""
         chained = ChainedRows(rows, journal)
         self.outbox = Outbox(chained, slots)
         self.lanes = Lanes(chained, slots)
@@ -82,6 +90,8 @@ class LiveState:
         self.nodes: dict[NodeId, RegisteredNode] = {}
         self.due = DueQueue()
         self.records = RunRecords(rows, journal)
+        self.history = HistoryRows(rows, journal, self.records)
+        self.old_answers = OldAnswers(self.records)
         self.queued = QueueNews(self.records, self.outbox)
         self.updates = Updates(self.records)
         self.promises = Promises(self.records)

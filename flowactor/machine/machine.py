@@ -9,7 +9,7 @@ from typing import assert_never
 
 from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, SessionId, Slot
-from flowactor.limits import LEVEL, MESSAGES_AT_ONCE_MAX
+from flowactor.limits import LEVEL, MESSAGES_AT_ONCE_MAX, SWEEP_ROWS
 from flowactor.machine.advance import apply_advance
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.declarations import Declarations, Declare
@@ -20,6 +20,7 @@ from flowactor.machine.history import Journal
 from flowactor.machine.holds import end_delay, keep_result
 from flowactor.machine.imports import Imports
 from flowactor.machine.keyed_actors import KeyedActors
+from flowactor.machine.leftovers import Leftovers
 from flowactor.machine.level import Level, RaiseLevel
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.exchange import Exchange
@@ -80,6 +81,7 @@ class Machine:
         slots: the slots that a new group serves; empty if other groups still serve them.
         known: the highest group level that this node supports.
         at_once: how many messages between runs one entry handles. Only the simulator changes it.
+            A low number also makes the pieces of ``leftovers`` small.
 
     Raises:
         StorageRefused: the group's level is higher than ``known``.
@@ -101,13 +103,15 @@ class Machine:
         overlay = self._overlay = RowOverlay(rows)
         self._journal = Journal(chain)
         self._slots = Slots(overlay, slots)
-        self._live = LiveState(overlay, self._slots, self._journal, self._level, clock_ns)
+        piece = max(1, min(at_once, SWEEP_ROWS))
+        self._live = LiveState(overlay, self._slots, self._journal, self._level, clock_ns, piece)
         self._ownership = Ownership(self._live, overlay, voters)
         self._sessions = Sessions(overlay)
         self._variables = Variables(overlay)
         self.actors = KeyedActors(overlay, self._slots, self._live, self._ownership)
         """Keyed actors, read-only."""
         self._deletion = Deletion(overlay, self._live, self._update_overlay)
+        self._leftovers = Leftovers(self._live, self.actors)
         self.archive = self._live.archive
         """Attributes and retention of runs, read-only."""
         chained = ChainedRows(overlay, self._journal)
@@ -184,6 +188,7 @@ class Machine:
         self.declarations.flush()
         self._imports.expire()
         self._deletion.sweep(before_ns)
+        self._leftovers.sweep(before_ns)
         self._journal.end()
         return Applied(tuple(self._take_replies()), tuple(self._take_notices()))
 
@@ -322,6 +327,7 @@ class Machine:
         """
         due_ns = earliest(self._live.due.next_ns, self.actors.next_due_ns)
         due_ns = earliest(due_ns, self._imports.next_due_ns)
+        due_ns = earliest(due_ns, self._leftovers.next_due_ns)
         return earliest(due_ns, self._deletion.next_due_ns)
 
     def find(self, workflow_id: str, run_id: str) -> RunSummary | None:

@@ -10,10 +10,10 @@ processes, continues only when an operator resumes it.
 from collections.abc import Iterator
 from typing import Any
 
-from flowactor.identity import NodeId, RunId
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.limits import SUSPICION_MAX
 from flowactor.machine.history import OwnerAssigned, Parked, Resumed
-from flowactor.machine.level import level_awaited
+from flowactor.machine.level import LONG_LIVES, level_awaited
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import NodeAnnounced, OwnerChanged, RunParked, RunResumed
 from flowactor.machine.operations import AnnounceNode, DrainNode, ParkRun, ReassignRuns, Suspect
@@ -186,6 +186,8 @@ class Ownership:
 
     def no_node_reason(self, workflow_type: str, version: int) -> str:
         """The reason shown for a run that waits for a node with its code."""
+        if version == ACTOR_VERSION and self._live.level >= LONG_LIVES:
+            return f"no live voter has registered the actor type {workflow_type!r}"
         return f"no live voter has registered {workflow_type!r} version {version}"
 
     def _in_order(self) -> list[RunState]:

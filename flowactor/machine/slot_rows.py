@@ -50,7 +50,9 @@ _SCANNED: Final = (
     (_VARIABLES, "run_variables"),
 )
 
-_RECORDS: Final = sorted((*RESIDENT_RECORDS, *STORED_RECORDS, "actor_state", "attributes"))
+_RECORDS: Final = sorted(
+    (*RESIDENT_RECORDS, *STORED_RECORDS, "actor_state", "attributes", "history_starts")
+)
 """Their rows follow the history, by table and key."""
 
 _MOVED: Final = {"runs", "history", *_RECORDS} | {table for _, table in _SCANNED}

@@ -86,6 +86,9 @@ RESIDENT_RECORDS: Final = (
     "queued_runs",
     "open_forks",
     "awaited",
+    "old_histories",
+    "clearings",
+    "answer_ranges",
 )
 STORED_RECORDS: Final = (
     "actors",
@@ -96,6 +99,8 @@ STORED_RECORDS: Final = (
     "stream_values",
     "filings",
     "origins",
+    "fresh_entries",
+    "answer_ages",
 )
 """The tables of ``run_records``."""
 
@@ -200,6 +205,7 @@ TABLES: Final[tuple[Table, ...]] = (
     Table("retentions", (("node", "INTEGER"),), (("keep", "BLOB"),)),
     Table("remains", (("deleted_run_id", "TEXT"),), (("history_length", "INTEGER"),)),
     Table("imports", (("imported_run_id", "TEXT"),), (("record", "BLOB"),)),  # since level 5
+    Table("history_starts", (("run_id", "TEXT"), ("name", "TEXT")), (("first", "INTEGER"),)),
     Table("timers", (("run_id", "TEXT"), ("timer", "BLOB")), (("due_ns", "INTEGER"),)),
     Table("actor_state", (("run_id", "TEXT"), ("name", "BLOB")), (("value", "BLOB"),)),
     REMINDERS,

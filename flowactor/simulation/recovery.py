@@ -374,7 +374,7 @@ class Recovery:
                         self._checkers.runs.check_awaited(run)
                 check_filings(replica, deleted)
                 check_answers([c for c in self._clients.calls if c.act.id not in gone], replica)
-                self._check_actors(replica)
+                self._check_actors(replica, gone)
                 check_deliveries(
                     self._checkers.app,
                     [act for act in self._clients.accepted if act.id not in held | gone],
@@ -382,11 +382,12 @@ class Recovery:
                     lambda run_id: self._checkers.runs.runs[run_id].level,
                 )
 
-    def _check_actors(self, replica: ExecutionGroup) -> None:
+    def _check_actors(self, replica: ExecutionGroup, gone: set[str]) -> None:
         for book in self._checkers.runs.runs.values():
             if book.actor and replica.machine.elsewhere(book.info.workflow_id) is None:
                 check_state(book.actor, replica.machine)
-                check_calls(book.actor, self._clients.calls, self._clients.accepted)
+                if book.info.workflow_id not in gone:
+                    check_calls(book.actor, self._clients.calls, self._clients.accepted)
 
     def _check_operations(self, replicas: Mapping[GroupId, Mapping[int, ExecutionGroup]]) -> None:
         operations = self._clients.operations

@@ -327,7 +327,8 @@ class Scenario:
         warm_seconds: how long warm standbys leave a new run to its owner. With 0 all nodes run and
             compare the code of every run.
         direct_messages: core depth only: how many messages between runs one entry handles. The
-            others travel as if their target were in another group.
+            others travel as if their target were in another group. A low number also makes the
+            pieces small in which old histories and cleared collections are deleted.
         invariants: the user's own checks.
         sockets: at node depth, simulate WebSockets byte by byte; False passes whole frames, which
             is faster.

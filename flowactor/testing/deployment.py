@@ -9,7 +9,7 @@ from attrs import evolve, frozen
 from flowactor.client import Client
 from flowactor.cluster.protocol.requests import RunView
 from flowactor.errors import Forbidden, NotFound
-from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE
+from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, describe_version
 from flowactor.machine.replies import RunStatus
 from flowactor.testing.replay import Replayed, Verdict, replay_histories
 from flowactor.testing.stored_actors import check_actor
@@ -54,7 +54,8 @@ class DeploymentReport:
         alike = Counter[str]()
         for result in self.would_park:
             assert result.info is not None
-            kind = f"{result.info.workflow_type} v{result.info.version}: {result.verdict.value}"
+            version = describe_version(result.info.version)
+            kind = f"{result.info.workflow_type} {version}: {result.verdict.value}"
             alike[kind] += 1
             if alike[kind] <= _SHOWN:
                 yield str(result)

@@ -18,6 +18,7 @@ from flowactor.client.exports import HISTORY_SUFFIX, ExportedHistory, read_histo
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.codec.text import utf8_lines
 from flowactor.errors import DeterminismViolation, MalformedDataError
+from flowactor.identity import describe_types
 from flowactor.machine.commands import Command, FailRun
 from flowactor.workflow import (
     App,
@@ -224,7 +225,7 @@ def _replay(app: App, source: str, history: ExportedHistory, *, strict: bool) ->
     result = evolve(result, activations=len(past))
     definition = app.find(info.workflow_type, info.version)
     if definition is None:
-        listed = ", ".join(f"{name} v{version}" for name, version in app.registered) or "nothing"
+        listed = describe_types(app.registered) or "nothing"
         problem = f"not in this app; it has: {listed}"
         return evolve(result, verdict=Verdict.UNREGISTERED, problem=problem)
     interpreter = Interpreter(definition, info, without_trio, strict=strict)

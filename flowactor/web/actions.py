@@ -13,7 +13,7 @@ from flowactor.client import WorkflowHandle
 from flowactor.cluster.protocol.requests import RunView
 from flowactor.errors import DeadlineExceeded, InvalidInput
 from flowactor.identity import ACTOR_VERSION
-from flowactor.machine.keyed_actors import IDLE
+from flowactor.machine.keyed_actors import DELETED, IDLE
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import (
     CONTROLS,
@@ -142,7 +142,7 @@ _TITLES: Final[Mapping[type, str]] = {RetryRun: "Retry now", SkipMessage: "Skip 
 _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
     CancelRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
     TerminateRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
-    SkipMessage: lambda run: run.version == ACTOR_VERSION and run.reason not in ("", IDLE),
+    SkipMessage: lambda run: run.version == ACTOR_VERSION and run.reason not in ("", IDLE, DELETED),
     DeleteRun: lambda run: not run.status.is_open,
     PauseRun: lambda run: run.status.is_open and not run.paused,
     ResumeRun: lambda run: run.status is RunStatus.PARKED or run.paused,

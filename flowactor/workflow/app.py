@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
-from flowactor.identity import BUILT_IN_TYPES
+from flowactor.identity import BUILT_IN_TYPES, describe_types, describe_version
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
 from flowactor.workflow.filing import Retention, keep_of
 from flowactor.workflow.resources import Lifespan
@@ -95,7 +95,8 @@ class App:
             key = (definition.name, definition.version)
             if key in definitions:
                 raise ConfigurationError(
-                    f"{definition.name} v{definition.version} is registered twice: "
+                    f"{definition.name} {describe_version(definition.version)} is registered"
+                    " twice: "
                     f"{definitions[key].cls.__qualname__} and {definition.cls.__qualname__}; change"
                     " a version"
                 )
@@ -130,9 +131,7 @@ class App:
             version = max(versions, default=0)
         found = self.find(workflow_type, version)
         if found is None:
-            known = (
-                ", ".join(f"{name} v{number}" for name, number in self._definitions) or "nothing"
-            )
+            known = describe_types(self._definitions) or "nothing"
             asked = f"{workflow_type!r} version {version}" if version else repr(workflow_type)
             raise UnknownWorkflowType(f"{asked} is not registered; registered are: {known}")
         return found

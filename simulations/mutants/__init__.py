@@ -72,6 +72,7 @@ CONTROLS: Final = (
     _control("calls", calls.CALLS, 20),
     _control("moving-calls", calls.MOVING_CALLS, 4),
     _control("accounts", keyed.ACCOUNTS, 20),
+    _control("small-pieces", keyed.SMALL_PIECES, 20),
     _control("moving-accounts", keyed.MOVING_ACCOUNTS, 4),
     _control("repairs", repairs.REPAIRS, 20),
     _control("moving-repairs", repairs.MOVING_REPAIRS, 4),

@@ -7,7 +7,8 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.cluster.runs.actor_service import ActorService
-from flowactor.machine import continuation, slot_rows
+from flowactor.machine import continuation, history_rows, slot_rows
+from flowactor.machine.cleared_entries import ClearedEntries
 from flowactor.machine.keyed_actors import KeyedActors
 from flowactor.machine.reminders import Reminders
 from flowactor.machine.updates import Updates
@@ -34,6 +35,7 @@ def _with_accounts(scenario: Scenario) -> Scenario:
 
 
 ACCOUNTS: Final = Workload(lambda seed: _with_accounts(swarm.draw(seed)))
+SMALL_PIECES: Final = Workload(lambda seed: evolve(ACCOUNTS.draw(seed), direct_messages=1))
 MOVING_ACCOUNTS: Final = Workload(
     lambda seed: _with_accounts(CHANGING_CLUSTER.draw(seed)), Depth.NODE
 )
@@ -90,3 +92,16 @@ def new_history_lacks_messages(original: Original, live: Any, run: Any, consumed
 def new_history_repeats_keys(original: Original, interpreter: Any, event: Any) -> None:
     """Steps and messages after continue_as_new have the keys of earlier ones."""
     original(interpreter, evolve(event, position=0))
+
+
+@mutant(ClearedEntries.written, rule=_RULE, workload=SMALL_PIECES)
+def new_entries_are_swept(
+    original: Original, cleared: Any, run_id: Any, key: Any, value: Any
+) -> None:
+    """What is written into a collection that was just cleared is deleted with its old entries."""
+
+
+@mutant(history_rows.history_start, rule="message_once_and_in_order", workload=SMALL_PIECES)
+def old_history_is_replayed(original: Original, rows: Any, run_id: Any) -> int:
+    """A replay after continue_as_new begins in rows that wait to be deleted."""
+    return 2

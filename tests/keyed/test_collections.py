@@ -13,7 +13,9 @@ from hypothesis import strategies as st
 import flowactor as fa
 from flowactor.machine.actor_rows import ActorRows
 from flowactor.machine.commands import EndMessage
+from flowactor.machine.history import Journal
 from flowactor.machine.row_overlay import RowOverlay
+from flowactor.machine.run_records import RunRecords
 from flowactor.workflow import definition_of
 from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
 from flowactor.workflow.keyed.rows import StateRows
@@ -51,7 +53,9 @@ class Store:
     """Committed rows, and an owner that is some messages ahead of them."""
 
     def __init__(self):
-        self.rows, self.ahead, self.pages = ActorRows(RowOverlay(Rows())), [], 0
+        overlay = RowOverlay(Rows())
+        self.rows = ActorRows(overlay, RunRecords(overlay, Journal(b"")))
+        self.ahead, self.pages = [], 0
         self.owner = StateRows(self.read)
 
     def read(self, start):

@@ -10,7 +10,7 @@ from flowactor.codec import records
 from flowactor.limits import ACTOR_PAGE_ROWS
 from flowactor.machine.actor_rows import ENTRY, REMINDER, subject_of
 from flowactor.machine.events import handler_name
-from flowactor.machine.keyed_actors import KeyedActors
+from flowactor.machine.keyed_actors import DELETED, IDLE, KeyedActors
 
 __all__ = ["actor_view"]
 
@@ -25,4 +25,6 @@ def actor_view(view: RunView, actors: KeyedActors) -> RunView:
     state, reason = actors.active.get(view.run_id), view.reason
     if state is not None and state.current is not None and not reason:
         reason = f"handling {handler_name(state.current.event)}"
+    if view.closed_ns:
+        view, reason = evolve(view, closed_ns=0), DELETED if reason in ("", IDLE) else reason
     return evolve(view, variables=shown, large=large, timers=(*view.timers, *timers), reason=reason)

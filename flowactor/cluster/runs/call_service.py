@@ -41,7 +41,7 @@ from flowactor.errors import (
     Unavailable,
     UpdateFailed,
 )
-from flowactor.identity import ACTOR_VERSION, NodeId
+from flowactor.identity import ACTOR_VERSION, NodeId, describe_version
 from flowactor.limits import LONG_HISTORY_EVENTS, PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import Failure
@@ -149,7 +149,7 @@ class CallService:
         if run is not None and run.workflow_type != start.workflow_type:
             raise AlreadyExists(
                 f"workflow id {run.workflow_id!r} belongs to a run of another type"
-                f" ({run.workflow_type} v{run.version}, {run.status.value})"
+                f" ({run.workflow_type} {describe_version(run.version)}, {run.status.value})"
             )
         version = start.version or self._parts.newest_version(start.workflow_type)
         definition = self._app.find(start.workflow_type, version)

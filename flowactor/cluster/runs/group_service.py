@@ -38,7 +38,14 @@ from flowactor.errors import (
     Unavailable,
     UnknownWorkflowType,
 )
-from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId, SessionId
+from flowactor.identity import (
+    ACTOR_VERSION,
+    BUILT_IN_TYPES,
+    NodeId,
+    SessionId,
+    describe_types,
+    describe_version,
+)
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.keyed_actors import NEVER_ENDS
 from flowactor.machine.messages.operations import Deliver
@@ -524,7 +531,7 @@ class GroupService:
         known = sorted(set(self._registered()))
         versions = [version for name, version in known if name == workflow_type]
         if not versions:
-            listed = ", ".join(f"{name} v{version}" for name, version in known) or "none"
+            listed = describe_types(known) or "none"
             raise UnknownWorkflowType(
                 f"no node has registered {workflow_type!r}; registered are: {listed}"
             )
@@ -556,13 +563,11 @@ class GroupService:
         """
         candidates = [node for node in dict.fromkeys(nodes) if node != self._node]
         if not candidates:
-            listed = ", ".join(
-                f"{name} v{version}" for name, version in sorted(set(self._registered()))
-            )
+            listed = describe_types(sorted(set(self._registered())))
             here = self._app.find(workflow_type, version)
             raise UnknownWorkflowType(
-                f"no {'other ' if here else ''}node has registered {workflow_type!r} v{version}; "
-                f"registered are: {listed or 'none'}"
+                f"no {'other ' if here else ''}node has registered {workflow_type!r} "
+                f"{describe_version(version)}; registered are: {listed or 'none'}"
             )
         unavailable = Unavailable(
             f"node {self._node} cannot reach the nodes that could answer: {candidates}"

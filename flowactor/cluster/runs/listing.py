@@ -45,6 +45,10 @@ _HIDDEN: Final = """
 _BY_START: Final = "runs INDEXED BY runs_by_type_status_started_ns"
 _BY_ID: Final = "runs INDEXED BY runs_by_type_status_workflow_id"
 _BY_END: Final = "runs INDEXED BY runs_by_type_status_closed_ns"
+_DELETED: Final = (
+    f"SELECT count(*) FROM {_BY_END} WHERE type = :type AND status = :status AND closed_ns > 0"
+)
+"""In a cell of running runs, only deleted actors have an end."""
 _BY_ATTRIBUTE: Final = "attributes INDEXED BY attributes_by_name_value_type_phase_started_ns"
 _TO_RUNS: Final = f"CROSS JOIN {_BY_START} USING (run_id, type, started_ns)"
 _FAILING: Final = """(
@@ -175,7 +179,9 @@ class _Listing:
         self._criteria: Final = criteria
         self._select: Final = select
         hidden = self._sizes(_HIDDEN)
-        self._cells: Final = self._sizes(_SIZES) - hidden
+        cells = self._sizes(_SIZES) - hidden
+        self._deleted: Final = self._deleted_actors(cells, f" AND {LISTED}" if hidden else "")
+        self._cells: Final = cells - self._deleted
         narrowing = list(_conditions(criteria))
         self._is_whole_cells: Final = not (narrowing or criteria.failing)
         self._where: Final = [_IN_CELL, *narrowing, *([LISTED] if hidden else [])]
@@ -193,6 +199,14 @@ class _Listing:
         self._paths: Final = list(_paths(criteria))
         self._short: Final = {cell: self._shortest(cell) for cell in self._cells}
 
+    def _deleted_actors(self, cells: Counter[_Cell], listed: str) -> Counter[_Cell]:
+        counts = Counter[_Cell]()
+        for name, status in cells:
+            if status == RunStatus.RUNNING.value:
+                ((count,),) = self._select(_DELETED + listed, {"type": name, "status": status})
+                counts[name, status] = count
+        return counts
+
     def _shortest(self, cell: _Cell) -> _Path | None:
         """The path with the fewest entries, if these are few enough to be sorted."""
         best, most = None, _SORTED_MAX
@@ -206,6 +220,8 @@ class _Listing:
         path = self._short[cell] or next(p for p in self._paths if p.is_ordered or not ordered)
         where = dict.fromkeys((*path.bounds, *self._where))
         where.pop(path.covers, None)
+        if self._deleted[cell]:
+            where["closed_ns = 0"] = None
         return f"FROM {path.table} {path.join} WHERE {' AND '.join(where)}"
 
     def _count(self, rows: str, cell: _Cell, most: int) -> int:

@@ -13,6 +13,7 @@ from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.limits import PAGE_BYTES_MAX, REPLAY_PAGE_ROWS
 from flowactor.machine import RunState, RunSummary
 from flowactor.machine.actor_rows import StatePage
+from flowactor.machine.history_rows import history_start
 from flowactor.machine.tables import history_length
 from flowactor.workflow import CallUserCode, RunInfo, WorkflowDefinition
 
@@ -45,7 +46,7 @@ class HistoryPages:
             raise Unavailable(f"run {run_id} has moved to another group")
         self._last: Final = history_length(run)
         self._count = min(_FIRST_ROWS, REPLAY_PAGE_ROWS)
-        self._page = self._read(first)
+        self._page = self._read(max(first, history_start(group.state, run_id)))
         self.total: Final[int] = self._last - self._page[0][1] + 1 if self._page else 0
         self.done = 0
 

@@ -420,9 +420,8 @@ class RunActor:
 
     def _give_up(self, run: RunState) -> None:
         if self._definition is None:
-            reason = (
-                f"{run.workflow_type} version {run.version} is not registered on node {self._node}"
-            )
+            kind = f"version {run.version}" if run.version else "actor"
+            reason = f"{run.workflow_type} {kind} is not registered on node {self._node}"
         else:
             reason = self.diverged
         if _PARK not in self._proposals:

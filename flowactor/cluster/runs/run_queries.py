@@ -68,10 +68,17 @@ _FOLLOW_SQL: Final = (
     )) ORDER BY h.log_index, h.ordinal LIMIT ?3"""
 )
 """Starts with the row that contains the event at (log index, ordinal): a row may contain many."""
-_HISTORY_SQL: Final = _SELECT_SQL + "WHERE h.run_id = ? AND h.number > ? ORDER BY h.number LIMIT ?"
-_NEWEST_SQL: Final = (
-    _SELECT_SQL + "WHERE h.run_id = ? AND h.number < ? ORDER BY h.number DESC LIMIT ?"
-)
+_OF_RUN: Final = _SELECT_SQL + "WHERE h.run_id = ?1"
+_VOID: Final = "ifnull((SELECT first - 1 FROM history_starts WHERE run_id = ?1), 1)"
+"""Rows after row 1 and up to this one were cut by continue-as-new, and wait to be deleted."""
+_HISTORY_SQL: Final = f"""
+    {_OF_RUN} AND h.number = 1 AND ?2 < 1
+    UNION ALL {_OF_RUN} AND h.number > max(?2, {_VOID}) ORDER BY 1 LIMIT ?3
+"""
+_NEWEST_SQL: Final = f"""
+    {_OF_RUN} AND h.number = 1 AND ?2 > 1
+    UNION ALL {_OF_RUN} AND h.number > {_VOID} AND h.number < ?2 ORDER BY 1 DESC LIMIT ?3
+"""
 
 
 class RunQueries:

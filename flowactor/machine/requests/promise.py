@@ -39,6 +39,9 @@ class SettlePromise:
         if self.key not in promises.open(run.run_id):
             return Rejected("NotFound", f"run {run.workflow_id!r} has no promise with this token")
         promises.settle(run.run_id, self.key)
+        state.live.old_answers.answered(
+            run.run_id, "settled_promises", self.key, state.live.clock_ns
+        )
         state.live.records.tally["promises", "rejected" if self.failure else "resolved"] += 1
         state.live.enqueue(run, PromiseSettled(self.key, self.value, self.failure))
         return Done()

@@ -8,13 +8,19 @@ from attrs import evolve
 from flowactor.codec.payload_forms import first_form
 from flowactor.codec.records import record, since
 from flowactor.facts import fact
-from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId, RunId
+from flowactor.identity import (
+    ACTOR_VERSION,
+    BUILT_IN_TYPES,
+    NodeId,
+    RunId,
+    describe_types,
+)
 from flowactor.machine import holds
 from flowactor.machine.events import RunStarted
 from flowactor.machine.filing import Filing
 from flowactor.machine.fork_plan import ForkStart
 from flowactor.machine.keyed_actors import NOT_STARTED
-from flowactor.machine.level import EXACT_VALUES, FILINGS, KEYED_ACTORS, REPAIR
+from flowactor.machine.level import EXACT_VALUES, FILINGS, KEYED_ACTORS, LONG_LIVES, REPAIR
 from flowactor.machine.live_state import INTEGER_MAX
 from flowactor.machine.notices import RunParked
 from flowactor.machine.ownership import Ownership
@@ -131,7 +137,7 @@ class StartRun:
             )
         if state.live.find("", self.run_id) is not None or state.imports.has_rows(self.run_id):
             return Rejected("AlreadyExists", f"run id {self.run_id!r} is taken")
-        version = self._choose_version(state.ownership)
+        version = self._choose_version(state.ownership, state.live.level)
         if isinstance(version, Rejected):
             return version
         if version == ACTOR_VERSION and state.live.level >= KEYED_ACTORS:
@@ -154,7 +160,7 @@ class StartRun:
         reply = evolve(self, policy=evolve(_UNLESS_OPEN, place=self.place)).apply(state)
         return reply if isinstance(reply, Rejected) else None
 
-    def _choose_version(self, ownership: Ownership) -> int | Rejected:
+    def _choose_version(self, ownership: Ownership, level: int) -> int | Rejected:
         """The exact version to run, or the reason why there is none."""
         name = self.workflow_type
         if name in BUILT_IN_TYPES:
@@ -163,6 +169,8 @@ class StartRun:
         versions = [version for known, version in registered if known == name]
         if not versions:
             names = ", ".join(f"{known} v{version}" for known, version in registered) or "none"
+            if registered and level >= LONG_LIVES:  # replies are state
+                names = describe_types(registered)
             return Rejected(
                 "UnknownWorkflowType", f"no node has registered {name!r}; registered are: {names}"
             )

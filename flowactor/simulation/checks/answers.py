@@ -22,6 +22,8 @@ from flowactor.machine import Machine, RunSummary
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import PromiseSettled, UpdateReceived
 from flowactor.machine.history import Arrived, HistoryRecord
+from flowactor.machine.history_rows import kept_rows
+from flowactor.machine.old_answers import ANSWER_NS
 from flowactor.machine.operations import Advance
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import AskQuery, Resolve, Update
@@ -102,9 +104,13 @@ def check_answers(calls: Iterable[Observed], group: ExecutionGroup) -> None:
             continue
         if run.version == ACTOR_VERSION:
             continue  # see I72
-        history = [records.decode(row[-1]) for row in group.state.scan("history", (run.run_id,))]
+        rows, machine = kept_rows(group.state, run.run_id), group.machine
+        history = [records.decode(row[-1]) for row in rows]
         updates = [call for call in own if isinstance(call, ObservedUpdate)]
         resolves = [call for call in own if isinstance(call, ObservedResolve)]
+        if _has_forgotten(group, run):
+            updates = [each for each in updates if machine.updates.find(run.run_id, each.update_id)]
+            resolves = [x for x in resolves if machine.promises.is_settled(run.run_id, x.key)]
         for checker, problems in (
             ("I60", _of_history(group.machine, run, history)),
             ("I60", _of_callers(group.machine, run, updates)),
@@ -112,6 +118,12 @@ def check_answers(calls: Iterable[Observed], group: ExecutionGroup) -> None:
         ):
             for problem in problems:
                 raise CheckFailed(checker, f"run {workflow_id!r}: {problem}", [run.run_id])
+
+
+def _has_forgotten(group: ExecutionGroup, run: RunSummary) -> bool:
+    """True if the run has continued as new, and answers a day apart, so that it may forget some."""
+    ages = [records.decode(row[-1]) for row in group.state.scan("answer_ages", (run.run_id,))]
+    return any(age.answered_ns - run.started_ns >= ANSWER_NS for age in ages)
 
 
 def _of_history(

@@ -31,6 +31,7 @@ from flowactor.machine.commands import (
 )
 from flowactor.machine.events import Reminder, StepCompleted, StepEnded, TimerFired
 from flowactor.machine.filing import Filing, Keep
+from flowactor.machine.old_answers import ANSWER_NS
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState, RunSummary
@@ -92,6 +93,7 @@ class RunBook:
     level: int = 0
     keep: Keep | None = None
     closed_ns: int = 0
+    idle_ns: int = 0
     end: RunSummary | None = None
     is_deleted: bool = False
 
@@ -291,6 +293,7 @@ class RunsChecker:
                 self.runs[run_id].owner = 0
             case notices.ActorIdled(run_id=run_id, epoch=epoch):
                 self.runs[run_id].epoch, self.runs[run_id].owner = epoch, 0
+                self.runs[run_id].idle_ns = machine.clock_ns
                 self.runs[run_id].status = RunStatus.RUNNING
             case notices.ActorWoke(run_id=run_id, owner=owner):
                 self.runs[run_id].owner = NodeId(owner)
@@ -340,9 +343,13 @@ class RunsChecker:
     def _deleted(self, notice: notices.RunDeleted, machine: Machine) -> None:
         """I80: a run is deleted once, after its end, and unasked only after its retention."""
         book, name = self.runs[notice.run_id], f"run {notice.run_id}"
-        if book.status.is_open or book.is_deleted:
+        if book.actor and not book.is_deleted:
+            if book.actor.rows or book.owner or machine.clock_ns < book.idle_ns + ANSWER_NS:
+                raise CheckFailed("I80", f"{name} is an actor that is deleted while it is in use")
+            book.status = RunStatus.COMPLETED
+        elif book.status.is_open or book.is_deleted:
             raise CheckFailed("I80", f"{name} is deleted twice, or while it is open")
-        if notice.expired and not 0 < book.expires_ns <= machine.clock_ns:
+        elif notice.expired and not 0 < book.expires_ns <= machine.clock_ns:
             raise CheckFailed("I80", f"{name} is deleted before its retention ends")
         book.is_deleted = True
         if self.books.workflows.get(notice.workflow_id) == notice.run_id:

@@ -6,6 +6,7 @@ from flowactor.client.start_policy import start_policy
 from flowactor.codec import records
 from flowactor.errors import NotFound, Refused
 from flowactor.identity import RunId
+from flowactor.machine.history_rows import kept_rows
 from flowactor.machine.level import REPAIR
 from flowactor.machine.requests import ClientRequest, PauseRun, ResumeRun
 from flowactor.machine.start_policy import StartPolicy
@@ -38,7 +39,7 @@ def request_of(
     if run is None:
         raise NotFound(f"there is no run {act.id}")
     life.group.hand_over_rows()
-    rows = [records.decode(row[-1]) for row in life.group.state.scan("history", (run.run_id,))]
+    rows = [records.decode(row[-1]) for row in kept_rows(life.group.state, run.run_id)]
     origin = ExportedHistory(run.run_id, run.started_ns, tuple(rows))
     return fork_request(origin, act.before or "", act.new_id or act.id, new_id, 0)
 
