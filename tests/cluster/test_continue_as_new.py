@@ -2,13 +2,16 @@
 
 import threading
 
+import httpx
 import pytest
 import trio
 
 import flowactor as fa
 from flowactor.testing import assert_replays
 from flowactor.workflow import scheduler
+from tests.cli.conftest import Commands
 from tests.cluster.harness import OUTSIDE, cluster
+from tests.processes.addresses import free_addresses
 
 REPLAY_GOES_ON = threading.Event()
 
@@ -150,3 +153,36 @@ async def test_a_replay_tells_how_far_it_is(tmp_path, monkeypatch):
             assert view.replayed == 23 < view.replay_total
             assert await run.query(Slow.ready)
             assert (await run.describe()).replay_total == 0
+
+
+@pytest.mark.long
+async def test_any_node_shows_the_replay_of_the_owner(tmp_path, monkeypatch):
+    """As text, as JSON and in the dashboard, at a node that does not have the code."""
+    monkeypatch.setattr("flowactor.cluster.runs.call_service.LONG_HISTORY_EVENTS", 10)
+    peers = tuple(free_addresses(2))
+    owner, other = (
+        fa.NodeConfig(
+            data=tmp_path / str(n), listen=at, peers=peers, bootstrap=True, web="127.0.0.1:0"
+        )
+        for n, at in enumerate(peers)
+    )
+    command = Commands(peers[1])
+    with trio.fail_after(60):
+        REPLAY_GOES_ON.set()
+        async with fa.Node(fa.App([]), other) as node, httpx.AsyncClient() as browser:
+            run = node.client.get_handle("slow")
+            async with fa.Node(APP, owner) as first:
+                await first.client.start(Slow.run, id="slow")
+                while (await run.describe()).position < 31:  # noqa: ASYNC110
+                    await trio.sleep(0.01)
+            REPLAY_GOES_ON.clear()
+            async with fa.Node(APP, owner):
+                while (view := await run.describe()).replayed < 23:  # noqa: ASYNC110
+                    await trio.sleep(0.01)
+                text = await trio.to_thread.run_sync(command, "show", "slow")
+                document = await trio.to_thread.run_sync(command.json, "show", "slow")
+                page = await browser.get(f"http://{node.web_address}/run?id=slow")
+                REPLAY_GOES_ON.set()
+    assert f"replay    23 of {view.replay_total} history rows" in text.stdout
+    assert document["replay"] == {"done": 23, "total": view.replay_total}
+    assert f"Replay<dd>{2300 // view.replay_total} %" in page.text
