@@ -293,11 +293,11 @@ class Recovery:
             for group in leading
             if group.machine.next_due_ns is not None
         ]
-        left_ns = min(left, default=0)
-        if not 0 < left_ns < self._horizon_ns:
+        left_ns = min(left, default=self._horizon_ns)
+        if left_ns >= self._horizon_ns or self._is_endless:
             return False
-        if self._is_endless:
-            return False
+        if left_ns <= 0:
+            return True  # a sweep that is due right now hides the timers behind it
         self._time.skip(left_ns - NEAR_NS)
         self.end_ns = self._time.now_ns + self._patience_ns
         return True

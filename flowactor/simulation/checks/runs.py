@@ -292,9 +292,7 @@ class RunsChecker:
                 self.runs[run_id].status = RunStatus.PARKED
                 self.runs[run_id].owner = 0
             case notices.ActorIdled(run_id=run_id, epoch=epoch):
-                self.runs[run_id].epoch, self.runs[run_id].owner = epoch, 0
-                self.runs[run_id].idle_ns = machine.clock_ns
-                self.runs[run_id].status = RunStatus.RUNNING
+                self._idled(self.runs[run_id], epoch, machine)
             case notices.ActorWoke(run_id=run_id, owner=owner):
                 self.runs[run_id].owner = NodeId(owner)
             case notices.HoldChanged(is_held=is_held):
@@ -339,6 +337,10 @@ class RunsChecker:
         self.books.runs[run_id] = RunBook(info, epoch=1, owner=run.owner, actor=actor)
         self.runs[run_id].keep = (machine.archive.filing_of(run_id) or Filing()).keep
         self._told(node, "opened", (run_id, run.workflow_id, run.workflow_type, run.owner, index))
+
+    def _idled(self, book: RunBook, epoch: int, machine: Machine) -> None:
+        book.epoch, book.owner = epoch, 0
+        book.status, book.idle_ns = RunStatus.RUNNING, machine.clock_ns
 
     def _deleted(self, notice: notices.RunDeleted, machine: Machine) -> None:
         """I80: a run is deleted once, after its end, and unasked only after its retention."""
