@@ -4,10 +4,11 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 
 from flowactor.client.handle import WorkflowHandle
+from flowactor.client.streams import StreamReader
 from flowactor.cluster.protocol.requests import RunView
 from flowactor.identity import actor_of
 from flowactor.machine.requests import SkipMessage
-from flowactor.workflow import Span
+from flowactor.workflow import Span, Stream
 from flowactor.workflow.keyed.definition import delete
 
 __all__ = ["ActorHandle"]
@@ -100,11 +101,17 @@ class ActorHandle(Generic[A]):
         """
         return await self._run.update(delete)
 
+    def stream(self, stream: Stream[T], *, after: int = 0, follow: bool = True) -> StreamReader[T]:
+        """The values that its handlers and steps have sent, as in ``WorkflowHandle.stream``. With
+        ``follow`` the reader has no end. It raises ``NotFound`` before the actor's first message.
+        """
+        return self._run.stream(stream, after=after, follow=follow)
+
     async def describe(self) -> RunView:
         """Its status, attributes, reminders and current message.
 
         Raises:
-            NotFound: it has never had a message.
+            NotFound: it has never had a message, or was deleted and has expired.
         """
         return await self._run.describe()
 

@@ -15,6 +15,7 @@ from attrs import frozen
 from flowactor.codec.payload_forms import EXACT_VALUES
 from flowactor.codec.records import record
 from flowactor.errors import StorageRefused
+from flowactor.identity import describe_version
 from flowactor.limits import LEVEL
 from flowactor.machine.tables import META_KEY
 from flowactor.ports import RowWrite
@@ -43,6 +44,7 @@ __all__ = [
     "RaiseLevel",
     "awaits_level",
     "level_awaited",
+    "version_in_reply",
 ]
 
 SIGNALS_BEFORE_THE_END: Final = 2
@@ -113,13 +115,19 @@ CHECKED_CALLS: Final = 5
 LONG_LIVES: Final = 5
 """From this level on, long histories and large collections are deleted in pieces, a run that
 continues as new forgets old answers, and a deleted actor leaves lists and then expires. Refusals
-name actor types as such.
+name actor types as such. In runs that start from then on, the result of a child that was given as
+``fa.call`` has its type.
 """
 
 SETS_IN_ORDER: Final = 3
 """In runs that start at this level or a later one, workflow code iterates over sets in a fixed
 order. Older runs keep the order of the process.
 """
+
+
+def version_in_reply(version: int, level: int) -> str:
+    """Like ``describe_version``. Replies are state, so their text depends on the level."""
+    return describe_version(version) if level >= LONG_LIVES else f"v{version}"
 
 
 def awaits_level(level: int) -> str:

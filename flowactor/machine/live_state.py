@@ -10,6 +10,7 @@ from typing import Any
 
 from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, Slot, StepKey, TimerKey, slot_of
+from flowactor.limits import SWEEP_ROWS
 from flowactor.machine import tables
 from flowactor.machine.archive import Archive
 from flowactor.machine.events import Failure, RunEvent, SignalReceived, TimerFired
@@ -71,13 +72,13 @@ class LiveState:
         journal: Journal,
         level: Level,
         clock_ns: int,
-        piece_rows: int,
+        at_once: int,
     ) -> None:
         self._rows = rows
         self._level = level
         self._slots = slots
         self.journal = journal
-        self.piece_rows = piece_rows
+        self.piece_rows = max(1, min(at_once, SWEEP_ROWS))
         """How many rows of ``leftovers`` are deleted at once."""
         chained = ChainedRows(rows, journal)
         self.outbox = Outbox(chained, slots)

@@ -9,7 +9,7 @@ from typing import assert_never
 
 from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, SessionId, Slot
-from flowactor.limits import LEVEL, MESSAGES_AT_ONCE_MAX, SWEEP_ROWS
+from flowactor.limits import LEVEL, MESSAGES_AT_ONCE_MAX
 from flowactor.machine.advance import apply_advance
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.declarations import Declarations, Declare
@@ -103,8 +103,7 @@ class Machine:
         overlay = self._overlay = RowOverlay(rows)
         self._journal = Journal(chain)
         self._slots = Slots(overlay, slots)
-        piece = max(1, min(at_once, SWEEP_ROWS))
-        self._live = LiveState(overlay, self._slots, self._journal, self._level, clock_ns, piece)
+        self._live = LiveState(overlay, self._slots, self._journal, self._level, clock_ns, at_once)
         self._ownership = Ownership(self._live, overlay, voters)
         self._sessions = Sessions(overlay)
         self._variables = Variables(overlay)

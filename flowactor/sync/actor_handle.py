@@ -10,7 +10,8 @@ from flowactor.cluster.protocol.requests import RunView
 from flowactor.identity import actor_of
 from flowactor.machine.requests import SkipMessage
 from flowactor.sync.handle import WorkflowHandle
-from flowactor.workflow import Span
+from flowactor.sync.streams import StreamReader
+from flowactor.workflow import Span, Stream
 from flowactor.workflow.keyed.definition import delete
 
 __all__ = ["ActorHandle"]
@@ -103,11 +104,17 @@ class ActorHandle(Generic[A]):
         """
         return self._run.update(delete)
 
+    def stream(self, stream: Stream[T], *, after: int = 0, follow: bool = True) -> StreamReader[T]:
+        """The values that its handlers and steps have sent, as in ``WorkflowHandle.stream``. With
+        ``follow`` the reader has no end. It raises ``NotFound`` before the actor's first message.
+        """
+        return self._run.stream(stream, after=after, follow=follow)
+
     def describe(self) -> RunView:
         """Its status, attributes, reminders and current message.
 
         Raises:
-            NotFound: it has never had a message.
+            NotFound: it has never had a message, or was deleted and has expired.
         """
         return self._run.describe()
 

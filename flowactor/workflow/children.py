@@ -7,6 +7,7 @@ from attrs import evolve
 
 from flowactor.errors import InvalidInput, WorkflowMisuse
 from flowactor.limits import REQUEST_NUMBER_MAX
+from flowactor.machine.level import LONG_LIVES
 from flowactor.machine.message_kinds import (
     ParentClose,
     SendCancel,
@@ -101,6 +102,8 @@ async def _child(
         raise WorkflowMisuse(f"fa.{what} works only in workflow code: use client.start")
     scheduler, task = await sender(what)
     call, start = _start_of(what, workflow, args, options)
+    is_typed = isinstance(workflow, Call) and scheduler.level >= LONG_LIVES
+    returns = workflow.result_type if is_typed else call.returns
     mail, given = scheduler.mail, options.get("id")
     key = mail.key(task, f"start {call.name}")
     run_id = id_of_message(scheduler.info.run_id, key)
@@ -111,7 +114,7 @@ async def _child(
     await mail.send(task, key, to, start, sent, Wanted.REFUSAL if to_end else Wanted.ANY)
     try:
         if to_end:
-            return result_of(await reply_to(sent), call.returns)
+            return result_of(await reply_to(sent), returns)
         await answer_to(sent)
     except Cancelled:
         # The code has no handle with which it could cancel the child.
@@ -119,7 +122,7 @@ async def _child(
             cancel = SendCancel(f"its parent {scheduler.info.workflow_id!r} has stopped waiting")
             mail.emit(task, mail.key(task, "cancel"), to, cancel, Wanted.NONE)
         raise
-    return RunHandle(name, run_id, call.returns, None if start.on_end else sent)
+    return RunHandle(name, run_id, returns, None if start.on_end else sent)
 
 
 def _start_of(

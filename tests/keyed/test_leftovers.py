@@ -86,7 +86,7 @@ APP = fa.App([Shelf, Loan, Desk, Mover])
 @pytest.fixture
 def slow_sweeps(monkeypatch):
     """4 rows in 5 seconds."""
-    monkeypatch.setattr("flowactor.machine.machine.SWEEP_ROWS", 4)
+    monkeypatch.setattr("flowactor.machine.live_state.SWEEP_ROWS", 4)
     monkeypatch.setattr("flowactor.machine.leftovers.SWEEP_NS", 5 * SECOND_NS)
 
 
@@ -254,8 +254,10 @@ def test_an_actor_expires_in_a_simulation():
 
 async def test_errors_name_actor_types(autojump_clock, tmp_path):
     """They have no version."""
-    async with cluster(tmp_path, fa.App([Shelf]), 1) as c:
-        with pytest.raises(fa.UnknownWorkflowType, match=r"registered are: Shelf actor$"):
+    async with cluster(tmp_path, fa.App([Shelf, Desk]), 1) as c:
+        with pytest.raises(fa.UnknownWorkflowType, match=r"registered are: Desk v1, Shelf actor$"):
             await c.client(1).start("Nothing")
-        with pytest.raises(fa.UpdateFailed, match="registered are: Shelf actor"):
+        with pytest.raises(fa.UpdateFailed, match="registered are: Desk v1, Shelf actor"):
             await c.client(1).get_actor(Shelf, "a").update(Shelf.lend, 0)
+        with pytest.raises(fa.AlreadyExists, match="Shelf actor, running"):
+            await c.client(1).start(Desk.run, id="Shelf/a")

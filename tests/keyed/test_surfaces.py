@@ -103,3 +103,28 @@ async def test_the_plugin_skips_to_reminders(simulated_cluster):
     assert await cart.query(Cart.noted) == []
     await simulated_cluster.sleep(days=2)
     assert await cart.query(Cart.noted) == ["a week"]
+
+
+said = fa.Stream("said", str)
+
+
+@fa.actor
+class Chat:
+    def __init__(self) -> None:
+        self.lines = fa.Log[str]()
+
+    @fa.update
+    def begin(self, lines: list[str]) -> None:
+        said.send("".join(self.lines))
+        self.lines.clear()
+        self.lines.extend(lines)
+
+
+def test_an_actor_has_streams(tmp_path):
+    """Here with what its log had before each clearing."""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App([Chat]), config) as running:
+        chat = running.client.get_actor(Chat, "ann")
+        for lines in ("abc", "d", ""):
+            chat.update(Chat.begin, list(lines))
+        assert list(chat.stream(said, after=1, follow=False)) == ["abc", "d"]

@@ -2,6 +2,7 @@
 
 import flowactor as fa
 from simulations.families import Board, Regret
+from tests.messages import long_lived
 
 POLICIES = ("terminate", "abandon", "cancel")
 
@@ -204,4 +205,4 @@ WORKFLOWS = [
     Tells,
     Watches,
 ]
-APP = fa.App([*WORKFLOWS, Board, Regret])
+APP = fa.App([*WORKFLOWS, *long_lived.WORKFLOWS, Board, Regret])

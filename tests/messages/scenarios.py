@@ -8,6 +8,7 @@ import trio
 import flowactor as fa
 from tests.messages import family
 from tests.messages.family import POLICIES, Listens
+from tests.messages.long_lived import Diary, Foreman, Shift
 
 
 async def eventually(ask):
@@ -136,7 +137,33 @@ async def saga(client):
     assert await client.execute("Regret", id="regret") == [[0, 1, 2], [2, 1, 0], []]
 
 
+async def supervision(client):
+    with pytest.raises(fa.WorkflowFailed, match="worn out"):
+        await client.execute(Foreman.run, id="foreman")
+    ends = [view.status.value async for view in client.select(type=Shift)]
+    assert sorted(ends) == ["cancelled"] * 3 + ["failed"] * 3
+
+
+async def signals_of_clients(client):
+    diary, start = client.get_handle("diary"), fa.call(Diary.run, [])
+    async with trio.open_nursery() as nursery:
+        for _ in range(5):
+            nursery.start_soon(lambda: diary.signal(Diary.note, 0, start=start))
+    for number in (*range(20), -1):
+        await diary.signal(Diary.note, number)
+        await trio.sleep(0.1)
+    assert await diary.result() == "notes"
+    with pytest.raises(fa.AlreadyClosed):
+        await diary.signal(Diary.note, 0)
+    with pytest.raises(fa.NotFound, match="it has: noted"):
+        await diary.query("nothing")
+    assert await diary.query(Diary.noted) == [0] * 5 + [*range(20), -1]
+    assert await client.select(type=Diary).count() == 1
+
+
 ALL = (
+    supervision,
+    signals_of_clients,
     saga,
     updates,
     outcomes,

@@ -13,6 +13,7 @@ from flowactor.machine import holds
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
 from flowactor.machine.keyed_actors import NEVER_ENDS
+from flowactor.machine.level import version_in_reply
 from flowactor.machine.message_kinds import (
     Address,
     Admit,
@@ -115,7 +116,8 @@ def _start(state: MachineState, parent: Address, send: Send, start: StartChild) 
         return Rejected(
             "AlreadyExists",
             f"workflow id {send.target!r} belongs to another run"
-            f" ({other.workflow_type} v{other.version}, {other.status.value})",
+            f" ({other.workflow_type} {version_in_reply(other.version, state.live.level)},"
+            f" {other.status.value})",
         )
     run_id, origin = RunId(send.run_id), _origin(state, parent)
     if_closed = IfTaken.REPLACE if start.of_fork else IfTaken.BY_INPUT

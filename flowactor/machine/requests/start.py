@@ -13,14 +13,19 @@ from flowactor.identity import (
     BUILT_IN_TYPES,
     NodeId,
     RunId,
-    describe_types,
 )
 from flowactor.machine import holds
 from flowactor.machine.events import RunStarted
 from flowactor.machine.filing import Filing
 from flowactor.machine.fork_plan import ForkStart
 from flowactor.machine.keyed_actors import NOT_STARTED
-from flowactor.machine.level import EXACT_VALUES, FILINGS, KEYED_ACTORS, LONG_LIVES, REPAIR
+from flowactor.machine.level import (
+    EXACT_VALUES,
+    FILINGS,
+    KEYED_ACTORS,
+    REPAIR,
+    version_in_reply,
+)
 from flowactor.machine.live_state import INTEGER_MAX
 from flowactor.machine.notices import RunParked
 from flowactor.machine.ownership import Ownership
@@ -119,7 +124,7 @@ class StartRun:
         """The reply, unless the existing run is replaced. One of another type never is."""
         choice = (self.policy or _DEFAULT).choice(existing.status)
         if choice is IfTaken.BY_INPUT or existing.workflow_type != self.workflow_type:
-            return _same_or_conflict(existing, self, input_digest(self.arguments, state.live.level))
+            return _same_or_conflict(existing, self, state.live.level)
         if choice is IfTaken.ATTACH:
             return Started(existing.workflow_id, existing.run_id, existing.version, created=False)
         if choice is IfTaken.REFUSE:
@@ -168,9 +173,8 @@ class StartRun:
         registered = ownership.registered()
         versions = [version for known, version in registered if known == name]
         if not versions:
-            names = ", ".join(f"{known} v{version}" for known, version in registered) or "none"
-            if registered and level >= LONG_LIVES:  # replies are state
-                names = describe_types(registered)
+            types = (f"{known} {version_in_reply(version, level)}" for known, version in registered)
+            names = ", ".join(types) or "none"
             return Rejected(
                 "UnknownWorkflowType", f"no node has registered {name!r}; registered are: {names}"
             )
@@ -212,14 +216,16 @@ class StartRun:
         return run
 
 
-def _same_or_conflict(existing: RunState | RunSummary, operation: StartRun, digest: bytes) -> Reply:
+def _same_or_conflict(existing: RunState | RunSummary, operation: StartRun, level: int) -> Reply:
+    digest = input_digest(operation.arguments, level)
     if (existing.workflow_type, existing.input_digest) == (operation.workflow_type, digest):
         return Started(existing.workflow_id, existing.run_id, existing.version, created=False)
     what = "input" if existing.workflow_type == operation.workflow_type else "type"
     return Rejected(
         "AlreadyExists",
         f"workflow id {operation.workflow_id!r} belongs to a run of another {what}"
-        f" ({existing.workflow_type} v{existing.version}, {existing.status.value})",
+        f" ({existing.workflow_type} {version_in_reply(existing.version, level)},"
+        f" {existing.status.value})",
     )
 
 

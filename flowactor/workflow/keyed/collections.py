@@ -147,6 +147,15 @@ class Log(Sequence[T], Generic[T]):
         """Add a value at the end."""
         self._map[self._first + len(self)] = value
 
+    def extend(self, values: Iterable[T], /) -> None:
+        """Add values at the end."""
+        for value in list(values):  # they may come from this log
+            self.append(value)
+
+    def clear(self) -> None:
+        """Remove all values, without reading them."""
+        self._map.clear()
+
     def drop(self, count: int, /) -> None:
         """Remove the oldest ``count`` values, or all if there are fewer."""
         for _ in range(min(count, len(self))):
