@@ -16,7 +16,7 @@ from flowactor.client.forks import check_forkable, fork_request
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.request_sender import RequestSender, expect
 from flowactor.client.system import SystemEntropy
-from flowactor.cluster.protocol.bulk import BULK_TYPE, StartBulk
+from flowactor.cluster.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
 from flowactor.cluster.protocol.calls import UpdateRunJson, UpdateState
 from flowactor.cluster.protocol.requests import Answer, Mutation, Request, SelectedRuns, SignalJson
 from flowactor.cluster.protocol.selection import ListPlace, SelectRuns
@@ -106,7 +106,7 @@ async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]
     """For each run the name of a counter of the report, or its error."""
     bulk: StartBulk = records.decode(order)
     sender, outcomes = RequestSender(_OwnNode(), SystemEntropy()), ["unchanged"] * len(runs)
-    session = SessionId(f"bulk {bulk.run_id}")
+    session = SessionId(BULK_SESSION + bulk.run_id)
 
     async def act(at: int, workflow_id: str, run_id: str) -> None:
         try:

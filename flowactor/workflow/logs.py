@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flowactor.workflow.context import ACTIVE
 from flowactor.workflow.step_calls import StepInfo, current_step
 
-__all__ = ["is_repeated", "logger", "run_context"]
+__all__ = ["calling_type", "is_repeated", "logger", "run_context"]
 
 if TYPE_CHECKING:
     _Adapter = logging.LoggerAdapter[logging.Logger]
@@ -25,6 +25,12 @@ def run_context() -> dict[str, Any]:
     if isinstance(info, StepInfo):
         return {**ids, "step": info.name, "attempt": info.attempt}
     return ids
+
+
+def calling_type() -> str:
+    """The workflow type of the run whose code or step is calling; empty if there is none."""
+    info = current_step() if ACTIVE.scheduler is None else ACTIVE.scheduler.info
+    return "" if info is None else info.workflow_type
 
 
 def is_repeated() -> bool:

@@ -156,6 +156,7 @@ class StepInfo:
     non_retryable: tuple[str, ...] = field(default=(), repr=False, eq=False)
     level: int = field(default=1, repr=False, eq=False)
     stopped_at: list[Frame] = field(factory=list, repr=False, eq=False)
+    workflow_type: str = field(default="", repr=False, eq=False, kw_only=True)
     reporter: Reporter | None = field(default=None, repr=False, eq=False, kw_only=True)
     around: Callable[[], contextlib.AbstractContextManager[object]] | None = field(
         default=None, repr=False, eq=False

@@ -9,6 +9,7 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.api.access import Access
+from flowactor.cluster.protocol.bulk import StartBulk
 from flowactor.cluster.protocol.requests import Body, DescribeRun, Request
 from flowactor.cluster.protocol.selection import Criteria
 from flowactor.identity import slot_of
@@ -36,9 +37,17 @@ class Refund(Order):
     pass
 
 
+@fa.step
+async def note_salary() -> None:
+    fa.logger.warning("from a step")
+
+
 @fa.workflow
 class Payroll(Order):
-    pass
+    async def run(self) -> None:
+        fa.logger.warning("from the code")
+        await note_salary()
+        await super().run()
 
 
 APP = fa.App([Order, Refund, Payroll])
@@ -86,6 +95,50 @@ async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock
             async for event in clerk.events():
                 seen.add(event.workflow_id)
         assert seen == {"a", "b", "c"}
+
+
+async def test_a_bulk_operation_belongs_to_the_types_that_it_selects(tmp_path, autojump_clock):
+    """Its id gives no right: not to its run, and not to the session in which it acts."""
+    async with cluster(tmp_path, APP, 1) as group:
+        admin, clerk = group.client(1), fa.Client(access(group.node(1)))
+        await admin.start(Order)
+        for types in (None, Payroll, [Order, Payroll]):
+            begun = await admin.select(type=types).begin("pause")
+            run = clerk.get_handle("", begun.run.run_id)
+            for ask in (clerk.get_bulk(begun.id).report, run.export, run.terminate, run.delete):
+                with pytest.raises(fa.Forbidden):
+                    await ask()
+        body = StartBulk("mine", run.run_id, Criteria(), "pause")
+        with pytest.raises(fa.InvalidInput, match="id of a bulk operation"):
+            await clerk._sender.change(body)
+        body = StartRun("mine", "mine", "Order", 1, fa.call(Order.run).arguments, 0)
+        request = Request(0, 5000, f"bulk {run.run_id}", 99, 99, body)
+        assert (await access(group.node(1)).request(request)).code == "Forbidden"
+        for selection in (admin.select(type=Order), clerk.select()):
+            assert (await clerk.get_bulk((await selection.begin("resume")).id).wait()).total == 1
+
+
+async def test_log_lines_stay_with_the_type_that_wrote_them(tmp_path):
+    """They outlast their run, and clients choose ids: a later run may have the same two."""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    async with fa.Node(APP, config) as node:
+        admin, home = node.client, node.client._sender._home
+        clerk = fa.Client(access(node), home=home)
+        pay = await admin.start(Payroll, id="pay")
+        await clerk.start(Order, id="mine")
+        async for event in pay.events():
+            if event.kind == "timer_armed":
+                break
+        entitled = access(node, account=Account("hr", Role.READER, ("Payroll",)))
+        assert len((await fa.Client(entitled, home=home).get_handle("pay").logs()).lines) == 2
+        for workflow_id in ("pay", "", "mine"):
+            with pytest.raises((fa.Forbidden, fa.NotFound)):
+                await clerk.get_handle(workflow_id, pay.run_id).logs()
+        await pay.terminate()
+        await pay.delete()
+        start = StartRun("pay", pay.run_id, "Order", 1, fa.call(Order.run).arguments, 0)
+        await clerk._sender.change(start)
+        assert (await clerk.get_handle("pay").logs()).lines == ()
 
 
 async def test_the_first_message_to_an_actor_needs_its_type(tmp_path, autojump_clock):

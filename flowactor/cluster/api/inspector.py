@@ -72,7 +72,7 @@ class Inspector:
 
     async def _own(self, body: Inspection) -> Answer:
         if isinstance(body, ReadLogs):
-            return RunLogs(self._logs.of(body.run_id))
+            return RunLogs(self._logs.of(body.run_id, body.workflow_type))
         sizes = (0, 0, 0)
         if self._disk is not None:
             sizes = await trio.to_thread.run_sync(self._disk, abandon_on_cancel=True)

@@ -10,22 +10,26 @@ from urllib.parse import unquote
 from attrs import evolve
 
 from flowactor.cluster.api.run_lists import join_pages
-from flowactor.cluster.protocol.bulk import BULK_TYPE, StartBulk
+from flowactor.cluster.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
 from flowactor.cluster.protocol.calls import CheckCall, GetUpdate
-from flowactor.cluster.protocol.inspection import DescribeHosts
+from flowactor.cluster.protocol.inspection import DescribeHosts, ReadLogs
 from flowactor.cluster.protocol.requests import (
     Answer,
     DescribeCluster,
     DescribeRun,
+    EventPage,
     FollowedEvents,
     FollowEvents,
+    GetHistory,
     ListRuns,
+    Read,
     Request,
     RunView,
     StartJson,
 )
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.validation import Serve
+from flowactor.codec import payloads, records
 from flowactor.errors import Forbidden, NotFound
 from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE, SessionId, actor_of
 from flowactor.machine.commands import Send
@@ -57,6 +61,8 @@ class TypeRights:
             Forbidden: the request concerns another type, or all.
         """
         body, types = request.body, self._account.types
+        if request.session.startswith(BULK_SESSION):
+            raise Forbidden("this session belongs to a bulk operation")
         match body:
             case SelectRuns() | StartBulk():
                 self._check(request, *body.criteria.types)
@@ -113,12 +119,32 @@ class TypeRights:
             return await self._serve(request)  # the first message creates a keyed actor
         if not isinstance(found, RunView):
             return found
-        if found.workflow_type != BULK_TYPE:  # only who has begun it knows its random id
+        if found.workflow_type != BULK_TYPE:
             self._check(request, found.workflow_type)
+        elif failed := await self._check_bulk(request, found):
+            return failed
+        if isinstance(body, ReadLogs):
+            body = evolve(body, workflow_type=found.workflow_type)
         if start:
             return await self._serve(request)
         # The id may belong to another run by the time the request is applied.
         return await self._serve(evolve(request, body=evolve(body, run_id=found.run_id)))
+
+    async def _check_bulk(self, request: Request, run: RunView) -> Answer | None:
+        """An operation needs the right to all types that it selects, which its input names. Returns
+        the error if that cannot be read.
+        """
+        page = await self._read(request, GetHistory(run.workflow_id, run.run_id, 1, 1))
+        if not isinstance(page, EventPage):
+            return page
+        if not page.events:
+            return Rejected(NotFound.__name__, f"run {run.workflow_id} has just been deleted")
+        _, order = payloads.decode_payload(page.events[0].payload, tuple[str, bytes], BULK_TYPE)
+        types = records.decode(order).criteria.types
+        if not types:
+            raise Forbidden("this bulk operation needs a right to all workflow types")
+        self._check(request, *types)
+        return None
 
     async def _events(self, request: Request) -> Answer:
         """A page of events without those of other types. Its places pass over them."""
@@ -136,9 +162,11 @@ class TypeRights:
         return evolve(page, events=tuple(events))
 
     async def _describe(self, request: Request, workflow_id: str, run_id: str) -> Answer:
-        find = DescribeRun(workflow_id, run_id)
+        return await self._read(request, DescribeRun(workflow_id, run_id))
+
+    async def _read(self, request: Request, body: Read) -> Answer:
         return await self._serve(
-            Request(0, request.timeout_ms, SessionId(""), 0, 0, find, group=request.group)
+            Request(0, request.timeout_ms, SessionId(""), 0, 0, body, group=request.group)
         )
 
 

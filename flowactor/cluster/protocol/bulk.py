@@ -13,9 +13,11 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import CONTROLS
 from flowactor.security import Role
 
-__all__ = ["BULK_TYPE", "StartBulk", "reached_by"]
+__all__ = ["BULK_SESSION", "BULK_TYPE", "StartBulk", "reached_by"]
 
 BULK_TYPE: Final = "flowactor.Bulk"
+BULK_SESSION: Final = "bulk "
+"""With the run id of an operation, the session of its requests."""
 _ACTIONS: Final = ("fork", "signal", "update", *(control.command for control in CONTROLS))
 assert {control.needs for control in CONTROLS} == {Role.OPERATOR}, "StartBulk would widen a role"
 
@@ -47,6 +49,8 @@ class StartBulk:
 
     def check(self) -> None:
         """Raise ``InvalidInput`` if no run could accept the action."""
+        if self.workflow_id != f"bulk-{self.run_id}":  # or two could share a session
+            raise InvalidInput("the id of a bulk operation is 'bulk-' and its run id")
         if self.action not in _ACTIONS:
             raise InvalidInput(f"no action {self.action!r}; there are: {', '.join(_ACTIONS)}")
         if self.action in ("signal", "update") and not self.name:

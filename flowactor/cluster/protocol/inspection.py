@@ -5,7 +5,7 @@ The node that gets one with ``everywhere`` asks all others, and joins the answer
 
 from attrs import frozen
 
-from flowactor.codec.records import record
+from flowactor.codec.records import record, since
 from flowactor.identity import NodeId
 from flowactor.security import Role
 
@@ -15,14 +15,23 @@ __all__ = ["DescribeHosts", "HostView", "Hosts", "Inspection", "LogLine", "ReadL
 @record(655)
 @frozen
 class ReadLogs:
-    """The newest lines that a run has written with ``fa.logger``."""
+    """The newest lines that a run has written with ``fa.logger``.
+
+    Lines outlast their run, and another may get its ids. So for an account with types, the node
+    adds the ``workflow_type`` that must have written them.
+    """
 
     needs = Role.READER
-    level = 4
 
     workflow_id: str
     run_id: str
     everywhere: bool = True
+    workflow_type: str = since(5, default="")
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a node that can answer."""
+        return 5 if self.workflow_type else 4
 
 
 @record(656)

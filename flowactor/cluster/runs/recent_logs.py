@@ -12,6 +12,7 @@ from flowactor.codec.truncation import shortened
 from flowactor.identity import NodeId
 from flowactor.limits import LOG_LINE_BYTES_MAX, LOG_LINES_KEPT, LOG_LINES_MAX, NANOSECONDS
 from flowactor.workflow import logger, run_context
+from flowactor.workflow.logs import calling_type
 
 __all__ = ["RecentLogs"]
 
@@ -21,7 +22,7 @@ class RecentLogs:
 
     def __init__(self, node: NodeId) -> None:
         self._node: Final = node
-        self._lines: Final[deque[tuple[str, LogLine]]] = deque(maxlen=LOG_LINES_KEPT)
+        self._lines: Final[deque[tuple[str, str, LogLine]]] = deque(maxlen=LOG_LINES_KEPT)
 
     @contextmanager
     def listening(self) -> Iterator[None]:
@@ -32,9 +33,13 @@ class RecentLogs:
         finally:
             logger.logger.removeFilter(self._keep)
 
-    def of(self, run_id: str) -> tuple[LogLine, ...]:
-        """The newest lines of a run, oldest first."""
-        return tuple(line for run, line in self._lines.copy() if run == run_id)[-LOG_LINES_MAX:]
+    def of(self, run_id: str, workflow_type: str = "") -> tuple[LogLine, ...]:
+        """The newest lines of a run, oldest first; with a type, only if the run had it."""
+        return tuple(
+            line
+            for run, kind, line in self._lines.copy()
+            if run == run_id and workflow_type in ("", kind)
+        )[-LOG_LINES_MAX:]
 
     def _keep(self, record: logging.LogRecord) -> bool:
         if context := run_context():
@@ -47,7 +52,7 @@ class RecentLogs:
                     context.get("attempt", 0),
                     _text_of(record),
                 )
-                self._lines.append((context["run_id"], line))
+                self._lines.append((context["run_id"], calling_type(), line))
         return True
 
 

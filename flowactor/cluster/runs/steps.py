@@ -194,6 +194,7 @@ class StepRunner:
             idempotency_key=idempotency_key(run, key),
             non_retryable=pending.rule.non_retryable if level >= TRACEBACKS else (),
             level=level,
+            workflow_type=run.workflow_type,
             reporter=reports,
         )
         reports.is_recorded = level >= UPDATES
