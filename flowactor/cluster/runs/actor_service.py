@@ -96,17 +96,21 @@ class ActorService:
             return await parts.relay(request, name, ACTOR_VERSION, NodeId(0))
         if isinstance(body, Query | QueryJson):
             return await self._query(request, body, definition)
-        await parts.announced()
-        if self._group.machine.level < KEYED_ACTORS:
-            raise Refused(
-                f"actors need level {KEYED_ACTORS}: upgrade all nodes of the cluster first"
-            )
+        await self._check_level()
         ids = (body.workflow_id, body.run_id)
         if isinstance(body, SignalRun | SignalJson):
             arguments = await self._arguments(body, definition.signal_named(body.name))
             return await parts.change(request, SignalRun(*ids, body.name, arguments))
         arguments = await self._arguments(body, definition.update_named(body.name))
         return await self._calls.submit(request, UpdateRun(*ids, body.id, body.name, arguments))
+
+    async def _check_level(self) -> None:
+        await self._parts.announced()
+        if self._group.machine.level < KEYED_ACTORS:
+            raise Refused(
+                f"actors, queues and schedules need level {KEYED_ACTORS}: upgrade all nodes of the"
+                " cluster first"
+            )
 
     async def _arguments(self, body: _Body, handler: HandlerDefinition) -> bytes:
         return await self._calls.payload(body.arguments, handler.signature)
@@ -116,7 +120,7 @@ class ActorService:
     ) -> Answer:
         arguments = await self._arguments(body, definition.query_named(body.name))
         if definition.name in BUILT_IN_TYPES:
-            await self._parts.announced()  # it declares queues and schedules
+            await self._check_level()  # by then this node has declared its queues and schedules
         await self._parts.barrier(request)
         if await self._wait_for_signals(body.workflow_id):
             await self._parts.locate(body.workflow_id, "", request)  # it may have moved

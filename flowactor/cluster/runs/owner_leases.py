@@ -98,6 +98,7 @@ class OwnerLeases:
         self._lease_ticks: Final = lease_seconds / TICK_SECONDS
         self._level: Final = level
         self._level_ticks = 0  # spent waiting for the level
+        self._has_queues = False  # the group was seen at their level
         self._version: Final = version
         self._clock: Final = clock
         self._calls: Final = calls or NotedCalls(GroupId(0))
@@ -148,7 +149,13 @@ class OwnerLeases:
     def applied(self) -> None:
         """Check after each log entry whether the group knows this node's suspects. Called before
         any run goes on: one of them could kill this process, and all would be reported again.
+
+        Runs that have waited for the level of queues go on now, so theirs are declared first.
         """
+        if not self._has_queues and self._group.machine.level >= KEYED_ACTORS:
+            self._has_queues = True
+            if self._undeclared:
+                self._propose(_DECLARATIONS_KEY, encode(Declare(self._undeclared)))
         if self._calls.suspects and self._is_registered:
             self._calls.reported()
 
