@@ -55,7 +55,7 @@ class ExportedHistory:
         started_ns: when it started, in log time.
         rows: its history up to the export, oldest first.
         stamps, details: the log time and the owner of each row, and what the rows do not tell. Only
-            closed runs have them, in clusters from level 5 on.
+            closed runs have them, in clusters from level 5 on, so ``==`` ignores them.
 
     Raises:
         MalformedDataError: the rows do not begin with the start of a run.
@@ -64,8 +64,8 @@ class ExportedHistory:
     run_id: RunId
     started_ns: int
     rows: tuple[HistoryRecord, ...] = field(repr=lambda rows: f"<{len(rows)} rows>")
-    stamps: tuple[tuple[int, NodeId], ...] = field(default=(), repr=False)
-    details: RunDetails | None = field(default=None, repr=False)
+    stamps: tuple[tuple[int, NodeId], ...] = field(default=(), repr=False, eq=False)
+    details: RunDetails | None = field(default=None, repr=False, eq=False)
 
     def __attrs_post_init__(self) -> None:
         if not self.rows or not isinstance(self.rows[0], Opened):

@@ -352,6 +352,7 @@ class WorkflowHandle(Generic[R]):
         """
         rows: list[bytes] = []
         stamps: list[tuple[int, NodeId]] = []
+        details = None
         run_id, started_ns, total, after, offset = self.run_id, 0, 1, 0, 0
         while after < total:
             body = ExportHistory(self.id, run_id, after, offset)
@@ -363,12 +364,12 @@ class WorkflowHandle(Generic[R]):
             begun = rows.pop() if offset else b""
             rows += (begun + part.pieces[0], *part.pieces[1:])
             stamps += part.stamps
-            after, offset = part.next_after, part.next_offset
+            after, offset, details = part.next_after, part.next_offset, part.details
         later = after - total + bool(offset)  # the last part may end within a row
         facts = tuple(map(records.decode, rows[: max(1, len(rows) - later)]))
         if len(stamps) != len(rows) or later:  # it was open at first, or the level was too low
             return ExportedHistory(RunId(run_id), started_ns, facts)
-        return ExportedHistory(RunId(run_id), started_ns, facts, tuple(stamps), part.details)
+        return ExportedHistory(RunId(run_id), started_ns, facts, tuple(stamps), details)
 
     def stream(self, stream: Stream[T], *, after: int = 0, follow: bool = True) -> StreamReader[T]:
         """The values that the run has sent after the offset ``after``. With ``follow``, then the

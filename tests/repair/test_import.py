@@ -8,7 +8,7 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.client.exports import ExportedHistory, read_histories
+from flowactor.client.exports import read_histories
 from flowactor.client.imports import ImportPlan
 from flowactor.cluster.api.access import Access
 from flowactor.cluster.protocol.validation import readable_at
@@ -258,7 +258,7 @@ async def test_an_older_client_exports_what_it_can_read(nodes, autojump_clock):
         serve = readable_at(4, client._sender._channel.request)
         old = fa.Client(Access(Account("old", Role.READER), serve, lambda _: None))
         history = await old.get_handle("run").export()
-        assert history == ExportedHistory(history.run_id, history.started_ns, history.rows)
+        assert (history.stamps, history.details) == ((), None)
         await client.get_handle("run").delete()
         assert await (await (await client.import_run(history)).fork("work")).result() == ["a", "b"]
         assert counts("ab") == [1, 2]
