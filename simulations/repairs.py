@@ -24,9 +24,10 @@ from flowactor.simulation.scenario import (
 from flowactor.simulation.world import World
 from simulations.families import moves_near
 
-__all__ = ["WORKFLOWS", "check_repairs", "with_repairs"]
+__all__ = ["WORKFLOWS", "check_repairs", "dusting", "with_repairs"]
 
 PREFIX: Final = "repair/"
+SHELVES: Final = "shelf/"
 IMPORTED: Final = "imported/"
 
 
@@ -75,7 +76,23 @@ class Pottery:
         return total + await shape_pot(3)
 
 
-WORKFLOWS: Final = (Glaze, Pottery)
+@fa.workflow
+class Shelf:
+    """Returns how often it was dusted. One bulk operation does that."""
+
+    def __init__(self) -> None:
+        self.dusted = 0
+
+    async def run(self, seconds: float) -> int:
+        await fa.sleep(seconds)
+        return self.dusted
+
+    @fa.signal
+    def dust(self) -> None:
+        self.dusted += 1
+
+
+WORKFLOWS: Final = (Glaze, Pottery, Shelf)
 
 
 def check_repairs(world: World) -> None:
@@ -85,6 +102,8 @@ def check_repairs(world: World) -> None:
             isinstance(end, fa.BulkReport) and end.done == end.total
         ):
             raise CheckFailed("results", f"{name} ended with {end!r}")
+        if name.startswith(SHELVES) and end not in (0, 1):
+            raise CheckFailed("results", f"{name} got the signal of a bulk operation {end} times")
         is_right = end in (110, fa.RunStatus.TERMINATED) or "Cracked" in repr(end)
         # A fork under another id shares the child that is under way, which its origin may cancel.
         is_right |= name.count("/") > 1 and "WorkflowCancelled" in repr(end)
@@ -105,7 +124,9 @@ def with_repairs(scenario: Scenario, depth: Depth) -> Scenario:
         acts += _pottery(chance, f"{PREFIX}{number}", moment)
     for action in ("pause", "resume", "fork") if depth is Depth.NODE else ():
         acts.append(Bulk(chance.choice(acts).at, PREFIX, action, 2))
-    acts += _reimported(chance, scenario.seconds) if depth is Depth.NODE else ()
+    if depth is Depth.NODE:
+        acts += _reimported(chance, scenario.seconds)
+        acts += dusting(chance.choice(acts).at, scenario.seconds)
     moves = moves_near(chance, acts, scenario.seconds) if depth is Depth.NODE else []
     return evolve(
         scenario,
@@ -140,3 +161,10 @@ def _reimported(chance: Random, seconds: float) -> Iterator[Act]:
         yield Start(round(at / 8, 3), "Pottery", name, (chance.random() < 0.7, False))
         yield Reimport(at, name, chance.choice((0, 0.01, 0.05, 5)), 3)
         yield Fork(round(min(at + chance.choice((0.02, 1)), seconds), 3), name, client=4)
+
+
+def dusting(at: float, seconds: float, shelves: int = 3) -> Iterator[Act]:
+    """Shelves that stay open for ``seconds``, and a signal to all of them."""
+    for number in range(shelves):
+        yield Start(round(at / 2, 3), "Shelf", f"{SHELVES}{number}", (seconds,))
+    yield Bulk(at, SHELVES, "signal", 2, "dust")

@@ -127,7 +127,7 @@ def _change(
         (live.queued.joined if hold.is_in_line else live.queued.left)(run)
     live.set_hold(run, hold if is_held else None)
     live.record(run, fact)
-    live.notices.append(HoldChanged(run.run_id, is_held, timers))
+    live.notices.append(HoldChanged(run.run_id, is_held, timers, hold.until_ns))
     if not is_held and hold.has_new_owner and run.status is RunStatus.RUNNING:
         restart_steps(live, run)
 

@@ -116,11 +116,14 @@ class RunResumed:
 
 @frozen
 class HoldChanged:
-    """A pause or a delay has begun or ended. ``timers`` were armed by the admission of a fork."""
+    """A pause or a delay has begun or ended. ``timers`` were armed by the admission of a fork.
+    ``until_ns`` is the end of the delay that is left, or 0.
+    """
 
     run_id: RunId
     is_held: bool
     timers: tuple[tuple[TimerKey, int], ...] = ()
+    until_ns: int = 0
 
 
 @frozen

@@ -185,12 +185,15 @@ class Fork:
 
 @frozen
 class Bulk:
-    """Begin an action, such as ``"fork"``, on all runs whose ids begin with ``id``. Node depth."""
+    """Begin an action, such as ``"fork"``, on all runs whose ids begin with ``id``. Node depth.
+    ``name`` is that of a signal without arguments, or of the step before which to fork.
+    """
 
     at: float
     id: str
     action: str
     client: int = 1
+    name: str = ""
 
 
 @frozen

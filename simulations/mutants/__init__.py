@@ -76,6 +76,7 @@ CONTROLS: Final = (
     _control("moving-accounts", keyed.MOVING_ACCOUNTS, 4),
     _control("repairs", repairs.REPAIRS, 20),
     _control("moving-repairs", repairs.MOVING_REPAIRS, 4),
+    _control("dusting", repairs.DUSTING, 4),
     _control("changing-cluster", CHANGING_CLUSTER, 8),
     _control("failing-disks", FAILING_DISKS, 12),
 )
@@ -151,6 +152,8 @@ RULES: Final = (
     "held_run_stands_still",
     "fork_keeps_results",
     "one_open_run_per_id",
+    "delay_ends_on_time",
+    "bulk_acts_once",
     "import_is_the_same_run",
     "slot_until_the_end",
     "slot_hand_off",

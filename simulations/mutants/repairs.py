@@ -1,20 +1,25 @@
 """Mutants of pauses, delays, forks, imports, bulk operations and ids that are used again."""
 
 from collections.abc import Iterator
+from random import Random
 from typing import Any, Final
 
+import trio
 from attrs import evolve
 
-from flowactor.machine import advance, slot_rows, steps
+from flowactor.client.request_sender import RequestSender
+from flowactor.limits import BULK_AT_ONCE
+from flowactor.machine import advance, holds, slot_rows, steps, timers
 from flowactor.machine.imports import Imports
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.requests import ImportRun, StartRun, fork
 from flowactor.machine.state import RunState
+from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
-from simulations.repairs import with_repairs
+from simulations.repairs import check_repairs, dusting, with_repairs
 from simulations.workflows import app
 
 
@@ -27,6 +32,21 @@ MOVING_REPAIRS: Final = Workload(
     lambda seed: _only_repairs(Scenario(app=app, nodes=3, seed=seed, seconds=6.0), Depth.NODE),
     Depth.NODE,
 )
+
+
+def _crash_while_dusting(seed: int) -> Scenario:
+    at = round(2 + Random(seed).uniform(0.02, 0.04), 4)  # about when the signals are sent
+    return Scenario(
+        app=app,
+        seed=seed,
+        seconds=4.0,
+        acts=tuple(dusting(2, 10, 3 * BULK_AT_ONCE)),
+        faults=tuple(Crash(node, at, 3) for node in (1, 2, 3)),
+        invariants=(check_repairs,),
+    )
+
+
+DUSTING: Final = Workload(_crash_while_dusting, Depth.NODE)
 
 
 @mutant(advance.apply_advance, rule="held_run_stands_still", workload=REPAIRS)
@@ -79,3 +99,22 @@ def piece_is_imported_twice(original: Original, piece: ImportRun, state: Any) ->
 )
 def old_pieces_outlast_a_move(original: Original, imports: Imports, run_id: str) -> None:
     """An unfinished import expires after the whole run has arrived, and deletes its history."""
+
+
+@mutant(holds.unpause, rule="delay_ends_on_time", workload=REPAIRS)
+def resume_ends_the_delay(original: Original, live: LiveState, run: RunState) -> Any:
+    """A run that is resumed during its delay begins at once."""
+    holds.end_delay(live, run)
+    return original(live, run)
+
+
+@mutant(timers.due_items, rule="delay_ends_on_time", workload=REPAIRS)
+def pause_stops_the_delay(original: Original, run: RunState, hold: Any) -> Any:
+    """The delay of a paused run does not fall due."""
+    return original(run, None if hold and hold.paused else hold)
+
+
+@mutant(RequestSender.send_as_it_is, rule="bulk_acts_once", workload=DUSTING)
+def bulk_repeats_its_signals(original: Original, sender: RequestSender, request: Any) -> Any:
+    """Each attempt of a step of a bulk operation has a session of its own."""
+    return original(sender, evolve(request, session=f"{request.session} {trio.current_time()}"))

@@ -1,4 +1,4 @@
-"""A workflow whose second step fails until a file exists."""
+"""A workflow whose second step fails until a file exists, and one that collects signals."""
 
 from pathlib import Path
 
@@ -23,4 +23,21 @@ class Batch:
         await late(folder)
 
 
-APP = fa.App([Batch])
+@fa.workflow
+class Basket:
+    def __init__(self) -> None:
+        self.items: list[int] = []
+
+    async def run(self) -> None:
+        await fa.sleep(3600)
+
+    @fa.signal
+    def put(self, item: int) -> None:
+        self.items.append(item)
+
+    @fa.query
+    def content(self) -> list[int]:
+        return self.items
+
+
+APP = fa.App([Batch, Basket])

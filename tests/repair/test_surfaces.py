@@ -1,5 +1,10 @@
 """Repair on the command line and in the dashboard."""
 
+import os
+import pty
+import subprocess
+import sys
+
 import pytest
 
 import flowactor as fa
@@ -48,6 +53,28 @@ def test_commands_count_ask_and_report(node):
     ]
     assert [command("pause", *more).exit_code for more in ((), ("x", "--where", "a=b"))] == [2, 2]
     assert "empty" in command("terminate", "--where", "", "--yes").stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("typed", "code"), [(b"\n", 4), (b"\x04", 4), (b"Y\n", 0)])
+def test_a_terminal_is_asked_before_anything_changes(node, typed, code):
+    """Only a yes is a yes; an empty line and Ctrl-D are not."""
+    run = node.client.start(Line.run, [], id=f"asked-{typed.hex()}", delay=600)
+    words = ["pause", "--where", f"id_prefix={run.id}", "--connect", node.address]
+    keyboard, terminal = pty.openpty()
+    with subprocess.Popen(
+        [sys.executable, "-m", "flowactor", *words], stdin=terminal, stderr=subprocess.PIPE
+    ) as process:
+        try:
+            assert process.stderr.readline().decode() == f"pause 1 run ({run.id})? [y/N]\n"
+            assert not run.describe().paused
+            os.write(keyboard, typed)
+            assert (process.wait(60), run.describe().paused) == (code, code == 0)
+        finally:
+            process.kill()
+            os.close(keyboard)
+            os.close(terminal)
+            run.terminate()
 
 
 def test_the_dashboard_forks_pauses_and_resumes(node):

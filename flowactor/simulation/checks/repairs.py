@@ -3,14 +3,18 @@
 - I90: a run that is paused or delayed has no activation, and no attempt of a step begins.
 - I91: a fork has only results that its origin has, and their steps do not run again.
 - I92: a workflow id passes to another run only from one that has ended, and that knows of it.
+- I94: a delay ends at its time, and earlier only by ``retry-now``.
 """
 
 from collections.abc import Iterable
 from typing import Final
 
 from flowactor.identity import RunId, StepKey, describe_key
-from flowactor.machine import Machine, notices
+from flowactor.machine import Applied, Machine, notices
+from flowactor.machine.entries import ClientOperation, decode_batch
 from flowactor.machine.events import StepCompleted, StepEnded
+from flowactor.machine.requests import RetryRun
+from flowactor.raft import Entry
 from flowactor.simulation.failure import CheckFailed
 
 __all__ = ["RepairsChecker", "check_succession"]
@@ -21,6 +25,7 @@ class RepairsChecker:
 
     def __init__(self) -> None:
         self._held: Final[set[RunId]] = set()
+        self._delays: Final[dict[RunId, int]] = {}
         self._results: Final[dict[tuple[RunId, StepKey], bytes]] = {}
         self._kept: Final[set[tuple[RunId, str]]] = set()
 
@@ -42,6 +47,19 @@ class RepairsChecker:
             case _:
                 pass
 
+    def check_delays(self, entry: Entry, outcome: Applied, machine: Machine) -> None:
+        """An entry was applied."""
+        for notice in outcome.notices:
+            if isinstance(notice, notices.HoldChanged):
+                due_ns = self._delays.pop(notice.run_id, 0)
+                if notice.until_ns:
+                    self._delays[notice.run_id] = notice.until_ns
+                elif machine.clock_ns < due_ns and not _hurries(entry):
+                    raise CheckFailed("I94", f"the delay of run {notice.run_id} has ended early")
+        for run_id, due_ns in self._delays.items():
+            if due_ns < machine.clock_ns and run_id in machine.runs:
+                raise CheckFailed("I94", f"the delay of run {run_id} outlasts its time")
+
     def _forked(self, fork: notices.RunForked) -> None:
         for event in fork.plan.events:
             if isinstance(event, StepCompleted | StepEnded):
@@ -60,6 +78,13 @@ class RepairsChecker:
             raise CheckFailed("I90", f"step {step} of run {run_id} began while it was held")
         if (run_id, step) in self._kept:
             raise CheckFailed("I91", f"fork {run_id} runs step {step}, whose outcome it has kept")
+
+
+def _hurries(entry: Entry) -> bool:
+    operations = decode_batch(entry.data).operations
+    return any(
+        isinstance(op, ClientOperation) and isinstance(op.body, RetryRun) for op in operations
+    )
 
 
 def check_succession(machine: Machine, workflow_id: str, earlier: RunId, later: RunId) -> None:

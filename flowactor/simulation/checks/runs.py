@@ -217,6 +217,7 @@ class RunsChecker:
             self.books.repairs.look(notice)
             self._look(node, index, notice, machine)
             self.books.messages.look(notice)
+        self.books.repairs.check_delays(entry, outcome, machine)
         if machine.outbox.unanswered:
             self._marks["message waited in an outbox"] += 1
         if machine.level > self._level:  # the new level applies from the next entry

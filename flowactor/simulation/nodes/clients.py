@@ -338,7 +338,8 @@ class _Client:
             case Resume():
                 return str(await handle.resume())
             case Bulk():
-                return (await self._client.select(id_prefix=act.id).begin(act.action)).id
+                selection = self._client.select(id_prefix=act.id)
+                return (await selection.begin(act.action, name=act.name)).id
             case Reimport():
                 return await imports.reimport(self._client, act)
             case Fork():
