@@ -44,10 +44,10 @@ def retention_begins_at_the_start(
 
 @mutant(Deletion._remains_of, rule="deleted_after_retention", workload=FILINGS)
 def only_the_history_is_deleted(
-    original: Original, deletion: Deletion, *arguments: Any
+    original: Original, deletion: Deletion, run_id: str, length: int, tables: Any
 ) -> Iterator[Any]:
     """The other rows of a deleted run stay for ever."""
-    return (row for row in original(deletion, *arguments) if row[0] == "history")
+    return (row for row in original(deletion, run_id, length, tables) if row[0] == "history")
 
 
 @mutant(slot_rows._others, rule="deleted_after_retention", workload=MOVING_FILINGS)
