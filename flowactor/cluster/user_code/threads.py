@@ -6,8 +6,7 @@ on alone, and ends when its code does. ``watch`` finds such threads, and gives u
 too long.
 
 The engine hands over what it has collected in one pass of its event loop, when it is about to wait
-and the interpreter's lock is free. Answers come back in bursts, too. For a single activation the
-engine waits a moment instead, which costs less than a pass of its loop and a wake-up.
+and the interpreter's lock is free. Answers come back in bursts, too.
 """
 
 import threading
@@ -21,13 +20,12 @@ from typing import Any, Final, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
-from flowactor.actors import TURN, Promise
+from flowactor.actors import Promise
 from flowactor.bridge import Crossing, has_mock_clock
 from flowactor.cluster.user_code.hosted_actor import hosted
 from flowactor.cluster.user_code.hosted_run import sendable_error
 from flowactor.cluster.user_code.inline import InlineCode
 from flowactor.cluster.user_code.interface import (
-    Activate,
     Answer,
     Blocked,
     CodeSource,
@@ -65,10 +63,6 @@ _CLOSED_SECONDS: Final = 0.1
 """How often a thread that waits for the engine checks whether the node has stopped."""
 _FLUSH_NS: Final = NANOSECONDS // 250
 """Answers wait for at most 4 ms for others, so that they share a wake-up of the engine."""
-_ANSWER_SECONDS: Final = 0.0005
-"""How long the engine waits for a single activation. The code could keep the interpreter's lock
-for as long in any case.
-"""
 
 
 class _Work(Task, Protocol):
@@ -96,9 +90,7 @@ class CodeThreads(trio.abc.Instrument):
         self._collected: Final[list[_Work]] = []
         self._ready: Final[deque[_Work]] = deque()
         self.back: Final = Crossing()
-        self._wake_loop: Final = waker()
-        self._waiting: Final[list[threading.Lock]] = []  # has one while the engine waits
-        self.back.open(self._wake)
+        self.back.open(waker())
         self._is_closed = False
         self._active = _Worker(self._serve)
         self._watch: Final = CodeWatch(clock, limits, observer, self._displace)
@@ -164,30 +156,6 @@ class CodeThreads(trio.abc.Instrument):
             self._ready.extend(self._collected)
             self._collected.clear()
             self._active.inbox.put(True)
-
-    def expect_answer(self) -> None:
-        """What was submitted last is an activation."""
-        if len(self._collected) == 1 and TURN.depth:
-            TURN.then(self._wait_for_answer)
-
-    def _wait_for_answer(self) -> None:
-        if len(self._collected) != 1 or self._ready or self._active.work or not TURN.depth:
-            return
-        answered = threading.Lock()
-        answered.acquire()
-        self._waiting.append(answered)
-        try:
-            self.before_io_wait(0)
-            answered.acquire(timeout=_ANSWER_SECONDS)
-        finally:
-            self._waiting.clear()  # whoever has not taken the lock by now wakes the loop
-            self.back.deliver()
-
-    def _wake(self, deliver: Callable[[], None]) -> None:
-        try:
-            self._waiting.pop().release()
-        except IndexError:
-            self._wake_loop(deliver)
 
     # -- threads ----------------------------------------------------------------------------------
 
@@ -279,8 +247,6 @@ class _ThreadRun:
         """See ``RunCode``."""
         self._requests.append((ticket, request))
         self._side.submit(self)
-        if type(request) is Activate:
-            self._side.expect_answer()
 
     def close(self) -> None:
         """See ``RunCode``."""
