@@ -278,7 +278,7 @@ class Machine:
         else:
             reply = operation.body.apply(self._state)
             if not isinstance(reply, Ending):
-                admitted.remember(operation.sequence, reply)
+                self._sessions.remember(admitted, operation.sequence, reply)
         self._replies.append((operation.session, operation.sequence, reply))
 
     def _elsewhere(self, body: ClientRequest) -> Moved | None:

@@ -145,6 +145,14 @@ class Sessions:
         reply = session.replies.get(sequence)
         return session if reply is None else reply
 
+    def remember(self, session: SessionState, sequence: int, reply: Reply) -> None:
+        """Store the reply to an admitted operation. That may have taken the rows of the session, as
+        a deletion does.
+        """
+        session.remember(sequence, reply)
+        if not session.dirty:
+            self._touch(session, session.last_ns)
+
     def reply_to(self, session_id: SessionId, sequence: int) -> Reply | None:
         """The reply to a sequence, if it is remembered."""
         session = self._live.get(session_id)

@@ -128,3 +128,15 @@ async def test_a_delayed_run_begins_on_time_after_a_restart(nodes, autojump_cloc
         assert await late.result() == ["early", "a"]
         assert 31 <= ((await late.describe()).closed_ns - view.started_ns) / 1e9 < 32
         assert counts("abc") == [1, 0, 1]
+
+
+async def test_the_reply_to_a_deletion_survives_a_restart(nodes, autojump_clock):
+    """A node that forgot it would apply a repeated request to the next run of the id."""
+    async with nodes(3) as c:
+        await c.client(1).execute(Line.run, [], id="x")
+        await c.client(1).get_handle("x").delete()
+        await trio.sleep(1)
+        await c.stop(2)
+        await c.start(2)
+        await c.settle()
+        await c.converge()
