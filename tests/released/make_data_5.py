@@ -18,13 +18,13 @@ from flowactor.client.imports import ImportPlan
 from flowactor.cluster.protocol.inspection import ReadLogs
 from flowactor.codec import records
 from flowactor.identity import slot_of
-from flowactor.limits import IMPORT_PATIENCE_SECONDS
+from flowactor.limits import NANOSECONDS
 from tests.released import make_data_2 as base
 from tests.released import make_data_4 as clusters
-from tests.released.opening import DATA
+from tests.released.opening import DATA, LaterClock
 from tests.released.workflows_v1 import Outside
 from tests.released.workflows_v4 import HOUR, Listener, Parcel, Rounds, book
-from tests.released.workflows_v5 import APP, Diary
+from tests.released.workflows_v5 import APP, Desk, Diary, Shelf
 
 DAYS = 130
 """Such a diary has more rows than two pieces."""
@@ -90,13 +90,33 @@ async def import_whole(client: fa.Client) -> None:
     await client._sender.read(ReadLogs(broken.id, broken.run_id, workflow_type="Parcel"))
 
 
+async def leave_rows(client: fa.Client, name: str) -> None:
+    """A long history is cut, a large collection is dropped, and an actor stays deleted."""
+    desk = await client.start(Desk.run, DAYS, id=f"desk-{name}")
+    for number in range(3):
+        await desk.update(Desk.ask, id=f"question-{number}")
+        await trio.sleep(3)
+    refilled, deleted = (
+        client.get_actor(Shelf, f"{how}-{name}") for how in ("refilled", "deleted")
+    )
+    for shelf, count in ((deleted, 1), (refilled, 600)):
+        await shelf.update(Shelf.fill, 0, count)
+        await shelf.delete()
+    await refilled.update(Shelf.fill, 500, 1)
+
+
 async def make_one(folder: Path) -> list[ExportedHistory]:
-    """One node with two groups and their whole logs, stopped in good order."""
+    """One node with two groups and their whole logs. It was down for a day in between."""
     cluster = clusters.Cluster(folder, 1)
     async with cluster.running(1), cluster.connect() as client:
         await import_and_move(client)
         await begin_import(client, "abandoned", 2)
-        await trio.sleep(IMPORT_PATIENCE_SECONDS + 1)
+        await leave_rows(client, "old")
+        await trio.sleep(clusters.REST_SECONDS)
+    cluster.clock = LaterClock(cluster.clock.now_ns() + 25 * HOUR * NANOSECONDS)
+    async with cluster.running(1), cluster.connect() as client:
+        await trio.sleep(clusters.REST_SECONDS)
+        await client.get_handle("desk-old").update(Desk.ask)
         histories = await finish(cluster, client)
     base.pack_folder(folder, "one.tar.xz")
     return histories
@@ -117,6 +137,7 @@ async def make_three(folder: Path) -> list[ExportedHistory]:
 async def finish(cluster: clusters.Cluster, client: fa.Client) -> list[ExportedHistory]:
     """The last imports, and what the nodes say of their runs then. Returns the histories."""
     await import_whole(client)
+    await leave_rows(client, "new")
     unfinished = await begin_import(client, f"unfinished-{len(cluster.addresses)}", DAYS)
     await trio.sleep(clusters.REST_SECONDS)
     handles = [client.get_handle(run.workflow_id, run.run_id) async for run in client.select()]
@@ -131,11 +152,11 @@ async def finish(cluster: clusters.Cluster, client: fa.Client) -> list[ExportedH
         "session": {},
     }
     (cluster.folder / "facts.json").write_text(json.dumps(facts, indent=1))
-    return [unfinished, *[await run.export() for run in handles]]
+    return [unfinished, *[await run.export() for run in handles if "Shelf/" not in run.id]]
 
 
 async def in_time(make: Any, folder: Path) -> list[ExportedHistory]:
-    with trio.fail_after(IMPORT_PATIENCE_SECONDS + 300):
+    with trio.fail_after(300):
         return await make(folder)
 
 
