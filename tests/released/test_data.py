@@ -47,8 +47,8 @@ pytestmark = pytest.mark.filterwarnings(
 )
 
 FORMATS = ("", "2/", "3/")
-"""The folders of their fixtures; those of format 1 lie at the top. Format 4 has other runs, which
-``test_data_4.py`` opens.
+"""The folders of their fixtures; those of format 1 lie at the top. Later formats have other runs,
+which ``test_data_4.py`` and ``test_data_5.py`` open.
 """
 ONES = tuple(f"{folder}one" for folder in FORMATS)
 THREES = tuple(f"{folder}three" for folder in FORMATS)
@@ -323,7 +323,7 @@ def test_histories_replay(folder):
     assert {result.status for result in report.results} == ends
 
 
-@pytest.mark.parametrize("folder", [*FORMATS, "4/"])
+@pytest.mark.parametrize("folder", [*FORMATS, "4/", "5/"])
 def test_exports_are_written_as_they_were(folder):
     """Exported rows that are read and written again are the same rows."""
     data = fixture(folder, "histories.jsonl.xz")
@@ -336,7 +336,7 @@ def rows(data: bytes) -> list[bytes]:
     return [line for line in data.splitlines() if line.startswith(b"[")]
 
 
-@pytest.mark.parametrize("folder", [*FORMATS, "4/"])
+@pytest.mark.parametrize("folder", [*FORMATS, "4/", "5/"])
 def test_frames_are_read_and_written_as_they_were(folder):
     """Every kind of message of nodes and clients, with the log entries in it, means the same and
     has the same bytes.
