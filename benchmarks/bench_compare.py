@@ -4,6 +4,7 @@ Both run at the same time and take turns, round by round, so that what else the 
 both. Figures are medians of the rounds, and so are the ratios. About two minutes.
 
     python benchmarks/bench_compare.py COMMIT [--only PART ...] [--rounds N] [--apart] [--json]
+                                       [--without LEVER]
 """
 
 import argparse
@@ -38,6 +39,7 @@ STEPS = 5
 ROUND_SECONDS = 0.5
 QUIET_SECONDS = 5.0
 APART = "--apart"
+LEVERS = ("warm-standbys", "generated-codec")
 
 Cluster = list[Member]
 Figures = dict[str, float]
@@ -157,8 +159,11 @@ def compare(before: Path, chosen: argparse.Namespace) -> Iterator[Line]:
             progress(f"{name} ...")
             size, measure = PARTS[name]
             if size not in pairs:
-                start = partial(members, __file__, size, [APART] * chosen.apart)
-                pairs[size] = [stack.enter_context(start(code)) for code in pairs[0]]
+                extra = [APART] * chosen.apart
+                pairs[size] = [
+                    stack.enter_context(members(__file__, size, extra + chosen.without, before)),
+                    stack.enter_context(members(__file__, size, extra, ROOT)),
+                ]
                 for cluster in pairs[size]:
                     drive(cluster, leader_of(cluster), STEPS, 8, ROUND_SECONDS)
             yield from alternate(
@@ -172,6 +177,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument(APART, action="store_true", help="nodes as under `flowactor node`")
+    parser.add_argument("--without", nargs=1, choices=LEVERS, default=[], help="in nodes of COMMIT")
     parser.add_argument("--json", action="store_true", help="one JSON object instead of a table")
     chosen = parser.parse_args()
     bare = {line.name: round(line.p50_ms * 1000, 1) for line in bare_limits(0.2)}
@@ -197,11 +203,22 @@ async def cpu(_node: fa.Node, _order: dict[str, Any]) -> dict[str, Any]:
     return {"seconds": time.process_time()}
 
 
+def member_app() -> fa.App:
+    """Also switches off the lever that the command line names."""
+    if "generated-codec" in sys.argv:
+        from flowactor.codec import record_layouts, records
+
+        records.to_plain, records.from_plain = record_layouts.to_plain, record_layouts.from_plain
+    if "warm-standbys" in sys.argv:
+        return fa.App([fa.workflow(standby="hot")(Chain)])
+    return fa.App([Chain])
+
+
 if __name__ == "__main__":
     if "--member" in sys.argv:
         logging.getLogger("flowactor").setLevel(logging.ERROR)  # links are down at start and end
         orders = {"write": write, "run": run_chains, "cpu": cpu, "count": count}
-        member_main(fa.App([Chain]), orders, **({"embedded": False} if APART in sys.argv else {}))
+        member_main(member_app(), orders, **({"embedded": False} if APART in sys.argv else {}))
     elif "--simulate" in sys.argv:
         simulate_here()
     else:

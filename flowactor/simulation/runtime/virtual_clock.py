@@ -39,7 +39,8 @@ class VirtualClock(trio.abc.Clock, EventQueue):
         now_ns: see ``EventQueue``. A plain attribute, because it is read very often.
     """
 
-    now_ns = 0
+    __slots__ = ("now_ns",)
+    now_ns: int
 
     def __init__(
         self,
@@ -48,6 +49,7 @@ class VirtualClock(trio.abc.Clock, EventQueue):
         on_leap: Callable[[], None],
         on_event: Callable[[int], None],
     ) -> None:
+        self.now_ns = 0
         self._on_stuck: Final = on_stuck
         self._on_trouble: Final = on_trouble
         self._on_leap: Final = on_leap
