@@ -10,6 +10,7 @@ both. Figures are medians of the rounds, and so are the ratios. About two minute
 import argparse
 import json
 import logging
+import os
 import statistics
 import subprocess
 import sys
@@ -18,6 +19,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -104,6 +106,8 @@ def simulate_here() -> None:
     """Print the speed of the flowactor that this process has imported."""
     from bench_simulation import APP, Depth, Scenario, runs, simulate, writes
 
+    if hasattr(os, "sched_setaffinity"):
+        os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
     figures = {}
     for depth, seconds in ((Depth.CORE, 12), (Depth.NODE, 5)):
         scenario = Scenario(app=APP, acts=writes(100, seconds) + runs(20, seconds), seconds=seconds)
@@ -132,8 +136,12 @@ ROUNDS_MAX = {"idle": 1, "counts": 1, "simulator": 3}
 def alternate(measure: Callable[[Any], Figures], pair: list[Any], rounds: int) -> Iterator[Line]:
     found: tuple[list[Figures], list[Figures]] = ([], [])
     for number in range(rounds):
-        for side in (number % 2, 1 - number % 2):
-            found[side].append(measure(pair[side]))
+        sides = (number % 2, 1 - number % 2)
+        # Simulators share one core at the same time, so that its changing speed hits both.
+        with ThreadPoolExecutor(2 if measure is simulator else 1) as pool:
+            measured = pool.map(measure, [pair[side] for side in sides])
+        for side, figures in zip(sides, measured, strict=True):
+            found[side].append(figures)
     for name in found[0][0]:
         before, now = ([figures.get(name, 0.0) for figures in side] for side in found)
         ratios = [new / old for old, new in zip(before, now, strict=True)]

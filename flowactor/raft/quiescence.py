@@ -57,18 +57,16 @@ def _is_relevant(state: RaftState, sender: NodeId, message: Message) -> bool:
     repeats them. But if its log is ahead of this one, this node may be the one that does not know
     the current members.
     """
-    match message:
-        case Append():
-            current = message.term == state.term and sender == state.leader
-            return not (message.quiet and current)
-        case AppendReply():
-            quiet = message.quiet and message.term == state.term
-            return state.quiet and not quiet and sender in state.membership.peers
-        case Vote():
-            ahead = (message.last_term, message.last_index) > state.log.end
-            return ahead or sender in state.membership.peers
-        case _:
-            return True
+    if isinstance(message, AppendReply):
+        quiet = message.quiet and message.term == state.term
+        return state.quiet and not quiet and sender in state.membership.peers
+    if isinstance(message, Append):
+        current = message.term == state.term and sender == state.leader
+        return not (message.quiet and current)
+    if isinstance(message, Vote):
+        ahead = (message.last_term, message.last_index) > state.log.end
+        return ahead or sender in state.membership.peers
+    return True
 
 
 def _wake(state: RaftState) -> None:

@@ -154,14 +154,14 @@ class WebSocketConnection:
             except ProtocolViolation as violation:
                 await self.close_with(violation.code, str(violation))
                 raise MalformedDataError(f"{self._remote}: {violation}") from violation
+            if type(item) is bytes:
+                if not waited:
+                    await trio.lowlevel.cancel_shielded_checkpoint()
+                return item
             match item:
                 case None:
                     waited = True
                     await self._read_more()
-                case bytes():
-                    if not waited:
-                        await trio.lowlevel.cancel_shielded_checkpoint()
-                    return item
                 case Ping(payload):
                     if not self._writing:  # otherwise the pong would be too late to be useful
                         with suppress(Unavailable):  # frames received before the end are still read

@@ -107,9 +107,10 @@ class Signature:
             args = self._bound(args, kwargs)
         if not args:
             return _NO_ARGUMENTS
-        if self.hints and self._errors:
+        hints = self._hints or self.hints
+        if self._errors:
             args = self._convert(args, lambda form: form.write)
-        return payloads.encode_arguments(args, self.hints, self.where, level=level)
+        return payloads.encode_arguments(args, hints, self.where, level=level)
 
     def decode(
         self, data: bytes, *, strict: bool = False

@@ -119,6 +119,7 @@ class Checkers:
         self.app: Final = app
         self._windows: Final = windows
         self._machines: Final = {node: node for node in range(1, nodes + 1)}
+        self._latest = dict(self._machines)  # machine -> node
         self.groups: Final[dict[GroupId, GroupChecks]] = {}
         self.topology: Final = TopologyChecker(marks, self._members_of)
         self.slots: Final = SlotsChecker()
@@ -182,7 +183,7 @@ class Checkers:
 
     def node_of(self, machine: int) -> int:
         """The latest node on this machine; 0 if there was none yet."""
-        return max([0] + [node for node, its in self._machines.items() if its == machine])
+        return self._latest.get(machine, 0)
 
     def lost(self, machine: int) -> None:
         """The machine has lost its disk, with everything its node had promised."""
@@ -222,6 +223,7 @@ class Checkers:
     ) -> Probe:
         """Create the probe for one group in a new process of the node on this machine."""
         self._machines[node] = machine
+        self._latest = {its: each for each, its in sorted(self._machines.items())}
         self.clocks.began(node, clock)
         return _GroupProbe(machine, clock, node, group, self)
 
