@@ -37,7 +37,7 @@ class SimulatedWorker:
         assert not self._closed, f"the worker {self._name} is closed"
         # ``done`` must run in the context of the caller, not in that of the event.
         asking = copy_context()
-        self._jobs.append((job, partial(asking.run, done)))
+        self._jobs.append((job, lambda outcome: asking.run(done, outcome)))
         if not self._under_way:
             self._under_way = True
             self._pace.when_moving(self._begin)
