@@ -13,6 +13,7 @@ from flowactor.cli.options import check_json, client_command, run_option
 from flowactor.cli.output import Output, is_terminal
 from flowactor.cli.run_tables import one_line
 from flowactor.client import BulkOperation, Client
+from flowactor.client.bulk_run import BulkReport
 from flowactor.errors import InvalidInput
 
 __all__ = ["act_on_all", "bulk", "fork", "one_or_all", "signal_all"]
@@ -48,7 +49,9 @@ async def act_on_all(
         raise InvalidInput("the search is empty: to reach all open runs, write status=open")
     selection = client.search(where).reached_by(action)
     count = await selection.count()
-    if count and not yes:
+    if not (count or yes):  # an operation could find runs that nobody has confirmed
+        return _show(output, None, BulkReport(action, "completed"))
+    if not yes:
         names = ", ".join(run.workflow_id for run in (await selection.page(_SHOWN)).runs)
         what = f"{action} {count:,} run{'s' * (count > 1)} ({names}{', ...' * (count > _SHOWN)})"
         if not is_terminal(sys.stdin):
@@ -71,9 +74,12 @@ async def _follow(output: Output, operation: BulkOperation) -> Exit:
             told.add(done)
             output.complain(f"{done:,} of {total:,}")
 
-    report = await operation.wait(None if output.as_json else tell)
+    return _show(output, operation.id, await operation.wait(None if output.as_json else tell))
+
+
+def _show(output: Output, operation: str | None, report: BulkReport) -> Exit:
     if output.as_json:
-        output.document({"operation": operation.id, **attrs.asdict(report)})
+        output.document({"operation": operation, **attrs.asdict(report)})
     else:
         output.text(
             f"{report.action} {report.status}: {report.changed:,} of {report.total:,} runs changed,"

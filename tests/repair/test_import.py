@@ -134,6 +134,15 @@ async def test_half_an_import_is_invisible_and_goes_on_or_away(nodes, autojump_c
         await c.until(lambda: not stored_rows(c), "the pieces are deleted")
 
 
+async def test_a_run_returns_while_its_cut_history_is_being_deleted(nodes, autojump_clock):
+    """Its rows have other numbers now, which that deletion must not reach."""
+    async with nodes() as c:
+        history = await archived(c.client(1), Reporter.run, 400, 2)
+        run = await c.client(1).import_run(history)
+        await trio.sleep(2)
+        assert (await run.export(), stored_rows(c)) == (history, len(history.rows) + 1)
+
+
 async def test_the_slot_moves_away_during_an_import_and_returns(nodes, autojump_clock):
     """The pieces that it left behind must not take the run with them when they expire."""
     async with nodes(groups=2, seconds=999) as c:

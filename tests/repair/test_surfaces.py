@@ -52,6 +52,7 @@ def test_commands_count_ask_and_report(node):
         "created"
     ]
     assert [command("pause", *more).exit_code for more in ((), ("x", "--where", "a=b"))] == [2, 2]
+    assert command.json("cancel", "--where", "tenant=nobody")["operation"] is None
     assert "empty" in command("terminate", "--where", "", "--yes").stderr
 
 

@@ -150,12 +150,14 @@ NEWS = fa.Stream("news", int)
 
 @fa.workflow
 class Reporter:
-    async def run(self, count: int) -> None:
+    async def run(self, count: int, rounds: int = 1) -> None:
         last = await fa.variable("last", -1)
         for number in range(count):
             await last.set(number)
             NEWS.send(number)
             await fa.sleep(0.01)
+        if rounds > 1:
+            fa.continue_as_new(self.run, 0, rounds - 1)
 
 
 APP = fa.App([Line, MendedLine, Fan, Queue, Careful, Dice, Parent, Tally, Talker, Rounds, Reporter])
