@@ -532,4 +532,5 @@ def test_the_library_uses_public_names_only():
         "queues": {"QUEUE_TYPE", "built_in", "admit"},
         "schedules": {"SCHEDULE_TYPE", "built_in", "ScheduleEvent"},
         "saga": {"must_await"},
+        "supervisor": {"must_await"},
     }
