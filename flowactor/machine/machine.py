@@ -321,13 +321,15 @@ class Machine:
 
     @property
     def next_due_ns(self) -> int | None:
-        """When the next timer, retry or run time-out falls due. May be in the past until a batch is
-        applied.
+        """When the next timer, retry or run time-out falls due. Always after ``clock_ns``: a leader
+        proposes no batch for a time that it has stamped already, so work that an entry has left
+        over would wait for ever, and hide all later timers.
         """
         due_ns = earliest(self._live.due.next_ns, self.actors.next_due_ns)
         due_ns = earliest(due_ns, self._imports.next_due_ns)
         due_ns = earliest(due_ns, self._leftovers.next_due_ns)
-        return earliest(due_ns, self._deletion.next_due_ns)
+        due_ns = earliest(due_ns, self._deletion.next_due_ns)
+        return due_ns if due_ns is None or due_ns > self._clock_ns else self._clock_ns + 1
 
     def find(self, workflow_id: str, run_id: str) -> RunSummary | None:
         """Find an open or closed run.

@@ -134,6 +134,21 @@ async def test_half_an_import_is_invisible_and_goes_on_or_away(nodes, autojump_c
         await c.until(lambda: not stored_rows(c), "the pieces are deleted")
 
 
+async def test_imports_that_expire_together_stop_no_timer(nodes, autojump_clock):
+    """An entry gives up one of them. The others must not hide what is due later."""
+    async with nodes(seconds=999) as c:
+        client = c.client(1)
+        histories = [await archived(client, Reporter.run, 150) for _ in range(3)]
+        await trio.sleep(1)
+        async with trio.open_nursery() as nursery:
+            for history in histories:
+                nursery.start_soon(send_some, client, history)
+        sleeper = await client.start(Line.run, ["a"], 0, IMPORT_PATIENCE_SECONDS + 20)
+        await trio.sleep(1)
+        c.members[1].clock.ahead_seconds = IMPORT_PATIENCE_SECONDS + 10
+        assert await sleeper.result(timeout=30) == ["a"]
+
+
 async def test_a_run_returns_while_its_cut_history_is_being_deleted(nodes, autojump_clock):
     """Its rows have other numbers now, which that deletion must not reach."""
     async with nodes() as c:
