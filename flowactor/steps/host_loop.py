@@ -146,8 +146,9 @@ class _AsyncioHost(HostLoop):
         task.add_done_callback(self._running.discard)
 
     def _cancel(self, job: Job) -> None:
-        self._cancelled.add(job)
-        super()._cancel(job)
+        if not job.running.done():
+            self._cancelled.add(job)
+            super()._cancel(job)
 
     def _look(self) -> WatchedLoop:
         watched = WatchedAsyncio()
@@ -188,7 +189,8 @@ class _AsyncioHost(HostLoop):
 
 def _closed(job: Job) -> Outcome:
     """The program closes its event loop: the step is tried again in another one."""
-    return encode_failure(Unavailable(f"the event loop of step {job.info.name} was closed"))
+    text = f"the event loop of step {job.info.name} was closed, or other code cancelled its task"
+    return encode_failure(Unavailable(text))
 
 
 def host_loop(host: EventLoop, watch: BlockWatch) -> HostLoop:

@@ -214,13 +214,14 @@ class AsyncioThread(LoopThread):
     _loop: asyncio.AbstractEventLoop
     _ending: asyncio.Event
     _tasks: set[asyncio.Task[None]]
+    _cancelled: set[Job]  # by the node
 
     def _serve(self) -> None:
         watched = WatchedAsyncio()
         loop = self._loop = watched.loop = asyncio.SelectorEventLoop(_Selector(self._back, watched))
         self._watch(watched)
         loop.set_task_factory(_make_task)  # type: ignore[arg-type]  # typeshed wants generic ones
-        self._tasks = set()
+        self._tasks, self._cancelled = set(), set()
         main = loop.create_task(self._main())
         main.add_done_callback(lambda _: loop.stop())
         while not main.done():
@@ -246,7 +247,9 @@ class AsyncioThread(LoopThread):
             self._start(self._live(job))
 
     def cancel(self, job: Job) -> None:
-        job.running.cancel()
+        if job in self._jobs:
+            self._cancelled.add(job)
+            job.running.cancel()
 
     def answer(self) -> None:
         self._start(self._answer())
@@ -259,6 +262,7 @@ class AsyncioThread(LoopThread):
     def end(self, now: bool) -> None:
         self._ending.set()
         if now:
+            self._cancelled |= self._jobs
             for task in self._tasks:
                 task.cancel()
 
@@ -273,6 +277,7 @@ class AsyncioThread(LoopThread):
             self._resources.share()
             job.running = asyncio.current_task()
             self._end(job, await self._perform(job))
+            self._cancelled.discard(job)
 
     async def _perform(self, job: Job) -> Outcome | None:
         try:
@@ -281,7 +286,10 @@ class AsyncioThread(LoopThread):
         except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
             if isinstance(error, asyncio.CancelledError) and job.running.cancelling():
                 job.info.stopped_at[:] = stopped_at(error)
-                return None
+                if job in self._cancelled:
+                    return None
+                text = f"other code cancelled the task of step {job.info.name}"
+                return encode_failure(Unavailable(text))
             return failure_of(error, job.info, ())
 
 

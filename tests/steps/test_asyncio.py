@@ -81,6 +81,14 @@ async def blocks() -> None:
     time.sleep(LONG_SECONDS)  # noqa: ASYNC251
 
 
+@fa.step(retry=fa.RetryPolicy(initial_interval=0.01))
+async def cancelled_by_a_library() -> int:
+    if fa.step_info().attempt == 1:
+        asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+        await asyncio.sleep(LONG_SECONDS)
+    return fa.step_info().attempt
+
+
 STEPS = {step.name: step for step in (blocks, exits, gathers, in_trio, library, refuses, sleeps)}
 
 
@@ -127,6 +135,13 @@ async def test_a_missing_event_loop_is_explained(node_of, step, loop):
             await node.client.execute(step.run)
     [note] = caught.value.__cause__.__notes__
     assert f'@fa.step(loop="{loop}")' in note
+
+
+async def test_a_step_whose_task_other_code_cancels_is_tried_again(node_of):
+    """The node has not cancelled it, so the run still waits for an outcome."""
+    async with node_of(fa.App([cancelled_by_a_library], loop="asyncio"), embedded=False) as node:
+        run = await node.client.start(cancelled_by_a_library.run)
+        assert await run.result(timeout=20) == 2
 
 
 async def test_time_limits_hold_in_asyncio(node_of, events):
