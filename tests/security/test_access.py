@@ -8,6 +8,9 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.client import typed_calls
+from flowactor.client.forks import fork_request
+from flowactor.client.imports import ImportPlan
 from flowactor.cluster.api.access import Access
 from flowactor.cluster.protocol.bulk import StartBulk
 from flowactor.cluster.protocol.requests import Body, DescribeRun, Request
@@ -18,6 +21,7 @@ from flowactor.observability import ignore
 from flowactor.observability.audit_file import AuditFile
 from flowactor.observability.events import AccountActed
 from flowactor.security import Account, Role
+from flowactor.workflow import HandlerKind
 from tests.cluster.harness import cluster
 from tests.keyed.shop import Cart
 
@@ -137,8 +141,35 @@ async def test_log_lines_stay_with_the_type_that_wrote_them(tmp_path):
         await pay.terminate()
         await pay.delete()
         start = StartRun("pay", pay.run_id, "Order", 1, fa.call(Order.run).arguments, 0)
-        await clerk._sender.change(start)
+        await admin._sender.change(start)
         assert (await clerk.get_handle("pay").logs()).lines == ()
+
+
+async def test_the_run_id_of_a_run_in_another_group_cannot_be_taken(tmp_path, autojump_clock):
+    """One run would overwrite the other when a slot moves."""
+    async with cluster(tmp_path, APP, 1) as group:
+        admin, clerk = group.client(1), fa.Client(access(group.node(1)))
+        await admin.cluster.move([slot_of("pay")], await admin.cluster.create([1]))
+        await trio.sleep(5)
+        taken = (await admin.start(Payroll, id="pay")).run_id
+        start = StartRun("mine", taken, "Order", 1, fa.call(Order.run).arguments, 0)
+        assert (await clerk._sender.change(start)).run_id != taken
+        note = typed_calls.handler_call(HandlerKind.SIGNAL, Order.note, ("hello",)).arguments
+        await clerk._sender.change(
+            SignalRun("noted", "", "note", note, start=attrs.evolve(start, workflow_id="noted"))
+        )
+        assert (await clerk.get_handle("noted").describe()).run_id != taken
+
+        mine = clerk.get_handle("mine")
+        await mine.terminate()
+        history = await mine.export()
+        for body in (
+            StartBulk(f"bulk-{taken}", taken, Criteria(), "pause"),
+            fork_request(history, "", "forked", taken, 0, None),
+            attrs.evolve(ImportPlan(history).piece(0), workflow_id="imported", run_id=taken),
+        ):
+            answer = await access(group.node(1)).request(Request(0, 5000, "s", 1, 0, body, hops=1))
+            assert answer.code == "AlreadyExists", body
 
 
 async def test_the_first_message_to_an_actor_needs_its_type(tmp_path, autojump_clock):

@@ -4,6 +4,7 @@ Lists and events are filtered. A request about one run is checked against the ty
 Every other request is refused, so a new kind is closed to such accounts until it is handled here.
 """
 
+from hashlib import blake2b
 from typing import Any, Final
 from urllib.parse import unquote
 
@@ -30,14 +31,14 @@ from flowactor.cluster.protocol.requests import (
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.codec import payloads, records
-from flowactor.errors import Forbidden, NotFound
-from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE, SessionId, actor_of
+from flowactor.errors import AlreadyExists, Forbidden, NotFound
+from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE, RunId, SessionId, actor_of
 from flowactor.machine.commands import Send
 from flowactor.machine.keyed_actors import NO_ACTOR_TYPE
 from flowactor.machine.message_kinds import StartChild
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
-from flowactor.machine.requests import ForkRun, ImportRun, StartRun, UpdateRun
+from flowactor.machine.requests import ForkRun, ImportRun, SignalRun, StartRun, UpdateRun
 from flowactor.security import Account
 
 __all__ = ["TypeRights"]
@@ -60,6 +61,7 @@ class TypeRights:
         Raises:
             Forbidden: the request concerns another type, or all.
         """
+        request = evolve(request, body=_with_own_run_id(request.body), hops=0)
         body, types = request.body, self._account.types
         if request.session.startswith(BULK_SESSION):
             raise Forbidden("this session belongs to a bulk operation")
@@ -86,7 +88,21 @@ class TypeRights:
                     f"{self._what} needs a right to all workflow types, and {self._account.name}"
                     f" has rights to {', '.join(types)} only"
                 )
-        return await self._serve(request)
+        return await self._run_id_taken(request) or await self._serve(request)
+
+    async def _run_id_taken(self, request: Request) -> Answer | None:
+        """The refusal of a fork or bulk operation whose run id belongs to another workflow id. A
+        group knows only its own run ids, so the two runs would meet when a slot moves.
+        """
+        body = request.body
+        if not isinstance(body, ForkRun | StartBulk):
+            return None
+        new = body.start if isinstance(body, ForkRun) else body
+        own_id = new.workflow_id if isinstance(body, ForkRun) else f"bulk-{new.run_id}"
+        found = await self._describe(evolve(request, group=0), "", new.run_id)
+        if isinstance(found, RunView) and found.workflow_id != own_id:
+            return Rejected(AlreadyExists.__name__, f"run id {new.run_id} is taken")
+        return found if isinstance(found, Rejected) and found.code != NotFound.__name__ else None
 
     def _check(self, request: Request, *workflow_types: str) -> None:
         for name in workflow_types:
@@ -168,6 +184,18 @@ class TypeRights:
         return await self._serve(
             Request(0, request.timeout_ms, SessionId(""), 0, 0, body, group=request.group)
         )
+
+
+def _with_own_run_id(body: Any) -> Any:
+    """Derive the run id of a start from the one that the client chose, so that it cannot be that of
+    another run. Unlike ``_run_id_taken``, this needs no answer from other groups.
+    """
+    if isinstance(body, SignalRun | UpdateRun) and body.start:
+        return evolve(body, start=_with_own_run_id(body.start))
+    if isinstance(body, StartRun | StartJson) and body.run_id:
+        chosen = records.encode_plain((body.workflow_id, body.run_id))
+        return evolve(body, run_id=RunId(blake2b(chosen, digest_size=16).hexdigest()))
+    return body
 
 
 def _actor_type(workflow_id: str, missing: Answer) -> str:
