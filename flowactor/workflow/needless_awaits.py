@@ -9,6 +9,7 @@ __all__ = ["refuse_await"]
 
 _CACHE: Final = dis.opmap["CACHE"]
 _AWAIT: Final = dis.opmap["GET_AWAITABLE"]
+_UNPACKING_CALL: Final = dis.opmap["CALL_FUNCTION_EX"]
 
 
 def refuse_await(name: str) -> None:
@@ -20,6 +21,8 @@ def refuse_await(name: str) -> None:
     if frame is None or not frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):
         return
     code, offset = frame.f_code.co_code, frame.f_lasti + 2
+    if code[frame.f_lasti] == _UNPACKING_CALL:
+        return  # in ``await f(*map(fa.get_handle, ids))``, what is awaited is the result of ``f``
     while code[offset] == _CACHE:
         offset += 2
     if code[offset] == _AWAIT:

@@ -38,3 +38,13 @@ async def test_a_needless_await_is_explained(call, name):
             assert call(number) is None
             with pytest.raises(TypeError, match=f"{name} does not wait: call it without await"):
                 await call(number)
+
+
+async def test_a_call_among_unpacked_arguments_is_not_taken_for_an_awaited_one():
+    """Python makes these calls within the instruction that calls the awaited function."""
+
+    async def count(*results):
+        return len(results)
+
+    with step_attempt():
+        assert await count(*map(other.send, [1, 2])) == 2
