@@ -53,3 +53,21 @@ async def test_an_idle_watch_looks_ever_more_rarely(autojump_clock, nursery):
     watching.stir()
     await trio.sleep(2)
     assert [at - 86_400 for at in looks] == pytest.approx([0.05, 1.1])
+
+
+async def test_work_that_comes_between_a_rest_and_its_look_is_watched(autojump_clock, nursery):
+    """No thread has begun it at that look, so the next one must come soon."""
+    looks, stirred = [], []
+
+    def look() -> int:
+        looks.append(trio.current_time())
+        if looks[-1] > 3600 and not stirred:
+            stirred.append(looks[-1])
+            watching.stir()
+        return round(looks[-1] * NANOSECONDS)
+
+    clock = SimpleNamespace(monotonic_ns=look)
+    watching = watch.CodeWatch(clock, watch.CodeLimits(), ignore, lambda _: False)
+    nursery.start_soon(watching.run)
+    await trio.sleep(86_400)
+    assert looks[looks.index(stirred[0]) + 1] - stirred[0] < 2

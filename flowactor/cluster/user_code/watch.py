@@ -182,6 +182,7 @@ class CodeWatch:
         self._threads: Final[dict[Watched, None]] = {}
         self._places: Final[set[str]] = set()
         self._stirred: trio.Event | None = None
+        self._has_work = False  # since the last look
         self._postponed: Final[deque[tuple[Task, Callable[[], None]]]] = deque()
         self._looked_ns = 0
         self._retried_ns = 0
@@ -200,6 +201,7 @@ class CodeWatch:
 
     def stir(self) -> None:
         """There is work, so there is something to watch."""
+        self._has_work = True
         if self._stirred is not None:
             self._stirred.set()
             self._stirred = None
@@ -218,7 +220,7 @@ class CodeWatch:
                 self._stirred = stirred = trio.Event()
                 with trio.move_on_after(rest_seconds):  # a thread may have begun late
                     await stirred.wait()
-                rest_seconds = _REST_SECONDS if stirred.is_set() else 2 * rest_seconds
+                rest_seconds *= 2
             await trio.sleep(CODE_DISPLACED_SECONDS)
             soon = _SOON_LOOKS if self._look() else 0
             while soon:
@@ -226,8 +228,8 @@ class CodeWatch:
                 soon = _SOON_LOOKS if self._look() else soon - 1
             is_busy = self._postponed or any(thread.work for thread in self._threads)
             looks_at_rest = 0 if is_busy else looks_at_rest + 1
-            if is_busy:
-                rest_seconds = _REST_SECONDS
+            if is_busy or self._has_work:
+                rest_seconds, self._has_work = _REST_SECONDS, False
 
     def _look(self) -> bool:
         """Look at all threads. Return True if one was displaced."""
