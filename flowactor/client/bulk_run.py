@@ -6,14 +6,13 @@ fixed sequence in one session, so a step that is repeated has no second effect.
 Open operations are replayed by later versions: what ``run`` asks for must not change.
 """
 
-from typing import Any, Final
+from typing import Final
 
 import attrs
 import trio
 from attrs import Factory, define, frozen
 
-from flowactor.client.forks import check_forkable, fork_request
-from flowactor.client.handle import WorkflowHandle
+from flowactor.client.bulk_forks import BulkForks
 from flowactor.client.request_sender import RequestSender, expect
 from flowactor.client.system import SystemEntropy
 from flowactor.cluster.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
@@ -31,7 +30,6 @@ from flowactor.errors import (
 )
 from flowactor.identity import SessionId
 from flowactor.limits import BULK_AT_ONCE, BULK_REFUSALS_MAX, BULK_RUNS_MAX, PAGE_ITEMS_MAX
-from flowactor.machine.message_kinds import id_of_message
 from flowactor.machine.replies import Done
 from flowactor.machine.requests import CONTROLS, SignalRun
 from flowactor.workflow import RetryPolicy, query, step, summary, time_ns, workflow
@@ -110,7 +108,7 @@ async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]
 
     async def act(at: int, workflow_id: str, run_id: str) -> None:
         try:
-            if body := await _request(bulk, WorkflowHandle(sender, workflow_id, run_id, Any)):
+            if body := await _request(bulk, sender, (workflow_id, run_id)):
                 request = Request(0, 0, session, first + at, first, body, opened_ns=now_ns)
                 outcomes[at] = _outcome(await sender.send_as_it_is(request))
         except AlreadyClosed:
@@ -126,18 +124,12 @@ async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]
     return outcomes
 
 
-async def _request(bulk: StartBulk, run: WorkflowHandle[Any]) -> Mutation | None:
-    """None if there is nothing to do."""
-    ids = (run.id, run.run_id)
-    if run.run_id == bulk.run_id:
+async def _request(bulk: StartBulk, sender: RequestSender, ids: tuple[str, str]) -> Mutation | None:
+    """The request for the run with this workflow id and run id. None if there is nothing to do."""
+    if ids[1] == bulk.run_id:
         return None
     if bulk.action == "fork":
-        view, new_id = await run.describe(), id_of_message(bulk.run_id, ((), run.run_id, 0))
-        if view.repair.replaced_by not in ("", new_id):
-            return None
-        check_forkable(view)
-        origin = await run.export()
-        return fork_request(origin, bulk.name, run.id, new_id, bulk.version, view.filing)
+        return await BulkForks(bulk, sender).prepare(*ids)
     if bulk.action == "update":
         return UpdateRunJson(*ids, bulk.run_id, bulk.name, bulk.arguments)
     if bulk.action == "signal" and bulk.payload:

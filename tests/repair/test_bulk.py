@@ -4,7 +4,10 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.client.bulk_forks import BulkForks
 from flowactor.cluster.api.access import Access
+from flowactor.cluster.protocol.bulk import StartBulk
+from flowactor.cluster.protocol.selection import Criteria
 from flowactor.security import Account, Role
 from tests.repair.workflows import BROKEN, Fan, Line, Parent, Queue, counts
 
@@ -92,3 +95,40 @@ async def test_an_account_stays_within_its_types(nodes, autojump_clock):
         for forbidden in (client.select(type=Line).pause(), client.get_handle("parent").fork()):
             with pytest.raises(fa.Forbidden):
                 await forbidden
+
+
+@pytest.mark.parametrize("groups", [1, 2])
+async def test_a_selected_child_is_forked_before_its_parent(nodes, autojump_clock, groups):
+    """Or the parent would start it again, with the steps that it has completed."""
+    names = [f"child-{number}" for number in range(4)]
+    async with nodes(groups=groups) as c:
+        client = c.client(1)
+        BROKEN.update(names)
+        for name in names:
+            await (await client.start(Parent.run, [name], id=f"above {name}")).wait()
+        BROKEN.clear()
+        report = await (await client.select().begin("fork")).wait()
+        assert (report.total, report.changed) == (8, 8)
+        for name in names:
+            assert await client.get_handle(f"above {name}").result() == [[f"{name}0", name]]
+            assert counts([f"{name}0", name]) == [1, 2]
+
+
+async def test_a_parent_is_refused_if_the_fork_of_its_child_has_failed(nodes, autojump_clock):
+    """A child outside the selection begins again, as in a single fork."""
+    async with nodes() as c:
+        client = c.client(1)
+        BROKEN.add("d")
+        parent = await client.start(Parent.run, ["d"], id="parent")
+        await parent.wait()
+        forks = BulkForks(StartBulk("bulk-1", "1", Criteria(), "fork"), client._sender)
+        await forks.prepare("parent", parent.run_id)
+        await client.get_handle("d").wait()
+        with pytest.raises(fa.Refused, match=r"its child d would begin again: .* ended as failed"):
+            await forks.prepare("parent", parent.run_id)
+        assert counts(["d0", "d"]) == [1, 2]
+
+        BROKEN.clear()
+        assert await client.select(type=Parent).fork() == 1
+        await client.get_handle("parent").result()
+        assert counts(["d0", "d"]) == [2, 3]

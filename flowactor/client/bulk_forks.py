@@ -1,0 +1,93 @@
+"""The forks of a bulk operation. A selected child is forked before its parent.
+
+The fork of a parent starts a child again from the beginning unless the child's workflow id has a
+run that is open or has completed. The order of the selection cannot ensure that: runs are handled
+50 at a time, and groups have clocks of their own.
+"""
+
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.client.forks import check_forkable, fork_request
+from flowactor.client.handle import WorkflowHandle
+from flowactor.client.request_sender import RequestSender, expect
+from flowactor.cluster.protocol.bulk import StartBulk
+from flowactor.cluster.protocol.requests import RunView, SelectedRuns
+from flowactor.cluster.protocol.selection import SelectRuns
+from flowactor.errors import DeadlineExceeded, FlowactorError, NotFound, Refused, Unavailable
+from flowactor.identity import RunId
+from flowactor.limits import PAGE_ITEMS_MAX
+from flowactor.machine.commands import Send
+from flowactor.machine.message_kinds import StartChild, id_of_message
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.requests import ForkRun
+
+__all__ = ["BulkForks"]
+
+
+class BulkForks:
+    """Plans the forks of one operation. The fork of a run always has the same run id, so it starts
+    once, however often it is sent.
+    """
+
+    def __init__(self, bulk: StartBulk, sender: RequestSender) -> None:
+        self._bulk: Final = bulk
+        self._sender: Final = sender
+
+    async def prepare(self, workflow_id: str, run_id: str) -> ForkRun | None:
+        """Fork the selected children that the run's fork needs, and return the request for the run
+        itself. None if something else has replaced the run.
+
+        Raises:
+            FlowactorError: the run cannot be forked, or such a child would begin again.
+        """
+        run: WorkflowHandle[Any] = WorkflowHandle(self._sender, workflow_id, run_id, Any)
+        view, new_id = await run.describe(), self._id_of_fork(run_id)
+        if view.repair.replaced_by not in ("", new_id):
+            return None
+        check_forkable(view)
+        bulk, origin = self._bulk, await run.export()
+        fork = fork_request(origin, bulk.name, workflow_id, new_id, bulk.version, view.filing)
+        if not view.repair.replaced_by:
+            for child_id in _awaited_children(fork):
+                try:
+                    await self._fork_child(child_id)
+                except (Unavailable, DeadlineExceeded):
+                    raise
+                except FlowactorError as error:
+                    raise Refused(f"its child {child_id} would begin again: {error}") from None
+        return fork
+
+    def _id_of_fork(self, run_id: str) -> RunId:
+        return id_of_message(self._bulk.run_id, ((), run_id, 0))
+
+    async def _fork_child(self, workflow_id: str) -> None:
+        try:
+            child = await WorkflowHandle[Any](self._sender, workflow_id, "", Any).describe()
+        except NotFound:
+            return
+        if child.status.is_open or child.status is RunStatus.COMPLETED:
+            return
+        origin = child.repair.forked_from
+        if origin is not None and child.run_id == self._id_of_fork(origin.run_id):
+            raise Refused(f"the fork of that child has ended as {child.status.value}")
+        is_selected = await self._is_selected(child)
+        if is_selected and (fork := await self.prepare(workflow_id, child.run_id)):
+            await self._sender.send_change(fork, "")
+
+    async def _is_selected(self, run: RunView) -> bool:
+        criteria = self._bulk.criteria
+        if not run.workflow_id.startswith(criteria.id_prefix):
+            return False
+        # In the order of ids, the runs of this one come before all that only begin with it.
+        body = SelectRuns(evolve(criteria, id_prefix=run.workflow_id), PAGE_ITEMS_MAX, 0)
+        page = expect(await self._sender.send_read(body, 0), SelectedRuns)
+        return any(found.run_id == run.run_id for found in page.runs)
+
+
+def _awaited_children(fork: ForkRun) -> list[str]:
+    """The workflow ids of the children whose start the fork repeats."""
+    again = dict(fork.plan.again)
+    sends = (command for command in fork.plan.commands if isinstance(command, Send))
+    return [s.target for s in sends if s.key in again and isinstance(s.message, StartChild)]
