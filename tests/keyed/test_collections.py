@@ -17,6 +17,7 @@ from flowactor.machine.history import Journal
 from flowactor.machine.row_overlay import RowOverlay
 from flowactor.machine.run_records import RunRecords
 from flowactor.workflow import definition_of
+from flowactor.workflow.keyed.collections import UnreadableState
 from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
 from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.keyed.state import ActorObject
@@ -130,6 +131,28 @@ def test_only_used_entries_are_read_and_written():
     books = store.begin()
     books.left[300] += books.left[next(iter(books.left))]
     assert (len(store.end()), store.pages) == (1, 2)
+
+
+def test_keys_have_the_declared_type():
+    """A message cannot store another, and code that declares another cannot read them."""
+
+    @fa.actor
+    @dataclass
+    class Renamed:
+        left: fa.Map[str, list[int]] = field(default_factory=fa.Map)
+
+        @fa.update
+        def fill(self) -> None: ...
+
+    fa.App([Renamed])  # resolves its types
+    store = Store()
+    store.begin().left["1"] = []
+    with pytest.raises(fa.InvalidInput, match=r"Books.left\['1'\]: the key is str, not int"):
+        store.end()
+    store.begin().fill()
+    store.end()
+    with pytest.raises(UnreadableState, match=r"Renamed.left\[0\]: the key is int, not str"):
+        ActorObject(definition_of(Renamed), "key", store.owner).read_entries()
 
 
 @given(

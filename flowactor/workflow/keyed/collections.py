@@ -9,7 +9,7 @@ from attrs import frozen
 
 from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
-from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
+from flowactor.workflow.keyed.map_keys import key_mismatch, pack_key, unpack_key
 from flowactor.workflow.keyed.rows import StateRows
 
 __all__ = ["Entries", "Log", "Map", "UnreadableState", "is_unused", "read_value"]
@@ -34,8 +34,12 @@ def read_value(rows: StateRows, key: bytes, hint: Any, where: str) -> Any:
     try:
         return payloads.decode_payload(data, hint, where)
     except InvalidInput as error:
-        rows.lost = UnreadableState(f"the stored state does not fit this code: {error}")
-        raise rows.lost from None
+        raise _lose(rows, error) from None
+
+
+def _lose(rows: StateRows, why: object) -> UnreadableState:
+    rows.lost = UnreadableState(f"the stored state does not fit this code: {why}")
+    return rows.lost
 
 
 class Map(MutableMapping[K, V], Generic[K, V]):
@@ -176,12 +180,13 @@ class Entries:
 
     Attributes:
         prefix: the beginning of their keys.
-        hint: the type of the values.
+        key_hint, hint: the types of the keys and of the values.
         where: the attribute, for error messages.
     """
 
     rows: StateRows
     prefix: bytes
+    key_hint: Any
     hint: Any
     where: str
 
@@ -192,7 +197,11 @@ class Entries:
         return read_value(self.rows, self.prefix + packed, self.hint, self._place(packed))
 
     def keys(self, first: bytes) -> Iterator[bytes]:
-        return (key.removeprefix(self.prefix) for key in self.rows.keys(self.prefix, first))
+        for key in self.rows.keys(self.prefix, first):
+            packed = key.removeprefix(self.prefix)
+            if mismatch := key_mismatch(packed, self.key_hint):
+                raise _lose(self.rows, f"{self._place(packed)}: {mismatch}")
+            yield packed
 
     def load(self, head: Mapping[str, int]) -> Map[Any, Any] | Log[Any]:
         """The stored collection. Reads no entry."""
@@ -217,6 +226,8 @@ class Entries:
         for packed, value in (Map(collection) if replaces else collection)._used.items():
             data = b""
             if value is not _DELETED:
+                if mismatch := key_mismatch(packed, self.key_hint):
+                    raise InvalidInput(f"{self._place(packed)}: {mismatch}")
                 data = payloads.encode_payload(value, self.hint, self._place(packed))
             if replaces or data != self.rows.get(self.prefix + packed):
                 writes[self.prefix + packed] = data

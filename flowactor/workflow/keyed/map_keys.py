@@ -1,18 +1,20 @@
 """The keys of a ``Map`` as bytes that sort as the keys do."""
 
-from typing import Any, Final
+from typing import Any, Final, get_origin
 from uuid import UUID
 
 from flowactor.errors import InvalidInput
 from flowactor.limits import NAME_BYTES_MAX
 
-__all__ = ["pack_key", "unpack_key"]
+__all__ = ["key_mismatch", "pack_key", "unpack_key"]
 
 _END: Final = b"\x00"
 _ESCAPED: Final = b"\x00\x01"
 """A zero byte within a text. Two zero bytes end the text, so a shorter text sorts first."""
 _INTEGER_BYTES: Final = 9
 _ZERO: Final = 1 << (8 * _INTEGER_BYTES - 1)
+_KINDS: Final = {str: b"s", bytes: b"b", int: b"i", UUID: b"u", tuple: b"t"}
+"""The first byte of a key, by its type."""
 
 
 def pack_key(key: object) -> bytes:
@@ -44,6 +46,16 @@ def _pack(key: object) -> bytes:
                 "a key of a Map must be a str, an int of 64 bits, bytes, a UUID or a tuple of"
                 f" these, not {key!r:.80}"
             )
+
+
+def key_mismatch(packed: bytes, hint: Any) -> str:
+    """Why a key does not fit the declared type; empty if it does. Unions and the items of tuples
+    are not checked.
+    """
+    declared = get_origin(hint) or hint
+    if declared in _KINDS and not packed.startswith(_KINDS[declared]):
+        return f"the key is {type(unpack_key(packed)).__name__}, not {declared.__name__}"
+    return ""
 
 
 def unpack_key(packed: bytes) -> Any:

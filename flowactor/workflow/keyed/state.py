@@ -41,6 +41,7 @@ class _Attribute:
     name: str
     where: str
     hint: Any
+    key_hint: Any
     entry_hint: Any
     declared: Any
     plain: Any
@@ -49,7 +50,7 @@ class _Attribute:
     prefix: bytes
 
     def entries(self, rows: StateRows) -> Entries:
-        return Entries(rows, self.prefix, self.entry_hint, self.where)
+        return Entries(rows, self.prefix, self.key_hint, self.entry_hint, self.where)
 
 
 def _attribute(definition: ActorDefinition, name: str, initial: object = None) -> _Attribute:
@@ -63,6 +64,7 @@ def _attribute(definition: ActorDefinition, name: str, initial: object = None) -
         name=name,
         where=f"{definition.name}.{name}",
         hint=hint,
+        key_hint=types[0] if len(types) == 2 else Any,
         entry_hint=types[-1] if types else Any,
         declared=declared,
         plain=dict if declared is Map else list if declared is Log else None,
