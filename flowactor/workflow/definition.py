@@ -131,7 +131,7 @@ class WorkflowDefinition:
     ) -> HandlerDefinition:
         handler = handlers.get(name)
         if handler is None:
-            known = ", ".join(sorted(handlers)) or "none"
+            known = ", ".join(sorted(key for key in handlers if key[:2] != "__")) or "none"
             kinds = {"a signal": self.signals, "a query": self.queries, "an update": self.updates}
             hint = "".join(f". {name} is {other}" for other in kinds if name in kinds[other])
             raise NotFound(f"{self.name} has no {kind} {name!r}; it has: {known}{hint}")

@@ -73,7 +73,7 @@ CHANCE: Final = Cure(
     "a value that the workflow drew (fa.random(), fa.uuid4()) and passed to the step",
 )
 SEED: Final = Cure("fa.random()", "random.Random(seed), with a seed drawn by the workflow")
-WAIT: Final = Cure("await fa.sleep(seconds)", "await trio.sleep(seconds)")
+WAIT: Final = Cure("await fa.sleep(seconds)", "await trio.sleep(seconds), in an async step")
 FILE: Final = Cure("a step", _LEDGER)
 NETWORK: Final = Cure("a step", f"{_LEDGER}: a simulation has no outside network")
 PROCESS: Final = Cure("a step", f"{_LEDGER}: a simulation has only one process")
