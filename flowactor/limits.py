@@ -194,6 +194,14 @@ in one region, and adds little to one between regions.
 """
 HELD_BYTES_MAX: Final = 16 * 1024
 """Operations of this size together are worth an entry of their own: about a hundred."""
+LINGER_OPERATIONS_MIN: Final = 8
+"""A leader lingers only after an entry with so many operations, so a light load never waits."""
+LINGER_SHARE: Final = 2 / 3
+"""It lingers until this share of them has a successor. Waiting for all would mostly time out."""
+LINGER_SECONDS_EACH: Final = 0.0005
+"""It waits at most so long for each operation of that entry: about the work of one step."""
+LINGER_SECONDS_MAX: Final = 0.01
+"""And at most so long in all."""
 BATCH_BYTES_MAX: Final = 1024 * 1024
 """A log entry takes no more operations beyond this size. A single larger operation still fits."""
 BATCH_OPERATIONS_MAX: Final = 1024

@@ -7,7 +7,8 @@ from attrs import evolve
 from flowactor.cluster.group.messages import BatchInput
 from flowactor.cluster.group.next_entry import NextEntry
 from flowactor.cluster.runs.young_runs import YoungRuns
-from flowactor.limits import WARM_SECONDS
+from flowactor.identity import NodeId
+from flowactor.limits import NANOSECONDS, WARM_SECONDS
 from flowactor.machine.state import RunState
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
@@ -36,3 +37,16 @@ def held_operations_lost(
     """A leader drops what waits for the entry under way. Only the retries of clients hide it."""
     original(entry, batch, applied)
     entry._held.operations.clear()
+
+
+@mutant(
+    NextEntry.applied,
+    rule="proposal_once",
+    test="tests/cluster/test_direct_changes.py::test_a_leader_lingers_after_a_large_entry",
+)
+def lingers_without_end(original: Original, entry: NextEntry, index: int) -> tuple[NodeId, ...]:
+    """A leader waits for successors that never come. Only the retries of clients hide it."""
+    senders: tuple[NodeId, ...] = original(entry, index)
+    if entry._awaited:
+        entry._until_ns += 3600 * NANOSECONDS
+    return senders

@@ -6,7 +6,7 @@ import trio
 import flowactor as fa
 from flowactor.bridge import Home
 from flowactor.errors import CallerError
-from flowactor.limits import HELD_SECONDS_MAX
+from flowactor.limits import HELD_SECONDS_MAX, LINGER_SECONDS_EACH
 from tests.cluster.harness import Cluster, cluster
 
 APP = fa.App([])
@@ -107,3 +107,32 @@ async def test_operations_share_the_next_entry(tmp_path, autojump_clock, nursery
             await c.until(lambda: not group.is_leader, "it has stepped down")
             c.heal()
         assert (await variable.read()).version == 6
+
+
+@pytest.mark.parametrize(
+    ("is_forwarded", "first", "successors", "entries"),
+    [(True, 12, 8, 1), (True, 12, 2, 1), (True, 7, 2, 2), (False, 12, 2, 2)],
+)
+async def test_a_leader_lingers_after_a_large_entry(
+    tmp_path, autojump_clock, nursery, is_forwarded, first, successors, entries
+):
+    """Until most of its operations have a successor, or for a moment. Not after a small entry, nor
+    after one of its own node alone.
+    """
+    async with cluster(tmp_path, APP) as c:
+        leader = c.leader()
+        variable, _ = await direct(c, leader % 3 + 1 if is_forwarded else leader, nursery)
+        group = c.node(leader).group
+        await trio.sleep(0.05)
+        async with trio.open_nursery() as writing:
+            for number in range(first):
+                writing.start_soon(variable.set, number)
+        before, begun = group.progress().last_index, trio.current_time()
+        async with trio.open_nursery() as writing:
+            for number in range(successors):
+                await trio.sleep(LINGER_SECONDS_EACH / 2)
+                writing.start_soon(variable.set, number)
+        assert group.progress().last_index == before + entries
+        has_timed_out = (entries, successors) == (1, 2)
+        seconds = LINGER_SECONDS_EACH * (first if has_timed_out else successors / 2)
+        assert trio.current_time() - begun == pytest.approx(seconds, abs=1e-4)

@@ -541,7 +541,7 @@ class GroupActor(Generic[M]):
                         busy = nodes_with_work(self.machine, outcome.notices, self.leader)
                         share.update(dict.fromkeys(busy))
             self.applied = entry.index
-            for sender in self._next.take_senders(entry.index):
+            for sender in self._next.applied(entry.index):
                 share[sender] = None
         self._reads.applied(self.applied)
         if not self.is_leader:
