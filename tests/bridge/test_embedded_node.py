@@ -120,6 +120,7 @@ def test_a_node_that_fails_ends_its_block(node_for, loop):
     assert time.monotonic() - begun < 20
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
 def test_a_local_cluster_serves_both_libraries(tmp_path, loop):
     """Its nodes share a thread, and steps the event loop of the program."""
@@ -135,6 +136,7 @@ def test_a_local_cluster_serves_both_libraries(tmp_path, loop):
     run(loop, main)
 
 
+@pytest.mark.long
 def test_a_node_outlives_the_loop_of_its_program(node_for):
     """A step that ran there is tried again in a loop of the node."""
     node = node_for("asyncio")
@@ -182,6 +184,7 @@ else:
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
 def test_ctrl_c_ends_the_program(loop):

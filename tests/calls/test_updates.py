@@ -146,6 +146,7 @@ async def test_errors_go_to_the_caller_and_the_run_goes_on(simulated_cluster):
     assert await run.update_json("deposit", "[]") == 2
 
 
+@pytest.mark.long
 @ONE
 async def test_large_answers_take_several_activations(simulated_cluster):
     """Together they are larger than a log entry."""

@@ -142,6 +142,7 @@ main(["talk"])
 """
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="this system has no /dev/full")
 def test_a_full_disk_is_an_error():
     """The command may have had its effect, so the code says that the outcome is unknown."""

@@ -371,6 +371,7 @@ def test_a_wrong_workflow_is_found_out(command):
     assert 0 < len(told["failures"]) < told["points"]
 
 
+@pytest.mark.long
 def test_processes_change_nothing(command):
     """Two processes give the same digests in the same order as one."""
     one = command.json("simulate", *BUY, "--seeds", "4", "--faults", "none")
@@ -379,6 +380,7 @@ def test_processes_change_nothing(command):
     assert one["marks"] == two["marks"]
 
 
+@pytest.mark.long
 def test_a_seed_is_the_same_in_another_process(command, shop):
     """The digest of a seed is the same in a process with another hash seed."""
     here = command.json("simulate", *BUY, "--seed", "4", "--faults", "crash,loss")

@@ -66,6 +66,7 @@ async def test_a_node_that_is_cut_off_is_not_believed(ask):
     assert await ask((0.0, view(1, 2, 3)), (1.0, second), (2.0, view(3, 1))) == (second, 1.0)
 
 
+@pytest.mark.long
 async def test_a_node_that_does_not_answer_is_not_waited_for(ask):
     """The others have some time to give a better answer."""
     second = view(2, 1, 3)
@@ -105,6 +106,7 @@ async def test_no_answer_at_all(ask, errors, kind, text):
     assert str(caught.value) == text
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_lost_majority_has_its_own_code(start_node, make_commands):
     """``status`` and ``health --ready`` end with code 6. The node itself is healthy."""

@@ -80,6 +80,7 @@ async def test_a_loop_fails_its_run_and_no_other(tmp_path, autojump_clock, size)
             assert await seen.query(Polls.is_done) is False
 
 
+@pytest.mark.long
 async def test_a_signal_reaches_a_run_in_its_loop(tmp_path, autojump_clock):
     """The loop is interrupted for other work of the node, such as accepting the signal. The run
     cannot end without it.

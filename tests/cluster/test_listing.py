@@ -205,6 +205,7 @@ async def test_the_node_works_while_a_list_is_read(tmp_path, monkeypatch):
         release.set()
 
 
+@pytest.mark.long
 async def test_a_selection_spans_groups_and_keeps_its_place(tmp_path, autojump_clock):
     """Runs that moved count once. A loop that ends its runs misses none of them."""
     async with cluster(tmp_path, APP) as c:

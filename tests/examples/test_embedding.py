@@ -150,6 +150,7 @@ def run(folder, name, **given):
     return ended.stdout
 
 
+@pytest.mark.long
 def test_a_script_has_a_node(tmp_path):
     """A second start finds the result of the first."""
     for _ in range(2):

@@ -114,6 +114,7 @@ class Supervisor:
 APP = fa.App([Job, Queue, Producer, Supervisor])
 
 
+@pytest.mark.long
 async def test_a_queue_across_groups(autojump_clock, tmp_path):
     """It is idle while a job runs, and loses none when a node dies."""
     async with cluster(tmp_path, APP) as c:

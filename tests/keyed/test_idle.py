@@ -95,6 +95,7 @@ async def test_delete_removes_entries_and_reminders(autojump_clock, tmp_path):
         assert await cart.update(Cart.fill, 2) == 2
 
 
+@pytest.mark.long
 async def test_an_idle_actor_moves_with_its_slot(autojump_clock, tmp_path):
     """With more entries than fit a page, a history that was cut, answers and a reminder."""
     async with cluster(tmp_path, app) as c:

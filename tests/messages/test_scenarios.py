@@ -33,6 +33,7 @@ async def test_each_scenario_holds_on_one_node(nodes, autojump_clock, scenario):
         await scenario(c.client(1))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("groups", [1, 2])
 async def test_all_scenarios_hold_on_three_nodes(nodes, autojump_clock, groups):
     """Afterwards the outboxes are empty and the replicas equal."""
@@ -71,6 +72,7 @@ def name_in(c, group):
     return next(name for name in "abcdefghijklmnop" if slots[slot_of(name)] == group)
 
 
+@pytest.mark.long
 async def test_messages_for_a_lost_group_wait_and_are_shown(nodes, autojump_clock, capsys):
     """No more than the limit are on their way. All arrive, in order, when the group is back."""
     async with nodes(3) as c:

@@ -80,6 +80,7 @@ print("done", flush=True)
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_program_ends_although_nobody_reads_its_log():
     """Without a configuration of logging, warnings go to stderr, which may be a full pipe."""

@@ -19,6 +19,7 @@ SOON_SECONDS = 3.0
 """Less than the code blocks, and more than a busy machine needs for a run."""
 
 
+@pytest.mark.long
 async def test_no_node_is_held_up(new_cluster):
     """Blocking and looping code, on its owner and on all that follow, delays only its own run. No
     run changes its owner, and endless code can be terminated.

@@ -8,6 +8,7 @@ from tests.processes.flows import Concat, Polls
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.long
 async def test_endless_loops_do_not_stop_the_cluster(cluster):
     """Several runs loop at once, and others are served meanwhile. A signal still ends the loop, and
     the runs that get none fail with file and line.

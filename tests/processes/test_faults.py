@@ -14,6 +14,7 @@ from tests.processes.flows import STEPS, Counting, Gated, Journey, expected_tota
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.long
 async def test_a1_completed_step_is_not_rerun(cluster):
     """A1: the owner is killed when the result of the first step is recorded and the second waits to
     start: each step's body runs exactly once.
@@ -30,6 +31,7 @@ async def test_a1_completed_step_is_not_rerun(cluster):
     assert [e.attempt for e in cluster.outside.executions("a1")] == [1, 1]
 
 
+@pytest.mark.long
 async def test_a2_crash_inside_a_step(cluster):
     """A2, A-R22: the owner is killed while a step's body has acted on the world and not returned:
     the body runs a second time elsewhere, with a higher attempt and the same idempotency key; the
@@ -116,6 +118,7 @@ async def test_a_f11_no_quorum(cluster):
         await assert_recorded_once(cluster, run)
 
 
+@pytest.mark.long
 async def test_a_r26_stopped_owner_hands_over(cluster):
     """A-R26: the owner of a run under way is stopped by Ctrl-C: it ends promptly with
     code 0, another node takes the run, and the rest keeps its quorum.

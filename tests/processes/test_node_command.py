@@ -160,6 +160,7 @@ def test_file_that_cannot_be_written(refused, tmp_path):
     assert str(tmp_path) in refusal.line()
 
 
+@pytest.mark.long
 def test_no_open_address_without_insecure(refused, tmp_path):
     """Until connections are encrypted, an address that others reach needs ``--insecure``; no data
     directory is made. This node has to start itself a second time, with a fixed hash seed, first.

@@ -23,6 +23,7 @@ pytestmark = pytest.mark.processes
 HOW = pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM], ids=lambda how: how.name)
 
 
+@pytest.mark.long
 @HOW
 async def test_full_stop_and_start(cluster, how):
     """Three runs, each owned by another node, are in the middle when all nodes are ended at once;
@@ -45,6 +46,7 @@ async def test_full_stop_and_start(cluster, how):
             assert len(await assert_recorded_once(cluster, run)) == STEPS
 
 
+@pytest.mark.long
 async def test_b1_durable_timer(cluster):
     """B1: a run sleeps while all nodes are down; it wakes at the moment that was recorded when it
     fell asleep, not later by what the restart took, and once.

@@ -117,6 +117,7 @@ async def test_a_r29_every_event_reaches_a_slow_reader(cluster):
         assert seen[-1].kind == "completed"
 
 
+@pytest.mark.long
 async def test_idle_cluster_is_quiet(cluster):
     """Three nodes that have nothing to do stay in one term, and log nothing."""
     await cluster.settle()

@@ -43,6 +43,7 @@ async def until(condition) -> None:
             await trio.sleep(0.01)
 
 
+@pytest.mark.long
 async def test_blocking_steps_hold_up_nobody(new_cluster):
     """Async steps that block for seconds run once each, beside each other; other runs of the same
     nodes do not wait for them, and no run changes its owner.
@@ -100,6 +101,7 @@ async def test_a_blocked_node_ends_by_force(alone):
     assert "the node did not stop within 10 s of a signal" in node.log_text()
 
 
+@pytest.mark.long
 async def test_a_drained_node_lets_its_steps_finish(alone):
     """The step that runs ends and is recorded, so nobody executes it again; then the node stops at
     once.

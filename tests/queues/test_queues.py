@@ -35,6 +35,7 @@ async def test_concurrency_holds_through_a_move_and_a_crash(autojump_clock, node
         assert await client.select(queue="q", status="completed").count() == 24
 
 
+@pytest.mark.long
 async def test_each_key_is_serial_across_groups(autojump_clock, nodes):
     """In the order of the starts; a slow key delays no other."""
     async with nodes(size=3, groups=2, per_key=1) as c:

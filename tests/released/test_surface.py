@@ -99,6 +99,7 @@ def interrupted(*arguments):
     return process.returncode
 
 
+@pytest.mark.long
 def test_outputs_and_exit_codes_of_a_cluster(folder):
     """Commands about runs, nodes and groups end with the same codes, and their JSON has all that it
     had; a node says as before that it is ready.
@@ -110,6 +111,7 @@ def test_outputs_and_exit_codes_of_a_cluster(folder):
         assert_works(session.breaks(node, session.end_of(first)))
 
 
+@pytest.mark.long
 def test_outputs_and_exit_codes_without_a_cluster(folder):
     """So do the simulator, and a node that cannot start."""
     assert_works(broken(released("outputs")["alone"]))

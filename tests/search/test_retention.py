@@ -28,6 +28,7 @@ def tables_with(node, run):
     return {t.name for t in TABLES if any(run.run_id in row for row in rows.scan(t.name))}
 
 
+@pytest.mark.long
 @pytest.mark.simulated(seeds=2)
 async def test_runs_vanish_by_status_and_their_ids_are_free(simulated_cluster):
     """Open runs never do. A power cut delays nothing, and brings nothing back."""

@@ -62,6 +62,7 @@ def access(node: fa.Node, observer=ignore, account=CLERK) -> Access:
     return Access(account, node.client._sender._channel.request, observer)
 
 
+@pytest.mark.long
 async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock):
     """Each kind is tried, by workflow id and by run id, on a node that must relay it."""
     filtered = {"FollowEvents", "SelectRuns"}

@@ -267,6 +267,7 @@ async def test_a_stream_ends_when_tls_is_closed(certs):
     assert await ours.receive_some() == b""
 
 
+@pytest.mark.long
 def test_a_node_without_a_valid_certificate_cannot_join(node, certs, expired, tmp_path):
     """It says why, and the cluster stays as it is."""
     shutil.copytree(certs / "n2", tmp_path / "foreign")  # so it trusts the cluster

@@ -214,6 +214,7 @@ async def test_a_cancelled_body_may_clean_up(node_of, events, embedded):
     assert not [event for event in events if isinstance(event, StepAbandoned)]
 
 
+@pytest.mark.long
 async def test_blocking_steps_have_loops_of_their_own(node_of, events):
     """Once a step was seen to block, its bodies run beside each other and hold up no other step."""
     async with node_of(APP, embedded=False) as node:
@@ -231,6 +232,7 @@ async def test_blocking_steps_have_loops_of_their_own(node_of, events):
     assert [event.outcome for event in finished] == ["completed"] * 14
 
 
+@pytest.mark.long
 async def test_blocked_loops_are_left(node_of):
     """Bodies that did not begin yet do not wait for one that blocks their loop."""
     async with node_of(APP, embedded=False) as node, trio.open_nursery() as nursery:
@@ -244,6 +246,7 @@ async def test_blocked_loops_are_left(node_of):
         assert time.monotonic() - begun < LONG_SECONDS + SHORT_SECONDS
 
 
+@pytest.mark.long
 async def test_a_step_that_blocks_its_loop_is_named(node_of, events, embedded):
     """Once, with the line of the user's code and for how long it blocked."""
     async with node_of(APP, embedded=embedded) as node:

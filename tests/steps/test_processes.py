@@ -15,6 +15,7 @@ def runs(pid: int) -> bool:
     return Path(f"/proc/{pid}").exists()
 
 
+@pytest.mark.long
 async def test_a_process_runs_steps_one_after_another(node_of):
     """It knows the step's arguments and attempt, is used again, and ends with the node."""
     async with node_of(app, embedded=True) as node:
@@ -40,6 +41,7 @@ async def test_errors_come_back_from_a_process(node_of, name, told):
         assert node.steps.slots.taken == 0
 
 
+@pytest.mark.long
 async def test_a_process_is_killed_when_its_time_is_up(node_of, events, tmp_path):
     """A loop that never ends is really ended: nothing is left behind."""
     path = tmp_path / "pid"

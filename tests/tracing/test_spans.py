@@ -121,6 +121,7 @@ def test_each_kind_of_client_passes_its_trace_on(spans, tmp_path, loop):
     assert spans.named("step ship")[0].attributes["parcels"] == 2
 
 
+@pytest.mark.long
 async def test_a_trace_outlives_owners_restarts_and_moves(spans, tmp_path, autojump_clock):
     """No replay of a history repeats a span."""
     headers = {"traceparent": f"00-{'ab' * 16}-{'cd' * 8}-01", "tracestate": "vendor=x"}

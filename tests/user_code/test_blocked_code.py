@@ -41,6 +41,7 @@ async def parked(run: fa.WorkflowHandle) -> str:
     return view.reason
 
 
+@pytest.mark.long
 async def test_blocking_workflows_hold_up_nobody(node_of, events):
     """Many runs block at the same time. Each one ends, nobody waits for them, and none of them
     changes its owner.
@@ -60,6 +61,7 @@ async def test_blocking_workflows_hold_up_nobody(node_of, events):
     assert blocked[0].place.startswith(careless.__file__)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", [pytest.param("loops", marks=LONG), "resists"])
 async def test_endless_workflow_is_parked(node_of, events, how):
     """A loop without any await is interrupted, even if it catches that. The run is tried again from
@@ -76,6 +78,7 @@ async def test_endless_workflow_is_parked(node_of, events, how):
     assert not [event for event in events if isinstance(event, ActorFailed)]
 
 
+@pytest.mark.long
 async def test_many_loops_hold_up_nobody(node_of, events):
     """More runs loop than threads may compute. Others are served, and each of them goes on once its
     loop ends.
@@ -127,6 +130,7 @@ async def test_query_holds_up_nobody(node_of, how):
         assert await run.result() == "done"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["blocks", "exits", pytest.param("loops", marks=LONG)])
 async def test_payload_class_holds_up_nobody(node_of, how):
     """The class of an argument misbehaves when the node checks the request."""

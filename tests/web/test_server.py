@@ -83,6 +83,7 @@ MALFORMED = [
 ]
 
 
+@pytest.mark.long
 async def test_a_malformed_request_ends_only_its_connection(tmp_path):
     """Hypercorn raises on these. The address of the metrics needs no certificate."""
     both = attrs.evolve(config(tmp_path, "127.0.0.1:0"), metrics="127.0.0.1:0")

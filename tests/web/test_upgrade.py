@@ -1,6 +1,7 @@
 """The pages of an upgraded node, while others are still old."""
 
 import httpx
+import pytest
 import trio
 
 import flowactor as fa
@@ -10,6 +11,7 @@ from tests.cluster.harness import cluster
 from tests.web.test_server import Greet
 
 
+@pytest.mark.long
 async def test_one_upgraded_replica_of_each_group_is_enough(tmp_path, autojump_clock):
     """Node 4 has no replica of the run's group, whose first members cannot answer it."""
     async with cluster(tmp_path, fa.App([Greet]), 4, level=3) as group:

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import flowactor as fa
 from flowactor.machine.level import SETS_IN_ORDER
 from tests.workflow import set_flows
@@ -30,6 +32,7 @@ def run_with_seed(seed: str) -> str:
     ).stdout
 
 
+@pytest.mark.long
 def test_sets_have_one_order_in_all_processes():
     """Loops, comprehensions, unpacking, ``pop``: in the workflow, its helpers and classes."""
     told = run_with_seed("1")

@@ -97,6 +97,7 @@ def toggle(page, name):
     page.settle()
 
 
+@pytest.mark.long
 def test_the_page_shows_the_run(page):
     """The page shows lanes, roles, faults, messages, and the failure with its message."""
     assert texts(page, "h1") == ["An order, a crash and a partition"]
