@@ -125,7 +125,7 @@ def _shrink(depth: Depth, scenario: Scenario, failure: Failure, runs: int) -> st
 
 def _test(mutant: Mutant) -> Verdict:
     """Run the test that has to catch the mutant, in a process of its own."""
-    command = [sys.executable, "-m", "pytest", "--numprocesses=0"]
+    command = [sys.executable, "-m", "pytest", "--numprocesses=0", "-m", ""]  # long ones, too
     command += ["-p", "simulations.mutants.pytest_plugin"]
     found = subprocess.run(  # noqa: S603  # a test of this project
         [*command, mutant.test],
