@@ -12,11 +12,11 @@ from attrs import evolve
 from flowactor.client.forks import check_forkable, fork_request
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.request_sender import RequestSender, expect
-from flowactor.cluster.protocol.bulk import StartBulk
-from flowactor.cluster.protocol.requests import RunView, SelectedRuns
+from flowactor.cluster.protocol.bulk import BULK_SESSION, StartBulk
+from flowactor.cluster.protocol.requests import Request, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.errors import DeadlineExceeded, FlowactorError, NotFound, Refused, Unavailable
-from flowactor.identity import RunId
+from flowactor.identity import RunId, SessionId
 from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.message_kinds import StartChild, id_of_message
@@ -28,16 +28,20 @@ __all__ = ["BulkForks"]
 
 class BulkForks:
     """Plans the forks of one operation. The fork of a run always has the same run id, so it starts
-    once, however often it is sent.
+    once, however often it is sent. ``now_ns`` is the log time at which its step was called.
     """
 
-    def __init__(self, bulk: StartBulk, sender: RequestSender) -> None:
+    def __init__(self, bulk: StartBulk, sender: RequestSender, now_ns: int) -> None:
         self._bulk: Final = bulk
         self._sender: Final = sender
+        self._now_ns: Final = now_ns
 
-    async def prepare(self, workflow_id: str, run_id: str) -> ForkRun | None:
+    async def prepare(
+        self, workflow_id: str, run_id: str, above: tuple[str, ...] = ()
+    ) -> ForkRun | None:
         """Fork the selected children that the run's fork needs, and return the request for the run
-        itself. None if something else has replaced the run.
+        itself. None if something else has replaced the run. ``above`` has the workflow ids of its
+        ancestors: a run may have failed because it gave a child such an id, or its own.
 
         Raises:
             FlowactorError: the run cannot be forked, or such a child would begin again.
@@ -49,20 +53,23 @@ class BulkForks:
         check_forkable(view)
         bulk, origin = self._bulk, await run.export()
         fork = fork_request(origin, bulk.name, workflow_id, new_id, bulk.version, view.filing)
-        if not view.repair.replaced_by:
-            for child_id in _awaited_children(fork):
-                try:
-                    await self._fork_child(child_id)
-                except (Unavailable, DeadlineExceeded):
-                    raise
-                except FlowactorError as error:
-                    raise Refused(f"its child {child_id} would begin again: {error}") from None
+        if view.repair.replaced_by:
+            return fork  # an earlier attempt has sent it
+        above = (*above, workflow_id)
+        for child_id in _awaited_children(fork):
+            try:
+                if child_id not in above:
+                    await self._fork_child(child_id, above)
+            except (Unavailable, DeadlineExceeded):
+                raise
+            except FlowactorError as error:
+                raise Refused(f"its child {child_id} would begin again: {error}") from None
         return fork
 
     def _id_of_fork(self, run_id: str) -> RunId:
         return id_of_message(self._bulk.run_id, ((), run_id, 0))
 
-    async def _fork_child(self, workflow_id: str) -> None:
+    async def _fork_child(self, workflow_id: str, above: tuple[str, ...]) -> None:
         try:
             child = await WorkflowHandle[Any](self._sender, workflow_id, "", Any).describe()
         except NotFound:
@@ -73,8 +80,12 @@ class BulkForks:
         if origin is not None and child.run_id == self._id_of_fork(origin.run_id):
             raise Refused(f"the fork of that child has ended as {child.status.value}")
         is_selected = await self._is_selected(child)
-        if is_selected and (fork := await self.prepare(workflow_id, child.run_id)):
-            await self._sender.send_change(fork, "")
+        if is_selected and (fork := await self.prepare(workflow_id, child.run_id, above)):
+            # Its sequence in the session of the operation is not known here.
+            session = SessionId(BULK_SESSION + fork.run_id)
+            await self._sender.send_as_it_is(
+                Request(0, 0, session, 1, 0, fork, opened_ns=self._now_ns)
+            )
 
     async def _is_selected(self, run: RunView) -> bool:
         criteria = self._bulk.criteria

@@ -104,11 +104,11 @@ async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]
     """For each run the name of a counter of the report, or its error."""
     bulk: StartBulk = records.decode(order)
     sender, outcomes = RequestSender(_OwnNode(), SystemEntropy()), ["unchanged"] * len(runs)
-    session = SessionId(BULK_SESSION + bulk.run_id)
+    session, forks = SessionId(BULK_SESSION + bulk.run_id), BulkForks(bulk, sender, now_ns)
 
     async def act(at: int, workflow_id: str, run_id: str) -> None:
         try:
-            if body := await _request(bulk, sender, (workflow_id, run_id)):
+            if body := await _request(bulk, forks, (workflow_id, run_id)):
                 request = Request(0, 0, session, first + at, first, body, opened_ns=now_ns)
                 outcomes[at] = _outcome(await sender.send_as_it_is(request))
         except AlreadyClosed:
@@ -124,12 +124,12 @@ async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]
     return outcomes
 
 
-async def _request(bulk: StartBulk, sender: RequestSender, ids: tuple[str, str]) -> Mutation | None:
+async def _request(bulk: StartBulk, forks: BulkForks, ids: tuple[str, str]) -> Mutation | None:
     """The request for the run with this workflow id and run id. None if there is nothing to do."""
     if ids[1] == bulk.run_id:
         return None
     if bulk.action == "fork":
-        return await BulkForks(bulk, sender).prepare(*ids)
+        return await forks.prepare(*ids)
     if bulk.action == "update":
         return UpdateRunJson(*ids, bulk.run_id, bulk.name, bulk.arguments)
     if bulk.action == "signal" and bulk.payload:

@@ -121,7 +121,8 @@ async def test_a_parent_is_refused_if_the_fork_of_its_child_has_failed(nodes, au
         BROKEN.add("d")
         parent = await client.start(Parent.run, ["d"], id="parent")
         await parent.wait()
-        forks = BulkForks(StartBulk("bulk-1", "1", Criteria(), "fork"), client._sender)
+        bulk = StartBulk("bulk-1", "1", Criteria(), "fork")
+        forks = BulkForks(bulk, client._sender, c.node(1).group.clock.now_ns())
         await forks.prepare("parent", parent.run_id)
         await client.get_handle("d").wait()
         with pytest.raises(fa.Refused, match=r"its child d would begin again: .* ended as failed"):
