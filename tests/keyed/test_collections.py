@@ -134,7 +134,7 @@ def test_only_used_entries_are_read_and_written():
 
 
 def test_keys_have_the_declared_type():
-    """A message cannot store another, and code that declares another cannot read them."""
+    """A message cannot add another. The check of a deployment finds stored ones, which work on."""
 
     @fa.actor
     @dataclass
@@ -153,6 +153,9 @@ def test_keys_have_the_declared_type():
     store.end()
     with pytest.raises(UnreadableState, match=r"Renamed.left\[0\]: the key is int, not str"):
         ActorObject(definition_of(Renamed), "key", store.owner).read_entries()
+    store.actor = ActorObject(definition_of(Renamed), "key", store.owner)
+    assert sum(map(len, store.actor.instance.left.values())) == 500
+    assert store.end() == {}
 
 
 @given(

@@ -197,11 +197,14 @@ class Entries:
         return read_value(self.rows, self.prefix + packed, self.hint, self._place(packed))
 
     def keys(self, first: bytes) -> Iterator[bytes]:
-        for key in self.rows.keys(self.prefix, first):
-            packed = key.removeprefix(self.prefix)
+        return (key.removeprefix(self.prefix) for key in self.rows.keys(self.prefix, first))
+
+    def read_all(self) -> None:
+        """Check every stored key and value. Raises ``UnreadableState``."""
+        for packed in self.keys(b""):
             if mismatch := key_mismatch(packed, self.key_hint):
                 raise _lose(self.rows, f"{self._place(packed)}: {mismatch}")
-            yield packed
+            self.value(packed)
 
     def load(self, head: Mapping[str, int]) -> Map[Any, Any] | Log[Any]:
         """The stored collection. Reads no entry."""
@@ -226,7 +229,7 @@ class Entries:
         for packed, value in (Map(collection) if replaces else collection)._used.items():
             data = b""
             if value is not _DELETED:
-                if mismatch := key_mismatch(packed, self.key_hint):
+                if (mismatch := key_mismatch(packed, self.key_hint)) and not self.has(packed):
                     raise InvalidInput(f"{self._place(packed)}: {mismatch}")
                 data = payloads.encode_payload(value, self.hint, self._place(packed))
             if replaces or data != self.rows.get(self.prefix + packed):

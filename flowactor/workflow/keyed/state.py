@@ -131,9 +131,7 @@ class ActorObject:
     def read_entries(self) -> None:
         """Decode every stored entry of its collections. Raises ``UnreadableState``."""
         for attribute in self._attributes.values():
-            entries = attribute.entries(self._rows)
-            for packed in entries.keys(b""):
-                entries.value(packed)
+            attribute.entries(self._rows).read_all()
 
     def changes(self) -> tuple[dict[bytes, bytes], list[bytes]]:
         """The rows to write, and the prefixes of rows to delete before.
