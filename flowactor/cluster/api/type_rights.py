@@ -188,7 +188,7 @@ class TypeRights:
 
 def _with_own_run_id(body: Any) -> Any:
     """Derive the run id of a start from the one that the client chose, so that it cannot be that of
-    another run. Unlike ``_run_id_taken``, this needs no answer from other groups.
+    a foreign run. Unlike ``_run_id_taken``, this needs no answer from other groups.
     """
     if isinstance(body, SignalRun | UpdateRun) and body.start:
         return evolve(body, start=_with_own_run_id(body.start))
