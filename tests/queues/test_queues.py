@@ -8,6 +8,7 @@ from flowactor.library import queues
 from flowactor.limits import QUEUE_BACKLOG_MAX, RESEND_SECONDS
 from flowactor.observability.events import DeclarationIgnored
 from tests.messages.conftest import add_group
+from tests.queues.crashes import crash, on_one_and_three
 from tests.queues.jobs import Echo, Job, Laps, Parent, app_with, most_at_once
 
 
@@ -62,9 +63,10 @@ async def test_a_start_returns_when_its_queue_knows_it(autojump_clock, nodes):
             assert await depth(c.client(1)) == (number, 0)
 
 
-async def test_priority_then_turns_then_arrival(autojump_clock, nodes):
-    """A key with a backlog does not starve the others."""
-    async with nodes(concurrency=1) as c:
+@on_one_and_three
+async def test_priority_then_turns_then_arrival(autojump_clock, nodes, size):
+    """A key with a backlog does not starve the others, also after a crash."""
+    async with nodes(size=size, concurrency=1) as c:
         client, runs = c.client(1), {}
         assert await client.queues.pause("q", "filling")
         assert not await client.queues.pause("q", "filling")
@@ -77,7 +79,9 @@ async def test_priority_then_turns_then_arrival(autojump_clock, nodes):
         assert view.oldest.timestamp() == pytest.approx(first.started_ns / 1e9, abs=0.1)
         assert first.repair.queued_in == "q"
         await client.queues.resume("q")
-        spans = {name: await run.result() for name, run in runs.items()}
+        await trio.sleep(2.5)
+        client = await crash(c, "Queue/q")
+        spans = {name: await client.get_handle(run.id).result() for name, run in runs.items()}
         assert " ".join(sorted(spans, key=spans.get)) == "d+ a+ b1 c1 a1 b2 a2 a3 z-"
 
 
@@ -179,12 +183,14 @@ async def test_delayed_and_paused_runs_take_no_slot(autojump_clock, nodes):
         assert [round(began - spans[0][0]) for began, _ in spans] == [0, 1, 2, 30]
 
 
-async def test_an_id_deduplicates_until_its_run_has_ended(autojump_clock, nodes):
-    """Refuse or attach while it waits."""
-    async with nodes() as c:
+@on_one_and_three
+async def test_an_id_deduplicates_until_its_run_has_ended(autojump_clock, nodes, size):
+    """Refuse or attach while it waits, also after a crash."""
+    async with nodes(size=size) as c:
         client, options = c.client(1), {"id": "x", "queue": "q", "if_closed": "replace"}
         await client.queues.pause("q")
         run = await client.start(Job.run, 1, **options)
+        client = await crash(c, "Queue/q")
         with pytest.raises(fa.AlreadyExists):
             await client.start(Job.run, 1, if_running="refuse", **options)
         assert (await client.start(Job.run, 2, if_running="attach", **options)).run_id == run.run_id

@@ -8,6 +8,7 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
+from tests.queues.crashes import crash, on_one_and_three, on_one_and_three_long
 from tests.queues.jobs import Report, app_with
 
 at = dt.datetime.fromisoformat
@@ -30,9 +31,13 @@ async def starts(client, name, zero):
     )
 
 
+async def until(c, time, later):
+    await trio.sleep(time.timestamp() - c.node(1).group.clock.now_ns() / 1e9 + later)
+
+
 async def until_next(c, name="s", later=0.0):
     zero = (await c.client(1).schedules.describe(name)).next
-    await trio.sleep(zero.timestamp() - c.node(1).group.clock.now_ns() / 1e9 + later)
+    await until(c, zero, later)
     return zero
 
 
@@ -47,10 +52,15 @@ STARTS = {
 }
 
 
-async def test_the_starts_of_each_overlap_policy(autojump_clock, nodes):
-    """Every minute a run of 150 s, which cleans up for 10 s if it is cancelled."""
-    async with nodes(*(minutely(name, 150, overlap=name) for name in STARTS)) as c:
-        client, zero = c.client(1), await until_next(c, "skip", 460)
+@on_one_and_three_long
+async def test_the_starts_of_each_overlap_policy(autojump_clock, nodes, size):
+    """Each minute a run of 150 s, with 10 s of clean-up if cancelled; no crash moves a start."""
+    async with nodes(*(minutely(name, 150, overlap=name) for name in STARTS), size=size) as c:
+        zero = await until_next(c, "skip")
+        for later, name in ((62, "cancel_other"), (200, "buffer_one"), (320, "buffer_all")):
+            await until(c, zero, later)
+            client = await crash(c, f"Schedule/{name}")
+        await until(c, zero, 460)
         assert {name: await starts(client, name, zero) for name in STARTS} == STARTS
         for terms in ("cancel_other status=cancelled", "terminate_other status=terminated"):
             assert await client.search(f"schedule={terms}").count() == 7
@@ -58,13 +68,18 @@ async def test_the_starts_of_each_overlap_policy(autojump_clock, nodes):
             assert view.started + view.skipped + view.buffered == 8
 
 
-async def test_an_outage_is_made_up_for_within_the_window(autojump_clock, nodes):
-    """Ten minutes down with a window of five."""
-    async with nodes(minutely(overlap="buffer_all", catch_up=300)) as c:
+@on_one_and_three
+async def test_an_outage_is_made_up_for_within_the_window(autojump_clock, nodes, size):
+    """Ten minutes down with a window of five, and a crash among the late runs."""
+    async with nodes(minutely(seconds=1, overlap="buffer_all", catch_up=300), size=size) as c:
         zero = await until_next(c, later=20)
-        await c.stop(1)
+        c.kill(*c.members)
         await trio.sleep(600)
-        await c.start(1)
+        await c.start()
+        await c.settle()
+        await trio.sleep(3)
+        assert 2 <= len(await starts(c.client(1), "s", zero)) < 6
+        await crash(c, "Schedule/s")
         await trio.sleep(10)
         assert [minute for minute, _ in await starts(c.client(1), "s", zero)] == [0, 6, 7, 8, 9, 10]
         view = await c.client(1).schedules.describe("s")
@@ -86,16 +101,20 @@ async def test_a_leader_that_dies_at_the_time_costs_no_run(autojump_clock, nodes
         assert await c.client(1).select(status="completed").count() == view.started
 
 
-async def test_an_operators_day(autojump_clock, nodes):
-    """Create paused, trigger, backfill, replace, resume, pause, delete."""
-    async with nodes() as c:
-        client, schedules = c.client(1), c.client(1).schedules
+@on_one_and_three_long
+async def test_an_operators_day(autojump_clock, nodes, size):
+    """Create paused, trigger, backfill, replace, resume, pause, delete; with crashes between."""
+    async with nodes(size=size) as c:
+        schedules = c.client(1).schedules
         await schedules.put(minutely(seconds=1), paused=True)
         assert len({(await schedules.trigger("s")).id for _ in range(2)}) == 2
         for day in (1, 2, 2):
             start = at(f"2020-01-0{day}T12:00+01:00")
             assert await schedules.backfill("s", start, start + dt.timedelta(minutes=2)) == 3
         await schedules.put(minutely(seconds=1, jitter=1))
+        await trio.sleep(2.5)
+        client = await crash(c, "Schedule/s")
+        schedules = client.schedules
         await trio.sleep(70)
         view = await schedules.describe("s")
         assert (view.started, view.skipped, view.paused, view.next) == (8, 3, True, None)
@@ -104,6 +123,8 @@ async def test_an_operators_day(autojump_clock, nodes):
         assert await schedules.resume("s", "mended")
         time = await until_next(c, later=5)
         assert await schedules.pause("s", note="incident")
+        client = await crash(c, "Schedule/s")
+        schedules = client.schedules
         view = await schedules.describe("s")
         assert (view.schedule, view.note, view.missed) == (minutely(seconds=2), "incident", 0)
         assert await client.get_handle(view.recent[-1].detail).result() == f"{time:%d %H:%M} 2"

@@ -56,6 +56,19 @@ def test_commands_count_ask_and_report(node):
     assert "empty" in command("terminate", "--where", "", "--yes").stderr
 
 
+def test_signal_all_and_retry_now_reach_their_runs(node):
+    """Delayed runs get the signal once each, and begin at once: one by its id, two by a search."""
+    command = Commands(node.address)
+    runs = [node.client.start(Line.run, ["a"], id=f"slow-{n}", delay=600) for n in range(3)]
+    report = command.json("signal-all", "id_prefix=slow", "note", '"n"', "--yes")
+    assert (report["total"], report["changed"], report["refused"]) == (3, 3, 0)
+    assert command.json("retry-now", "slow-0")["changed"]
+    runs[0].wait(30)
+    done = command("retry-now", "--where", "id_prefix=slow", "--yes")
+    assert (done.exit_code, "2 of 2 runs changed" in done.stdout) == (0, True)
+    assert [sorted(run.result(30)) for run in runs] == [["a", "n"]] * 3
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(("typed", "code"), [(b"\n", 4), (b"\x04", 4), (b"Y\n", 0)])
 def test_a_terminal_is_asked_before_anything_changes(node, typed, code):
