@@ -12,7 +12,7 @@ from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, Start
 from flowactor.simulation.world import World
 from flowactor.workflow.starting.schedules import Overlap
-from simulations import workflows
+from simulations import careless, workflows
 from simulations.families import moves_near
 
 __all__ = ["app_path", "check_debounced", "check_queued", "club", "with_queued"]
@@ -101,7 +101,8 @@ def club(rate: int, shards: int, overlap: Overlap) -> fa.App:
 def app_path(scenario: Scenario) -> str:
     """How a script gets the app of a scenario of the swarm."""
     name = scenario.app.name
-    return f"{__name__}:{name}" if name.startswith("club(") else f"{workflows.__name__}:app"
+    module = {"club": __name__, "ward": careless.__name__}.get(name.partition("(")[0])
+    return f"{module}:{name}" if module else f"{workflows.__name__}:app"
 
 
 def check_debounced(world: World) -> None:

@@ -48,6 +48,7 @@ from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Act, Depth, Scenario
 from flowactor.simulation.strike import Strike
 from simulations.calls import draw_calls
+from simulations.careless import with_careless
 from simulations.continuing import draw_tallies
 from simulations.families import with_families
 from simulations.filings import with_filings
@@ -76,6 +77,8 @@ REPAIRS_SHARE = 0.25
 """Share of runs that also have workloads of ``simulations.repairs``."""
 QUEUED_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.queued``."""
+CARELESS_SHARE = 0.07
+"""Share of runs that have workloads of ``simulations.careless``, instead of that of ``queued``."""
 IDLE_SHARE = 0.2
 """Share of runs in which all work is done early, so that faults hit quiet groups."""
 IDLE_RUN_SECONDS = 20.0
@@ -145,7 +148,9 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
             scenario = evolve(scenario, direct_messages=keyed.choice((1, 2)))
     if Random(f"has repairs {seed}").random() < REPAIRS_SHARE:
         scenario = with_repairs(scenario, depth)
-    if Random(f"has queued {seed}").random() < QUEUED_SHARE:
+    if Random(f"has careless {seed}").random() < CARELESS_SHARE:
+        scenario = with_careless(scenario, depth)
+    elif Random(f"has queued {seed}").random() < QUEUED_SHARE:
         scenario = with_queued(scenario, depth)
     has_families = Random(f"has families {seed}").random() < FAMILIES_SHARE
     return with_families(scenario, depth) if has_families else scenario

@@ -15,6 +15,7 @@ from simulations.mutants import (
     repairs,
     replication,
     runs,
+    sagas,
     storage,
     workflows,
 )
@@ -24,6 +25,7 @@ from simulations.mutants.workload import (
     CHANGING_VOTERS,
     FAILING_DISKS,
     FIXED_VOTERS,
+    LATE_CODE,
     SPLIT_MEMBERSHIP,
     SWARM,
     Workload,
@@ -52,6 +54,7 @@ MUTANTS: Final = tuple(
         messages,
         queues,
         repairs,
+        sagas,
     )
     for mutant in _mutants_of(module)
 )
@@ -66,6 +69,10 @@ CONTROLS: Final = (
     _control("changing-voters", CHANGING_VOTERS, 40),
     _control("split-membership", SPLIT_MEMBERSHIP, 20),
     _control("swarm", SWARM, 20),
+    _control("late-code", LATE_CODE, 20),
+    _control("one-group", messages.ONE_GROUP, 20),
+    _control("queued", queues.QUEUED, 20),
+    _control("careless", queues.CARELESS, 10),
     _control("warm", hot_path.WARM, 20),
     _control("filings", filings.FILINGS, 20),
     _control("moving-filings", filings.MOVING_FILINGS, 4),
@@ -156,6 +163,11 @@ RULES: Final = (
     "bulk_acts_once",
     "import_is_the_same_run",
     "slot_until_the_end",
+    "queue_keeps_its_rate",
+    "queue_keeps_its_order",
+    "time_starts_once",
+    "overlap_follows_policy",
+    "saga_undoes_last_first",
     "slot_hand_off",
     "two_joiners",
     "voter_is_its_disk",

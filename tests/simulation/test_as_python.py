@@ -16,6 +16,7 @@ from flowactor.simulation.outcome import Failure, Outcome
 from flowactor.simulation.scenario import Depth, Scenario, Signal, Start
 from flowactor.simulation.strike import Strike
 from simulations import swarm
+from simulations.careless import with_careless
 from simulations.queued import app_path, with_queued
 
 
@@ -192,10 +193,11 @@ def test_a_script_says_the_time_that_its_timeline_says():
     assert "I8, at 1209604.027 s: broken" in told
 
 
+@pytest.mark.parametrize("add", [with_queued, with_careless])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_script_of_the_swarm_has_its_queues(seed):
+def test_a_script_of_the_swarm_has_its_queues(seed, add):
     """They are drawn from the seed, so no module has that app. Seed 0 pauses a node and a run."""
-    scenario, names = with_queued(evolve(swarm.draw(seed), old=()), Depth.CORE), {}
+    scenario, names = add(evolve(swarm.draw(seed), old=()), Depth.CORE), {}
     exec(script_of(scenario, app=app_path(scenario), depth=Depth.CORE), names)
     made = names["SCENARIO"].app
     assert (names["SCENARIO"].acts, names["SCENARIO"].faults) == (scenario.acts, scenario.faults)

@@ -6,7 +6,7 @@ new interpreter and from the checker's state.
 
 from bisect import bisect_left
 from collections import Counter
-from typing import Final
+from typing import Any, Final
 
 from attrs import Factory, define
 
@@ -25,6 +25,7 @@ from flowactor.simulation.failure import CheckFailed
 from flowactor.workflow import RunInfo, compare
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
+from flowactor.workflow.keyed.message import object_at_rest
 from flowactor.workflow.keyed.rows import StateRows
 
 __all__ = ["ActorBook", "check_activation", "check_state", "state_rows"]
@@ -59,6 +60,10 @@ class ActorBook:
     def rows(self) -> dict[bytes, bytes]:
         """Its present state."""
         return self.states[-1]
+
+    def at_rest(self) -> Any:
+        """Its object, as the last message that has ended left it."""
+        return object_at_rest(self.definition, self.info, state_rows(self.rows))
 
     def failure(self, invariant: str, text: str) -> CheckFailed:
         """The error for a broken invariant."""

@@ -37,9 +37,11 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.raft import Configuration, Entry, EntryKind
 from flowactor.simulation.checks.actors import ActorBook, check_activation, check_state
+from flowactor.simulation.checks.admissions import AdmissionsChecker
 from flowactor.simulation.checks.clients import RepliedOnce
 from flowactor.simulation.checks.messages import MessagesChecker
 from flowactor.simulation.checks.repairs import RepairsChecker, check_succession
+from flowactor.simulation.checks.schedules import SchedulesChecker
 from flowactor.simulation.checks.steps import StepsChecker
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed
@@ -123,6 +125,7 @@ class RunBooks:
         replied: applied client commands, as (session, sequence).
         once: checks that each was applied once.
         messages: checker of what they send to each other.
+        admissions, schedules: checkers of the runs that queues and schedules let begin.
     """
 
     runs: dict[RunId, RunBook] = Factory(dict)
@@ -132,6 +135,8 @@ class RunBooks:
     repairs: RepairsChecker = Factory(RepairsChecker)
     once: RepliedOnce = Factory(RepliedOnce)
     messages: MessagesChecker = Factory(MessagesChecker)
+    admissions: AdmissionsChecker = Factory(AdmissionsChecker)
+    schedules: SchedulesChecker = Factory(SchedulesChecker)
 
     @property
     def rounds(self) -> int:
@@ -299,6 +304,7 @@ class RunsChecker:
             case notices.HoldChanged(is_held=is_held):
                 self._marks["run paused or delayed"] += is_held
                 self.runs[notice.run_id].timers.update(notice.timers)
+                self.books.admissions.held(notice.run_id, machine)
             case notices.RunForked():
                 self._forked(notice)
             case notices.RunResumed(run_id=run_id):
@@ -337,6 +343,7 @@ class RunsChecker:
         actor = ActorBook(info, definition) if isinstance(definition, ActorDefinition) else None
         self.books.runs[run_id] = RunBook(info, epoch=1, owner=run.owner, actor=actor)
         self.runs[run_id].keep = (machine.archive.filing_of(run_id) or Filing()).keep
+        self.books.schedules.opened(run_id, run.workflow_id)
         self._told(node, "opened", (run_id, run.workflow_id, run.workflow_type, run.owner, index))
 
     def _idled(self, book: RunBook, epoch: int, machine: Machine) -> None:
@@ -432,6 +439,8 @@ class RunsChecker:
         if book.actor is not None:
             check_activation(book.actor, fact)
             book.past.clear()
+        self.books.admissions.advanced(fact, book.actor)
+        self.books.schedules.advanced(fact, book.actor)
         self._consumed(fact, book, machine)
         self._asked_for(fact.run_id, advance, book)
         if advance.commands and isinstance(advance.commands[-1], ContinueAsNew):
@@ -484,6 +493,7 @@ class RunsChecker:
         if not book.status.is_open:
             raise CheckFailed("I25", f"run {run_id} ended twice: {book.status}, then {status}")
         book.status, book.level = status, self._level
+        self.books.schedules.closed(run_id)
         self._told(node, "closed", (run_id, status.value, index))
         self._replay(book)
 
