@@ -81,6 +81,16 @@ groups.
 """
 WATCH_SECONDS: Final = 0.25
 """How often event loops with step bodies are looked at, for those that are blocked."""
+GIL_HELD_CPU_SECONDS: Final = 0.02
+"""Users' code that keeps the interpreter's lock for so long, again and again, is made to pause. A
+run of one step needs the lock about 100 times.
+"""
+GIL_HELD_SECONDS: Final = 0.07
+"""The same for code that waits while it has the lock. An overloaded machine causes shorter gaps."""
+GIL_PAUSE_SHARE: Final = 0.5
+"""The pause, as a share of the time for which it has kept the lock."""
+GIL_PAUSE_SECONDS_MAX: Final = 0.25
+"""The longest such pause: enough for the node to catch up."""
 BLOCKED_REPORT_SECONDS: Final = 0.5
 """A step that blocks an event loop for this long is reported."""
 STOP_SECONDS: Final = 10.0

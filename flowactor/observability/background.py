@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Generic, TypeVar
 
+from flowactor.gil import GIL_WATCH, Enrolled
 from flowactor.limits import LOGGED_EVENTS_MAX, LOGGING_IDLE_SECONDS, OUTPUT_FLUSH_SECONDS
 
 __all__ = ["BackgroundQueue"]
@@ -35,7 +36,7 @@ class BackgroundQueue(Generic[T]):
         self._changed: Final = threading.Condition()
         self._thread: threading.Thread | None = None
         self._lost = 0
-        self._closed = False
+        self._closed = self._is_handling = False
 
     def put(self, item: T) -> None:
         """Queue an item, or drop it if too many wait."""
@@ -67,7 +68,12 @@ class BackgroundQueue(Generic[T]):
             thread.join(OUTPUT_FLUSH_SECONDS)
 
     def _run(self) -> None:
+        with Enrolled(lambda: self._is_handling):
+            self._serve()
+
+    def _serve(self) -> None:
         while True:
+            self._is_handling = False
             with self._changed:
                 if not self._waiting:
                     self._queue_loss()
@@ -77,6 +83,8 @@ class BackgroundQueue(Generic[T]):
                     self._thread = None
                     return
                 call = self._waiting.popleft()
+            self._is_handling = True
+            GIL_WATCH.stir()
             try:
                 call()
             except BaseException:  # noqa: BLE001  # not logged: logging may be what fails

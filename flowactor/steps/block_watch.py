@@ -19,10 +19,11 @@ from attrs import define
 from trio._core._run import GLOBAL_RUN_CONTEXT
 
 from flowactor.bridge.crossing import Crossing
+from flowactor.frames import user_line
+from flowactor.gil import Enrolled
 from flowactor.limits import BLOCKED_REPORT_SECONDS, NANOSECONDS, WATCH_SECONDS
 from flowactor.observability.events import Observer, StepBlocked
 from flowactor.ports import Clock
-from flowactor.steps.frames import user_line
 from flowactor.steps.slots import Slots
 from flowactor.workflow import StepInfo, step_info_of
 
@@ -127,19 +128,19 @@ class BlockWatch:
         self._slots: Final = slots
         self._back: Final = back
         self._observer: Final = observer
-        self._loops: Final[list[WatchedLoop]] = []
+        self._loops: Final[dict[WatchedLoop, Enrolled]] = {}
         self._places: Final[set[str]] = set()
         self._wake: Final[SimpleQueue[bool]] = SimpleQueue()
         self._rests = True
         Thread(target=self._run, name="flowactor step watch", daemon=True).start()
 
     def add(self, loop: WatchedLoop) -> None:
-        """Watch a loop. For any thread."""
-        self._loops.append(loop)
+        """Watch a loop, in its thread."""
+        self._loops[loop] = Enrolled(lambda: (turn := loop.turn()) and loop.info(turn))
 
     def remove(self, loop: WatchedLoop) -> None:
         """Watch it no longer. For any thread."""
-        self._loops.remove(loop)
+        self._loops.pop(loop).leave()
 
     def stir(self) -> None:
         """A body begins, so there is something to watch."""

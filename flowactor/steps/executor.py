@@ -8,6 +8,7 @@ from typing import Final
 import trio
 
 from flowactor.bridge import EventLoop, PassEnd, current_loop, has_mock_clock
+from flowactor.gil import GIL_WATCH
 from flowactor.observability.events import Observer
 from flowactor.ports import Clock
 from flowactor.steps.block_watch import BlockWatch
@@ -76,6 +77,7 @@ class IsolatedSteps:
         return BegunJob(Job(call, info, None, ended), self._place_for(call))
 
     def _place_for(self, call: StepCall) -> Place:
+        GIL_WATCH.stir()
         if call.is_plain:
             return self._threads
         self._watch.stir()

@@ -7,6 +7,7 @@ from typing import Final
 import trio
 
 from flowactor.bridge.crossing import Crossing
+from flowactor.gil import Enrolled
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.workflow import step_context
@@ -40,8 +41,9 @@ class WorkerThreads:
 
 
 def _perform(job: Job) -> Outcome:
+    name = getattr(job.call.function, "__qualname__", "")
     try:
-        with step_context(job.info):
+        with step_context(job.info), Enrolled(function=name):
             return job.call.invoke_plainly()
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
         return failure_of(error, job.info, ())

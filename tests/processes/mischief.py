@@ -41,9 +41,6 @@ def misbehave(name: str) -> None:
             case "loops":
                 for _ in range(1_000_000):
                     pass
-            case "grips":
-                hold_the_interpreter()
-                time.sleep(LOOK_SECONDS)
             case "clutches":
                 hold_the_interpreter()
             case "exits":

@@ -195,10 +195,10 @@ async def test_steps_misbehave_on_asyncio_and_in_a_process(cluster):
         await assert_can_be_ended(cluster, runs)
 
 
-@pytest.mark.parametrize("name", ["thread-grips", "workflow-grips"])
+@pytest.mark.parametrize("name", ["thread-clutches", "trio-clutches", "workflow-clutches"])
 async def test_code_holds_the_lock_of_the_interpreter(cluster, name):
-    """Others are served if it does so for 100 ms at a time, with pauses of 50 ms."""
+    """Others are served if it does so for 100 ms at a time, one call right after another."""
     async with culprits(cluster, name) as runs:
         await reached(cluster, f"{name} begun")
         await assert_others_are_served(cluster)
-        await assert_can_be_ended(cluster, runs, hear=name == "thread-grips")
+        await assert_can_be_ended(cluster, runs, hear=name != "workflow-clutches")

@@ -47,6 +47,7 @@ from flowactor.cluster.user_code.watch import (
     Watched,
 )
 from flowactor.errors import FlowactorError, QueryFailed, Unavailable
+from flowactor.gil import GIL_WATCH, Enrolled
 from flowactor.limits import NANOSECONDS
 from flowactor.observability.events import Observer
 from flowactor.ports import Clock
@@ -155,6 +156,7 @@ class CodeThreads(trio.abc.Instrument):
         if self._collected:
             self._ready.extend(self._collected)
             self._collected.clear()
+            GIL_WATCH.stir()
             self._active.inbox.put(True)
 
     # -- threads ----------------------------------------------------------------------------------
@@ -176,13 +178,14 @@ class CodeThreads(trio.abc.Instrument):
         """The main function of each thread."""
         worker.cpu_clock = thread_cpu_clock()
         is_needed = True
-        while is_needed:
-            try:
-                if is_needed := worker.inbox.get():
-                    self._drain(worker)
-            except Interrupted:  # its code had just ended, or was cleaning up
-                worker.end()
-                worker.inbox.put(True)
+        with Enrolled(lambda: worker.work):
+            while is_needed:
+                try:
+                    if is_needed := worker.inbox.get():
+                        self._drain(worker)
+                except Interrupted:  # its code had just ended, or was cleaning up
+                    worker.end()
+                    worker.inbox.put(True)
         self.back.put(self._watch.discard, worker)
         self.back.flush()
 

@@ -19,6 +19,7 @@ import trio
 from attrs import define, frozen
 
 from flowactor.cluster.user_code.system_clock import cpu_ns_of
+from flowactor.frames import user_line
 from flowactor.identity import RunId
 from flowactor.limits import (
     BLOCKED_REPORT_SECONDS,
@@ -32,7 +33,6 @@ from flowactor.limits import (
 )
 from flowactor.observability.events import Observer, WorkflowBlocked
 from flowactor.ports import Clock
-from flowactor.steps.frames import user_line
 
 __all__ = ["CodeLimits", "CodeWatch", "Task", "Watched"]
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 import trio
 
 from flowactor.cluster.runs import noted_calls
-from flowactor.steps.frames import is_user, top_package
+from flowactor.frames import is_user, top_package
 
 __all__ = [
     "is_harmless",

@@ -1,0 +1,123 @@
+"""What the watch needs from the interpreter: real time, and a hook on the lines of another thread.
+
+Python 3.12 has ``sys.monitoring`` for that. Python 3.11 has only a function of its C API.
+"""
+
+import ctypes
+import sys
+import threading
+from collections.abc import Callable
+from time import monotonic, process_time, sleep
+from types import CodeType, FrameType
+from typing import Final
+
+__all__ = ["LineHook", "monotonic", "process_time", "sleep"]
+
+OnLine = Callable[[FrameType], None]
+
+if sys.version_info >= (3, 12):
+    _TOOLS: Final = (4, 3)
+    """The ids that Python has not reserved for debuggers, coverage, profilers and optimisers."""
+    _NAME: Final = "flowactor"
+    _ATTACHED: Final[dict[int, OnLine]] = {}
+    _CODES: Final[set[CodeType]] = set()
+
+    def _on_event(*_: object) -> None:
+        if on_line := _ATTACHED.get(threading.get_ident()):
+            on_line(sys._getframe(1))  # noqa: SLF001
+
+    def _tool() -> int | None:
+        """The tool id of flowactor; None if others have them all."""
+        monitoring = sys.monitoring
+        for tool in _TOOLS:
+            if monitoring.get_tool(tool) is None:
+                monitoring.use_tool_id(tool, _NAME)
+                monitoring.register_callback(tool, monitoring.events.LINE, _on_event)
+                monitoring.register_callback(tool, monitoring.events.JUMP, _on_event)
+            if monitoring.get_tool(tool) == _NAME:
+                return tool
+        return None
+
+    class LineHook:
+        """Calls ``on_line`` in the thread that creates this, before lines of Python that it runs.
+        One other thread attaches and detaches all hooks.
+        """
+
+        def __init__(self, on_line: OnLine) -> None:
+            self.thread: Final = threading.get_ident()
+            self._on_line: Final = on_line
+
+        def attach(self, frame: FrameType) -> None:
+            """Begin with at least the code of ``frame``, which the thread runs now."""
+            if (tool := _tool()) is not None:
+                _ATTACHED[self.thread] = self._on_line
+                _CODES.add(frame.f_code)
+                events = sys.monitoring.events
+                sys.monitoring.set_local_events(tool, frame.f_code, events.LINE | events.JUMP)
+
+        def detach(self) -> None:
+            """Let the thread run at full speed again."""
+            if _ATTACHED.get(self.thread) is self._on_line:
+                del _ATTACHED[self.thread]
+            while _CODES and not _ATTACHED and (tool := _tool()) is not None:
+                sys.monitoring.set_local_events(tool, _CODES.pop(), 0)
+
+else:
+    _STATES: Final[dict[int, int]] = {}
+    """The address of the ``PyThreadState`` of each living thread that has a hook."""
+    _LOCAL: Final = threading.local()
+    _thread_state: Final = ctypes.PYFUNCTYPE(ctypes.c_void_p)(
+        ("PyThreadState_Get", ctypes.pythonapi)
+    )
+    _set_trace: Final = ctypes.PYFUNCTYPE(
+        ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.py_object
+    )(("_PyEval_SetTrace", ctypes.pythonapi))
+    # A trace function in C gets its object first, and returns 0, or -1 for an exception. So does
+    # this one, for an object that is false. A callback of ctypes would swallow Ctrl-C.
+    _IS_TRUE: Final = ctypes.cast(ctypes.pythonapi.PyObject_IsTrue, ctypes.c_void_p)
+
+    class _Life:
+        """Python deletes it just before the state of its thread."""
+
+        def __init__(self) -> None:
+            self._thread, self._states = threading.get_ident(), _STATES
+            _STATES[self._thread] = _thread_state()
+
+        def __del__(self) -> None:
+            self._states.pop(self._thread, None)
+
+    class LineHook:
+        """Calls ``on_line`` in the thread that creates this, before lines of Python that it runs.
+        One other thread attaches and detaches all hooks. That of a debugger is left alone.
+        """
+
+        def __init__(self, on_line: OnLine) -> None:
+            self.thread: Final = threading.get_ident()
+            self._on_line: Final = on_line
+            self._is_traced: Final = not isinstance(sys.gettrace(), LineHook | None)
+            self._is_attached = False
+            if not hasattr(_LOCAL, "life"):
+                _LOCAL.life = _Life()
+
+        def attach(self, frame: FrameType) -> None:
+            """Begin with at least the code of ``frame``, which the thread runs now."""
+            if not (self._is_traced or frame.f_trace):
+                self._is_attached = True
+                self._trace(_IS_TRUE, self)
+
+        def detach(self) -> None:
+            """Let the thread run at full speed again."""
+            if self._is_attached:
+                self._is_attached = False
+                self._trace(None, ctypes.py_object())
+
+        def _trace(self, function: object, argument: object) -> None:
+            if self.thread in _STATES:  # Python switches threads only after the call
+                _set_trace(_STATES[self.thread], function, argument)
+
+        def __bool__(self) -> bool:
+            self._on_line(sys._getframe(1))  # noqa: SLF001
+            return False
+
+        def __call__(self, *_: object) -> None:
+            """For code that restores what ``sys.gettrace`` has returned."""

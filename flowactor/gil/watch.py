@@ -1,0 +1,217 @@
+"""Makes code pause that keeps the interpreter's lock in one long call after another.
+
+A call in C, such as ``json.loads`` of a large text, cannot be interrupted. The engine gives the
+lock up for each system call, and would wait for a whole such call each time: a run of one step
+would take a hundred of them. So a thread that has held the lock for long pauses at its next line.
+
+A thread of the watch notices that it wakes up late. It then follows the lines of the threads that
+run users' code. Each line, and each of its own wake-ups, is a *mark*. If two marks lie far apart,
+the thread of the first one has held the lock.
+"""
+
+import logging
+import os
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from functools import partial
+from threading import Lock, Thread
+from types import FrameType
+from typing import Final, NamedTuple, Self
+
+from attrs import define
+
+from flowactor.frames import user_line
+from flowactor.gil.system import LineHook, monotonic, process_time, sleep
+from flowactor.limits import (
+    GIL_HELD_CPU_SECONDS,
+    GIL_HELD_SECONDS,
+    GIL_PAUSE_SECONDS_MAX,
+    GIL_PAUSE_SHARE,
+)
+
+__all__ = ["GIL_WATCH", "Enrolled"]
+
+_LOOK_SECONDS: Final = 0.1
+_LOOKS_AT_REST: Final = 5
+"""Without any code at work. Then the thread ends."""
+_MARK_SECONDS: Final = GIL_HELD_CPU_SECONDS / 5
+_MARKS_IN_VAIN: Final = 10
+"""So many punctual wake-ups in a row show that a late one was a coincidence."""
+_FOLLOWED_SECONDS: Final = 0.5
+"""A suspect is followed for so long. Following makes its Python several times slower."""
+_FOLLOWED_HOLDS: Final = 4
+"""After a hold it is followed for at least this multiple of it. Rarer holds starve nobody."""
+_HOLDS_PROVEN: Final = 3
+"""With so many holds it is reported. With fewer it is left alone for ``_SPARED_SECONDS``."""
+_SPARED_SECONDS: Final = 3.0
+_WARNING: Final = (
+    "%s holds the interpreter's lock for %.2f s at a time, which stops the whole node, so it is"
+    " made to pause. Do such work in a step with process=True"
+)
+
+
+@define(eq=False)
+class _Suspect:
+    """A thread, or all threads of one function. ``holds`` counts since it is followed."""
+
+    followed_until: float = -_SPARED_SECONDS
+    holds: int = 0
+
+
+class _Mark(NamedTuple):
+    """A moment at which a thread had the lock. Without a ``suspect``, that of the watch."""
+
+    time: float
+    cpu_time: float
+    suspect: _Suspect | None = None
+    place: str = ""
+
+    def is_long_after(self, earlier: "_Mark") -> bool:
+        """A short gap without work may be that of an overloaded machine."""
+        seconds, cpu_seconds = self.time - earlier.time, self.cpu_time - earlier.cpu_time
+        return seconds >= GIL_HELD_SECONDS or min(seconds, cpu_seconds) >= GIL_HELD_CPU_SECONDS
+
+
+class Enrolled:
+    """A thread that runs users' code, until ``leave`` or the end of the block. Create it there.
+
+    Args:
+        is_at_work: True while it runs such code. Called by another thread.
+        function: the only one that it runs. Threads of one function are judged together, as each
+            may end after a single hold.
+    """
+
+    def __init__(self, is_at_work: Callable[[], object] = lambda: True, function: str = "") -> None:
+        self.is_at_work: Final = is_at_work
+        self.function: Final = function
+        self.suspect: Final = GIL_WATCH.functions[function] if function else _Suspect()
+        self.hook: Final = LineHook(partial(GIL_WATCH.on_line, self.suspect, function))
+        GIL_WATCH.enrolled[self] = None
+
+    def leave(self) -> None:
+        """For any thread."""
+        GIL_WATCH.enrolled.pop(self, None)
+
+    def __enter__(self) -> Self:
+        GIL_WATCH.on_line(self.suspect, self.function, None)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.leave()
+
+
+class _GilWatch:
+    """There is one for all nodes of a process, as there is one lock."""
+
+    def __init__(self) -> None:
+        self.enrolled: Final[dict[Enrolled, None]] = {}
+        self.functions: Final = defaultdict[str, _Suspect](_Suspect)
+        self._followed: Final[set[Enrolled]] = set()
+        self._reported: Final[set[str]] = set()
+        self._to_report: tuple[str, float] | None = None
+        self._last = _Mark(0, 0)
+        self._paused_until = 0.0
+        self._is_marking = self._is_stirred = False
+        self._running = Lock()
+
+    def stir(self) -> None:
+        """Code begins, so there is something to watch. For any thread."""
+        self._is_stirred = True
+        if not self._running.locked() and self._running.acquire(blocking=False):
+            try:
+                Thread(target=self._run, name="flowactor lock watch", daemon=True).start()
+            except RuntimeError:  # the system has no more threads
+                self._running.release()
+
+    def after_fork(self) -> None:
+        """The new process has none of the threads."""
+        while self._followed:
+            self._followed.pop().hook.detach()
+        self.enrolled.clear()
+        self._is_marking, self._running = False, Lock()
+
+    # -- in threads of users' code ----------------------------------------------------------------
+
+    def on_line(self, suspect: _Suspect, function: str, frame: FrameType | None) -> None:
+        """Set a mark. All that have held the lock pause together, or they would fill each other's
+        pauses.
+        """
+        while self._is_marking:
+            place = user_line(frame) if frame and suspect.holds == _HOLDS_PROVEN - 1 else function
+            now = self._mark(suspect, place).time
+            if not suspect.holds or now >= min(self._paused_until, suspect.followed_until):
+                return
+            sleep(max(0, self._paused_until - now))
+
+    def _mark(self, suspect: _Suspect | None = None, place: str = "") -> _Mark:
+        mark = _Mark(monotonic(), process_time(), suspect, place)
+        last, self._last = self._last, mark
+        if (holder := last.suspect) and mark.is_long_after(last):
+            seconds = mark.time - last.time
+            until = mark.time + min(seconds, GIL_PAUSE_SECONDS_MAX) * _FOLLOWED_HOLDS
+            holder.holds += 1
+            holder.followed_until = max(holder.followed_until, until)
+            self._paused_until = mark.time + min(seconds * GIL_PAUSE_SHARE, GIL_PAUSE_SECONDS_MAX)
+            if holder.holds == _HOLDS_PROVEN and last.place:
+                self._to_report = last.place, seconds
+        return mark
+
+    # -- in the thread of the watch ---------------------------------------------------------------
+
+    def _run(self) -> None:
+        while True:
+            looks_at_rest = 0
+            while looks_at_rest < _LOOKS_AT_REST:
+                is_busy, self._is_stirred = self._is_stirred or any(self._at_work()), False
+                looks_at_rest = 0 if is_busy else looks_at_rest + 1
+                due = monotonic() + _LOOK_SECONDS
+                sleep(_LOOK_SECONDS)
+                if monotonic() - due > 2 * _MARK_SECONDS:
+                    self._follow()
+            self._running.release()
+            if not self._is_stirred or not self._running.acquire(blocking=False):
+                return
+
+    def _at_work(self) -> Iterator[Enrolled]:
+        return (thread for thread in list(self.enrolled) if thread.is_at_work())
+
+    def _follow(self) -> None:
+        """Set marks for as long as there are long holds, or a thread is followed."""
+        mark = self._last = _Mark(monotonic(), process_time())
+        punctual, self._is_marking = 0, True
+        while punctual < _MARKS_IN_VAIN or self._followed:
+            sleep(_MARK_SECONDS)
+            before, mark = mark, self._mark()
+            is_late = mark.is_long_after(before)
+            punctual = 0 if is_late or mark.time < self._paused_until else punctual + 1
+            for thread in list(self._followed):
+                if mark.time > thread.suspect.followed_until or thread not in self.enrolled:
+                    self._followed.remove(thread)
+                    thread.hook.detach()
+            if is_late:
+                self._follow_those_at_work(mark.time)
+            self._report()
+        self._is_marking = False
+
+    def _follow_those_at_work(self, now: float) -> None:
+        frames = sys._current_frames()  # noqa: SLF001  # there is no other way
+        for thread in self._at_work():
+            suspect = thread.suspect
+            if now > suspect.followed_until:
+                if suspect.holds < _HOLDS_PROVEN and now < suspect.followed_until + _SPARED_SECONDS:
+                    continue
+                suspect.followed_until, suspect.holds = now + _FOLLOWED_SECONDS, 0
+            if frame := frames.get(thread.hook.thread):
+                self._followed.add(thread)
+                thread.hook.attach(frame)
+
+    def _report(self) -> None:
+        found, self._to_report = self._to_report, None
+        if found is not None and found[0] not in self._reported:
+            self._reported.add(found[0])
+            logging.getLogger("flowactor").warning(_WARNING, *found)
+
+
+GIL_WATCH: Final = _GilWatch()
+os.register_at_fork(after_in_child=GIL_WATCH.after_fork)

@@ -1,0 +1,118 @@
+"""Threads that keep the interpreter's lock, beside one that needs it often."""
+
+import ctypes
+import sys
+import threading
+import time
+from contextlib import contextmanager
+
+import pytest
+
+from flowactor.gil import GIL_WATCH, Enrolled
+from flowactor.gil.system import LineHook
+
+pytestmark = pytest.mark.processes
+
+HOLD_SECONDS = 0.1
+TURNS = 200
+USLEEP = ctypes.PyDLL(None).usleep
+
+
+def hold():
+    USLEEP(round(HOLD_SECONDS * 1_000_000))
+
+
+@contextmanager
+def threads(work, count=1):
+    """Yields once they have started, and tells them to end afterwards."""
+    ends = threading.Event()
+    started = [threading.Thread(target=work, args=(ends,)) for _ in range(count)]
+    GIL_WATCH.stir()
+    try:
+        for thread in started:
+            thread.start()
+        yield
+    finally:
+        ends.set()
+        for thread in started:
+            thread.join()
+
+
+def take_turns():
+    """Gives the lock up and needs it back, as the engine does. Returns how long that took."""
+    begun = time.monotonic()
+    for _ in range(TURNS):
+        time.sleep(0.0001)
+    return time.monotonic() - begun
+
+
+def holds_in_a_loop(ends):
+    with Enrolled():
+        while not ends.is_set():
+            hold()
+
+
+def holds_once_in_each_call(ends):
+    while not ends.is_set():
+        with Enrolled(function="once"):
+            hold()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("work", "count"), [(holds_in_a_loop, 1), (holds_in_a_loop, 3), (holds_once_in_each_call, 3)]
+)
+def test_others_do_not_wait_for_a_hold_at_each_turn(work, count):
+    """Also if several threads would fill each other's pauses, or each call ends after one hold."""
+    with threads(work, count):
+        assert take_turns() < TURNS * HOLD_SECONDS / 3
+
+
+@pytest.mark.long
+def test_the_line_is_named_and_the_thread_is_let_go(caplog):
+    """Once it holds the lock no longer, it runs at full speed again."""
+    is_followed = []
+
+    def work(ends):
+        with Enrolled() as enrolled:
+            while not caplog.records and not ends.is_set():
+                USLEEP(round(HOLD_SECONDS * 1_000_000))
+            while not ends.wait(0.01):
+                is_followed.append(enrolled in GIL_WATCH._followed or sys.gettrace() is not before)
+
+    before = threading.gettrace()
+    with threads(work):
+        while not is_followed or is_followed[-1]:
+            time.sleep(0.01)
+    line = work.__code__.co_firstlineno + 3
+    assert is_followed[0]
+    assert caplog.messages[0].startswith(f"{__file__}:{line} holds the interpreter's lock for")
+
+
+def test_an_error_in_a_hook_reaches_the_code():
+    """So does Ctrl-C, and the exception that interrupts a workflow, if they come during a pause."""
+    hooks, caught = [], []
+
+    def interrupt(_):
+        if not caught:
+            caught.append(None)
+            raise KeyboardInterrupt
+
+    def wait():
+        hooks.append((LineHook(interrupt), sys._getframe()))
+        for _ in range(10_000):
+            time.sleep(0.001)
+
+    def work(_):
+        try:
+            wait()
+        except KeyboardInterrupt as error:
+            caught.append(error)
+
+    with threads(work):
+        while not hooks:
+            time.sleep(0.001)
+        [(hook, frame)] = hooks
+        hook.attach(frame)
+    hook.detach()  # its thread has ended
+    assert isinstance(caught[-1], KeyboardInterrupt)
