@@ -4,6 +4,7 @@ Python 3.12 has ``sys.monitoring`` for that. Python 3.11 has only a function of 
 """
 
 import ctypes
+import os
 import sys
 import threading
 from collections.abc import Callable
@@ -19,6 +20,7 @@ if sys.version_info >= (3, 12):
     _TOOLS: Final = (4, 3)
     """The ids that Python has not reserved for debuggers, coverage, profilers and optimisers."""
     _NAME: Final = "flowactor"
+    _EVENTS: Final = [getattr(sys.monitoring.events, name) for name in ("LINE", "JUMP", "PY_START")]
     _ATTACHED: Final[dict[int, OnLine]] = {}
     _CODES: Final[set[CodeType]] = set()
 
@@ -32,8 +34,8 @@ if sys.version_info >= (3, 12):
         for tool in _TOOLS:
             if monitoring.get_tool(tool) is None:
                 monitoring.use_tool_id(tool, _NAME)
-                monitoring.register_callback(tool, monitoring.events.LINE, _on_event)
-                monitoring.register_callback(tool, monitoring.events.JUMP, _on_event)
+                for event in _EVENTS:
+                    monitoring.register_callback(tool, event, _on_event)
             if monitoring.get_tool(tool) == _NAME:
                 return tool
         return None
@@ -52,8 +54,7 @@ if sys.version_info >= (3, 12):
             if (tool := _tool()) is not None:
                 _ATTACHED[self.thread] = self._on_line
                 _CODES.add(frame.f_code)
-                events = sys.monitoring.events
-                sys.monitoring.set_local_events(tool, frame.f_code, events.LINE | events.JUMP)
+                sys.monitoring.set_local_events(tool, frame.f_code, sum(_EVENTS))
 
         def detach(self) -> None:
             """Let the thread run at full speed again."""
@@ -65,6 +66,11 @@ if sys.version_info >= (3, 12):
 else:
     _STATES: Final[dict[int, int]] = {}
     """The address of the ``PyThreadState`` of each living thread that has a hook."""
+    _IN_USE: Final = threading.RLock()
+    """No thread ends while its state is used. Audit hooks let Python switch threads meanwhile."""
+    os.register_at_fork(
+        before=_IN_USE.acquire, after_in_parent=_IN_USE.release, after_in_child=_IN_USE.release
+    )
     _LOCAL: Final = threading.local()
     _thread_state: Final = ctypes.PYFUNCTYPE(ctypes.c_void_p)(
         ("PyThreadState_Get", ctypes.pythonapi)
@@ -80,11 +86,15 @@ else:
         """Python deletes it just before the state of its thread."""
 
         def __init__(self) -> None:
-            self._thread, self._states = threading.get_ident(), _STATES
+            self._thread, self._states, self._in_use = threading.get_ident(), _STATES, _IN_USE
             _STATES[self._thread] = _thread_state()
 
         def __del__(self) -> None:
+            # At the end of the program, a daemon thread may have stopped with the lock.
+            is_locked = self._in_use.acquire(timeout=5)
             self._states.pop(self._thread, None)
+            if is_locked:
+                self._in_use.release()
 
     class LineHook:
         """Calls ``on_line`` in the thread that creates this, before lines of Python that it runs.
@@ -103,20 +113,19 @@ else:
             """Begin with at least the code of ``frame``, which the thread runs now."""
             if not (self._is_traced or frame.f_trace):
                 self._is_attached = True
-                self._trace(_IS_TRUE, self)
+                with _IN_USE:
+                    if self.thread in _STATES:
+                        _set_trace(_STATES[self.thread], _IS_TRUE, self)
 
         def detach(self) -> None:
             """Let the thread run at full speed again."""
-            if self._is_attached:
-                self._is_attached = False
-                self._trace(None, ctypes.py_object())
-
-        def _trace(self, function: object, argument: object) -> None:
-            if self.thread in _STATES:  # Python switches threads only after the call
-                _set_trace(_STATES[self.thread], function, argument)
+            self._is_attached = False
 
         def __bool__(self) -> bool:
-            self._on_line(sys._getframe(1))  # noqa: SLF001
+            if self._is_attached:
+                self._on_line(sys._getframe(1))  # noqa: SLF001
+            else:
+                sys.settrace(None)  # only here is it certain that no debugger has taken over
             return False
 
         def __call__(self, *_: object) -> None:

@@ -2,7 +2,7 @@
 
 A call in C, such as ``json.loads`` of a large text, cannot be interrupted. The engine gives the
 lock up for each system call, and would wait for a whole such call each time: a run of one step
-would take a hundred of them. So a thread that has held the lock for long pauses at its next line.
+would take a hundred of them. So a thread that has held the lock for long is made to pause.
 
 A thread of the watch notices that it wakes up late. It then follows the lines of the threads that
 run users' code. Each line, and each of its own wake-ups, is a *mark*. If two marks lie far apart,
@@ -14,6 +14,8 @@ import os
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dis import opmap
 from functools import partial
 from threading import Lock, Thread
 from types import FrameType
@@ -39,12 +41,17 @@ _MARK_SECONDS: Final = GIL_HELD_CPU_SECONDS / 5
 _MARKS_IN_VAIN: Final = 10
 """So many punctual wake-ups in a row show that a late one was a coincidence."""
 _FOLLOWED_SECONDS: Final = 0.5
-"""A suspect is followed for so long. Following makes its Python several times slower."""
+"""A suspect is followed for so long."""
+_LINES_MAX: Final = 30_000
+"""And for so many lines without a hold, which take about 0.1 s when they are followed. Between such
+lines the node gets its turns anyway.
+"""
 _FOLLOWED_HOLDS: Final = 4
 """After a hold it is followed for at least this multiple of it. Rarer holds starve nobody."""
 _HOLDS_PROVEN: Final = 3
 """With so many holds it is reported. With fewer it is left alone for ``_SPARED_SECONDS``."""
 _SPARED_SECONDS: Final = 3.0
+_RESUME: Final = opmap["RESUME"]
 _WARNING: Final = (
     "%s holds the interpreter's lock for %.2f s at a time, which stops the whole node, so it is"
     " made to pause. Do such work in a step with process=True"
@@ -53,10 +60,13 @@ _WARNING: Final = (
 
 @define(eq=False)
 class _Suspect:
-    """A thread, or all threads of one function. ``holds`` counts since it is followed."""
+    """A thread, or all threads of one function. ``holds`` counts since it is followed, ``lines``
+    since the last of them.
+    """
 
     followed_until: float = -_SPARED_SECONDS
     holds: int = 0
+    lines: int = 0
 
 
 class _Mark(NamedTuple):
@@ -86,15 +96,24 @@ class Enrolled:
         self.is_at_work: Final = is_at_work
         self.function: Final = function
         self.suspect: Final = GIL_WATCH.functions[function] if function else _Suspect()
-        self.hook: Final = LineHook(partial(GIL_WATCH.on_line, self.suspect, function))
+        self.hook: Final = LineHook(partial(GIL_WATCH.on_line, self))
+        self._frame_id = self._offset = 0
         GIL_WATCH.enrolled[self] = None
+
+    def is_interruptible(self, frame: FrameType) -> bool:
+        """True at the start of a function or of a round of a loop, where Python itself delivers
+        Ctrl-C. Elsewhere an exception during a pause could skip the end of a ``with`` block.
+        """
+        is_round = id(frame) == self._frame_id and frame.f_lasti <= self._offset
+        self._frame_id, self._offset = id(frame), frame.f_lasti
+        return is_round or frame.f_code.co_code[frame.f_lasti] == _RESUME
 
     def leave(self) -> None:
         """For any thread."""
         GIL_WATCH.enrolled.pop(self, None)
 
     def __enter__(self) -> Self:
-        GIL_WATCH.on_line(self.suspect, self.function, None)
+        GIL_WATCH.on_line(self, None)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -133,24 +152,33 @@ class _GilWatch:
 
     # -- in threads of users' code ----------------------------------------------------------------
 
-    def on_line(self, suspect: _Suspect, function: str, frame: FrameType | None) -> None:
+    def on_line(self, thread: Enrolled, frame: FrameType | None) -> None:
         """Set a mark. All that have held the lock pause together, or they would fill each other's
         pauses.
         """
+        suspect, may_pause = thread.suspect, frame is None or thread.is_interruptible(frame)
+        suspect.lines += frame is not None
+        if suspect.lines == _LINES_MAX:
+            suspect.followed_until, suspect.holds = monotonic(), 0
         while self._is_marking:
-            place = user_line(frame) if frame and suspect.holds == _HOLDS_PROVEN - 1 else function
+            is_wanted = suspect.holds == _HOLDS_PROVEN - 1
+            place = user_line(frame) if frame and is_wanted else thread.function
             now = self._mark(suspect, place).time
-            if not suspect.holds or now >= min(self._paused_until, suspect.followed_until):
+            is_due = suspect.holds and now < min(self._paused_until, suspect.followed_until)
+            if not (is_due and may_pause):
                 return
             sleep(max(0, self._paused_until - now))
 
     def _mark(self, suspect: _Suspect | None = None, place: str = "") -> _Mark:
         mark = _Mark(monotonic(), process_time(), suspect, place)
+        if mark.time < self._last.time:
+            return mark  # other threads have run since this one read the clock
         last, self._last = self._last, mark
-        if (holder := last.suspect) and mark.is_long_after(last):
+        holder = last.suspect
+        if holder and last.time < holder.followed_until and mark.is_long_after(last):
             seconds = mark.time - last.time
             until = mark.time + min(seconds, GIL_PAUSE_SECONDS_MAX) * _FOLLOWED_HOLDS
-            holder.holds += 1
+            holder.holds, holder.lines = holder.holds + 1, 0
             holder.followed_until = max(holder.followed_until, until)
             self._paused_until = mark.time + min(seconds * GIL_PAUSE_SHARE, GIL_PAUSE_SECONDS_MAX)
             if holder.holds == _HOLDS_PROVEN and last.place:
@@ -201,7 +229,7 @@ class _GilWatch:
             if now > suspect.followed_until:
                 if suspect.holds < _HOLDS_PROVEN and now < suspect.followed_until + _SPARED_SECONDS:
                     continue
-                suspect.followed_until, suspect.holds = now + _FOLLOWED_SECONDS, 0
+                suspect.followed_until, suspect.holds, suspect.lines = now + _FOLLOWED_SECONDS, 0, 0
             if frame := frames.get(thread.hook.thread):
                 self._followed.add(thread)
                 thread.hook.attach(frame)
@@ -210,7 +238,9 @@ class _GilWatch:
         found, self._to_report = self._to_report, None
         if found is not None and found[0] not in self._reported:
             self._reported.add(found[0])
-            logging.getLogger("flowactor").warning(_WARNING, *found)
+            warn = partial(logging.getLogger("flowactor").warning, _WARNING, *found)
+            with suppress(RuntimeError):  # a handler may block or raise, so it gets a thread
+                Thread(target=warn, name="flowactor lock report", daemon=True).start()
 
 
 GIL_WATCH: Final = _GilWatch()

@@ -71,22 +71,45 @@ def test_others_do_not_wait_for_a_hold_at_each_turn(work, count):
 @pytest.mark.long
 def test_the_line_is_named_and_the_thread_is_let_go(caplog):
     """Once it holds the lock no longer, it runs at full speed again."""
-    is_followed = []
+    seen = []
+
+    def warnings():
+        return [text for text in caplog.messages if "holds the interpreter's lock" in text]
 
     def work(ends):
         with Enrolled() as enrolled:
-            while not caplog.records and not ends.is_set():
+            while not warnings() and not ends.is_set():
                 USLEEP(round(HOLD_SECONDS * 1_000_000))
-            while not ends.wait(0.01):
-                is_followed.append(enrolled in GIL_WATCH._followed or sys.gettrace() is not before)
+            while enrolled in GIL_WATCH._followed or isinstance(sys.gettrace(), LineHook):
+                time.sleep(0.01)
+            seen.extend(warnings())
 
-    before = threading.gettrace()
     with threads(work):
-        while not is_followed or is_followed[-1]:
+        while not seen:
             time.sleep(0.01)
-    line = work.__code__.co_firstlineno + 3
-    assert is_followed[0]
-    assert caplog.messages[0].startswith(f"{__file__}:{line} holds the interpreter's lock for")
+    assert seen[0].startswith(f"{__file__}:{work.__code__.co_firstlineno + 3} holds")
+
+
+def test_a_pause_never_comes_before_the_end_of_a_block():
+    """An interruption there would leave the lock of the block taken."""
+    lock, was_locked = threading.Lock(), []
+
+    def note(frame):
+        if frame.f_code is rounds.__code__ and enrolled.is_interruptible(frame):
+            was_locked.append(lock.locked())
+
+    def rounds():
+        hook.attach(sys._getframe())
+        for _ in range(3):
+            with lock:
+                len(was_locked)
+        hook.detach()
+
+    with Enrolled() as enrolled:
+        hook = LineHook(note)
+        rounds()
+    assert len(was_locked) >= 2
+    assert not any(was_locked)
 
 
 def test_an_error_in_a_hook_reaches_the_code():
