@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from trio._core import _run
 
 from tests.processes.warm import warm_starter
 
@@ -42,6 +43,28 @@ LONG_SECONDS_MAX = 400
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 gc.disable()  # until all is collected: what that makes stays, and to look for garbage took a fifth
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--task-order",
+        type=int,
+        default=0,
+        metavar="SEED",
+        help="seed of the order in which Trio runs tasks that are ready together (default: 0)",
+    )
+
+
+def pytest_report_header(config):
+    return f"task order: {config.getoption('task_order')}"
+
+
+@pytest.fixture(autouse=True)
+def task_order(request):
+    """Trio shuffles its tasks, and so decides who wins an election. With a seed, a test in
+    simulated time passes or fails every time. pytest-trio has made the shuffle repeatable.
+    """
+    _run._r.seed(f"{request.config.getoption('task_order')} {request.node.nodeid}")
 
 
 def pytest_collection_modifyitems(items):

@@ -119,6 +119,7 @@ async def test_transfer_to_a_dead_node_is_refused(tmp_path, autojump_clock):
         leader = c.leader()
         dead = next(number for number in c.running if number != leader)
         client = c.client(leader)
+        await write_for(client, 0.1)  # a founder that dies before it serves is awaited for a lease
         c.kill(dead)
         await c.dead(dead)
         before = trio.current_time()
