@@ -21,6 +21,11 @@ ASK_SECONDS = 0.02
 APP = "tests.processes.flows:app"
 
 
+def leader_of_runs(view: ClusterView) -> int:
+    """The leader of the first execution group, or 0."""
+    return next((group.leader for group in view.groups if group.group == 1), 0)
+
+
 class Cluster:
     """``size`` nodes, started by ``starter``; numbered from 1, as their node ids are."""
 
@@ -84,13 +89,13 @@ class Cluster:
             yield [await stack.enter_async_context(self.client(number)) for number in chosen]
 
     async def leader(self) -> int:
-        """Which node leads, once all that live agree on one."""
+        """Which node leads the first group of runs, once all that live agree on one."""
         alive = [number for number, node in self.nodes.items() if node.is_alive]
         async with self.clients(*alive) as clients:
             with self.awaiting("one leader for all"):
                 while True:
                     views = [await client.status() for client in clients]
-                    leaders = {view.groups[0].leader for view in views}
+                    leaders = {leader_of_runs(view) for view in views}
                     if len(leaders) == 1 and leaders <= set(alive):
                         return leaders.pop()
                     await moment(ASK_SECONDS)
@@ -98,7 +103,7 @@ class Cluster:
 
     async def settle(self) -> int:
         """Bring all nodes up, wait until they follow one leader, have applied the same and can own
-        runs. Returns the leader.
+        runs. Returns the leader of the runs.
         """
         self.start()
         async with self.clients() as clients:
@@ -113,9 +118,9 @@ class Cluster:
                 )
 
             with self.awaiting("all nodes up, with one leader, in the same state"):
-                while not settled(views := [await client.status() for client in clients]):
+                while not settled([await client.status() for client in clients]):
                     await moment(ASK_SECONDS)
-        return views[0].groups[0].leader
+        return await self.leader()
 
     # -- waiting ----------------------------------------------------------------------------------
 

@@ -5,25 +5,20 @@ import signal
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.views import ClusterView
-from tests.processes.cluster import ASK_SECONDS, Cluster, moment
+from tests.processes.cluster import ASK_SECONDS, Cluster, leader_of_runs, moment
 
 KILLS = 3
 OUTAGE_SECONDS = 3
 CASES_SECONDS_MAX = 200
 
 
-async def leader_of_runs(cluster: Cluster) -> int:
-    """Which living node leads the group of the runs. ``Cluster.leader`` is about management."""
-
-    def leader(view: ClusterView) -> int:
-        return next((group.leader for group in view.groups if group.group == 1), 0)
-
+async def busy_leader(cluster: Cluster) -> int:
+    """Like ``Cluster.leader``, but it asks one node, and waits longer."""
     alive = [number for number, node in cluster.nodes.items() if node.is_alive]
     async with cluster.client(*alive, request_timeout=CASES_SECONDS_MAX) as client:
         with cluster.awaiting("a leader of the runs", CASES_SECONDS_MAX):
-            view = await until(client.status, lambda view: leader(view) in alive)
-    return leader(view)
+            view = await until(client.status, lambda view: leader_of_runs(view) in alive)
+    return leader_of_runs(view)
 
 
 class Kills:
@@ -53,11 +48,11 @@ class Kills:
         while len(self._ready) < self._cases:
             await moment(ASK_SECONDS)
         for coming in self._coming[:-1]:
-            leader = await leader_of_runs(cluster)
+            leader = await busy_leader(cluster)
             coming.set()
             await moment(0.02)
             cluster.nodes[leader].kill()
-            await leader_of_runs(cluster)
+            await busy_leader(cluster)
             await moment(1)  # for its lease to end, so that its runs move
             cluster.start()
             await moment(0.5)
@@ -66,7 +61,7 @@ class Kills:
         cluster.end(signal.SIGKILL)
         await moment(OUTAGE_SECONDS)
         cluster.start()
-        await leader_of_runs(cluster)
+        await busy_leader(cluster)
         self.are_over.set()
 
 
@@ -74,7 +69,7 @@ async def side_by_side(cluster: Cluster, app: str, *cases) -> None:
     """Run each ``case(client, kills)``. The client begins at the node that dies first."""
     cluster.start(app=app)
     await cluster.settle()
-    leader, kills = await leader_of_runs(cluster), Kills(cluster, len(cases))
+    leader, kills = await busy_leader(cluster), Kills(cluster, len(cases))
     order = sorted(cluster.nodes, key=lambda number: number != leader)
     async with cluster.client(*order, request_timeout=CASES_SECONDS_MAX) as client:
 
