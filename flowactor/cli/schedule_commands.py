@@ -1,7 +1,7 @@
 """``schedules``: runs that start by the calendar."""
 
 from collections.abc import Iterable
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any, get_args
 
 import click
@@ -17,7 +17,9 @@ from flowactor.cli.queue_commands import (
 )
 from flowactor.cli.run_commands import arguments
 from flowactor.client import Client
+from flowactor.client.criteria import parse_time
 from flowactor.client.search_terms import parse_span
+from flowactor.errors import InvalidInput
 from flowactor.views import starting
 from flowactor.workflow import Schedule, ScheduleView
 from flowactor.workflow.starting.schedules import Overlap
@@ -36,10 +38,9 @@ def _span(_: click.Context, __: click.Parameter, text: str | None) -> timedelta 
 
 def _time(_: click.Context, __: click.Parameter, text: str) -> datetime:
     try:
-        time = datetime.fromisoformat(text)
-    except ValueError:
-        raise click.BadParameter(f"{text!r} is no time: write 2026-03-01T02:00Z") from None
-    return time if time.tzinfo else time.replace(tzinfo=UTC)
+        return parse_time(text)
+    except InvalidInput as error:
+        raise click.BadParameter(str(error)) from None
 
 
 @click.group()

@@ -9,7 +9,7 @@ from flowactor.errors import InvalidInput
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.replies import RunStatus
 
-__all__ = ["Statuses", "Types", "moment_ns", "status_names", "type_names"]
+__all__ = ["Statuses", "Types", "moment_ns", "parse_time", "status_names", "type_names"]
 
 Types = str | type[object] | Collection[str | type[object]] | None
 Statuses = RunStatus | str | Collection[RunStatus | str] | None
@@ -36,6 +36,19 @@ def _several(name: str, given: object) -> tuple[Any, ...]:
     if not given:  # it would select all runs, which may then be terminated
         raise InvalidInput(f"{name} is empty: name at least one, or leave it out to select all")
     return tuple(given)
+
+
+def parse_time(text: str) -> datetime:
+    """A time in ISO 8601. Without a zone it is UTC.
+
+    Raises:
+        InvalidInput: it is no such time.
+    """
+    try:
+        time = datetime.fromisoformat(text)
+    except ValueError:
+        raise InvalidInput(f"{text!r} is no time: write 2026-03-01T02:00Z") from None
+    return time if time.tzinfo else time.replace(tzinfo=UTC)
 
 
 def moment_ns(name: str, given: object) -> int:

@@ -1,5 +1,7 @@
 """Queues and schedules in the sync client, commands, pages, metrics, rights and the plugin."""
 
+from functools import partial
+
 import pytest
 
 import flowactor as fa
@@ -79,6 +81,19 @@ def test_pages_and_metrics(node):
         for text in ("early", "late"):
             run = client.debounce(Echo.run, text, id="x", quiet=600)
         assert "<pre>&#34;late&#34;</pre>" in visitor.get(f"/run?id={run.id}").text
+
+
+def test_the_page_backfills(node):
+    """It leads to the runs. Times that are none, or that have no run between them, are refused."""
+    node.client.schedules.put(fa.Schedule("s", fa.call(Report.run), cron="@yearly"))
+    with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+        backfill = partial(visitor.send_form, "/schedules?name=s", action="backfill")
+        assert "is no time" in backfill(start="soon", end="2021-01-01T00:00").text
+        assert "is after its end" in backfill(start="2022-01-01", end="2021-01-01T00:00").text
+        assert "no past time" in backfill(start="2020-02-01T00:00", end="2020-03-01T00:00").text
+        assert not node.client.schedules.describe("s").started
+        page = backfill(start="2019-06-01T00:00", end="2020-01-01T00:00")
+        assert any("s@2020-01-01" in visitor.get(page.url).text for _ in range(2_000))
 
 
 async def test_an_account_starts_only_its_own_types(autojump_clock, nodes):

@@ -2,6 +2,7 @@
 
 from starlette.responses import Response
 
+from flowactor.client.criteria import parse_time
 from flowactor.errors import InvalidInput
 from flowactor.security import Role
 from flowactor.web.visit import Visit
@@ -16,7 +17,7 @@ async def show(visit: Visit) -> Response:
 
 
 async def act(visit: Visit) -> Response:
-    """Pause, resume or trigger a schedule."""
+    """Pause, resume, trigger or backfill a schedule."""
     await visit.require(Role.OPERATOR, "change a schedule")
     schedules, name = visit.client.schedules, visit.asked("name")
     match visit.form.get("action"):
@@ -27,6 +28,11 @@ async def act(visit: Visit) -> Response:
         case "trigger":
             run = await schedules.trigger(name)
             return visit.redirect("/run", id=run.id, run=run.run_id)
+        case "backfill":
+            start, end = (parse_time(visit.form.get(key, "").strip()) for key in ("start", "end"))
+            if not await schedules.backfill(name, start, end):
+                raise InvalidInput(f"schedule {name} has no past time from {start} to {end}")
+            return visit.redirect("/", q=f"schedule={name}")
         case other:
             raise InvalidInput(f"a schedule has no action {other!r}")
     return visit.redirect("/schedules")
