@@ -59,6 +59,14 @@ groups:
         annotations:
           summary: "{{ $value }} runs are parked"
           description: "flowactor list --status parked shows them, and show ID the reason."
+      - alert: FlowactorUndoFails
+        expr: >-
+          sum by (job, step) (increase(flowactor_undo_attempts_total{outcome=~"failed|timed_out"}[15m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The undo {{ $labels.step }} keeps failing"
+          description: "Its saga tries until it succeeds. The log has the run and the error."
       - alert: FlowactorStepsWait
         expr: flowactor_steps_waiting > 0
         for: 10m

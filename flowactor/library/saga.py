@@ -7,7 +7,15 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, TypeVarTuple
 
 from flowactor.errors import AlreadyClosed, InvalidInput, NotFound, WorkflowMisuse
-from flowactor.workflow import Cancelled, CancelScope, checkpoint, logger, must_await, sleep
+from flowactor.workflow import (
+    Cancelled,
+    CancelScope,
+    checkpoint,
+    logger,
+    must_await,
+    sleep,
+    undoing,
+)
 
 __all__ = ["Saga", "saga"]
 
@@ -77,7 +85,7 @@ class Saga:
         if not isinstance(error, Exception | Cancelled | BaseExceptionGroup):
             return
         mistakes: list[Exception] = []
-        with CancelScope(shield=True):
+        with CancelScope(shield=True), undoing():
             for undo, args in registered:
                 try:
                     await _until_done(undo, args)
@@ -125,9 +133,9 @@ async def _until_done(undo: Callable[..., Awaitable[object]], args: tuple[Any, .
     seconds = _PAUSE_SECONDS_MIN
     while True:
         try:
-            undoing: object = undo(*args)
-            if inspect.isawaitable(undoing):  # a lambda may have done its work already
-                await undoing
+            begun: object = undo(*args)
+            if inspect.isawaitable(begun):  # a lambda may have done its work already
+                await begun
         except (AlreadyClosed, NotFound) as error:
             logger.warning("undo %s is left out: %s", _name_of(undo), error)
             return

@@ -223,8 +223,8 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
             live.streams.append(run.run_id, stream, (value,))
         case CreatePromise():
             live.promises.create(run.run_id, command, live.clock_ns)
-        case MarkPatch():
-            pass
+        case MarkPatch(name):
+            live.records.tally["patches", run.workflow_type, name] += 1
         case BeginMessage() | EndMessage():
             live.drop_waits(run)  # ``KeyedActors`` does the rest
         case ContinueAsNew():

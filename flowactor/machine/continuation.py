@@ -21,6 +21,7 @@ _Message = SignalReceived | UpdateReceived
 def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None:
     """Begin the history again with ``RunStarted``, followed by all that the code has not read."""
     unread = _unread(live, run, command.unread)
+    live.records.tally["runs_continued", run.workflow_type] += 1
     for number in list(run.inbox):
         live.take_from_inbox(run, number)
     live.drop_waits(run)

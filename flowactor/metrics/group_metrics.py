@@ -28,6 +28,8 @@ _TALLIES: Final = (
     "stream_values",
     "step_heartbeats",
     "runs_deleted",
+    "runs_continued",
+    "patches",
     "schedule_times",
 )
 _OF_RUNS: Final = frozenset(

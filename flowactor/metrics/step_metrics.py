@@ -26,8 +26,9 @@ class StepTotals:
     def __init__(self) -> None:
         self._by_name: Final[dict[str, tuple[dict[str, int], Histogram]]] = {}
         self.retries: Final = Counter()
+        self.undos: Final = Counter()
 
-    def count(self, info: StepInfo, outcome: str, duration_ns: int) -> None:
+    def count(self, call: StepCall, info: StepInfo, outcome: str, duration_ns: int) -> None:
         """Count an attempt that has ended."""
         name = info.step[1]
         outcomes, durations = self._by_name.get(name) or self._admit(name)
@@ -35,6 +36,8 @@ class StepTotals:
         durations.add(duration_ns / NANOSECONDS)
         if info.attempt > 1:
             self.retries.add(name)
+        if call.is_undo:
+            self.undos.add(name, outcome)
 
     def _admit(self, name: str) -> tuple[dict[str, int], Histogram]:
         # All outcomes begin at 0, or increase() would miss the first failure.
@@ -78,19 +81,22 @@ class MeasuredSteps:
             name = _OUTCOMES[type(outcome)]
             return outcome
         finally:
-            self._totals.count(info, name, self._clock.monotonic_ns() - begun_ns)
+            self._totals.count(call, info, name, self._clock.monotonic_ns() - begun_ns)
 
     def _begin(
         self, begin: BeginBody, call: StepCall, info: StepInfo, ended: Callable[[], None]
     ) -> Body:
-        return _MeasuredBody(begin(call, info, ended), info, self._totals, self._clock)
+        return _MeasuredBody(begin(call, info, ended), call, info, self._totals, self._clock)
 
 
 class _MeasuredBody:
-    __slots__ = ("_begun_ns", "_clock", "_info", "_inner", "_totals", "outcome")
+    __slots__ = ("_begun_ns", "_call", "_clock", "_info", "_inner", "_totals", "outcome")
 
-    def __init__(self, inner: Body, info: StepInfo, totals: StepTotals, clock: Clock) -> None:
+    def __init__(
+        self, inner: Body, call: StepCall, info: StepInfo, totals: StepTotals, clock: Clock
+    ) -> None:
         self._inner: Final = inner
+        self._call: Final = call
         self._info: Final = info
         self._totals: Final = totals
         self._clock: Final = clock
@@ -107,4 +113,6 @@ class _MeasuredBody:
         self._count("cancelled")
 
     def _count(self, name: str) -> None:
-        self._totals.count(self._info, name, self._clock.monotonic_ns() - self._begun_ns)
+        self._totals.count(
+            self._call, self._info, name, self._clock.monotonic_ns() - self._begun_ns
+        )

@@ -99,6 +99,7 @@ from flowactor.workflow.step_calls import (
 )
 from flowactor.workflow.steps import PlainStep, RetryPolicy, Step, compute, step
 from flowactor.workflow.streams import Stream
+from flowactor.workflow.undoing import undoing
 from flowactor.workflow.updates import Update, result_of, update
 from flowactor.workflow.variables import Variable, variable
 
@@ -206,6 +207,7 @@ __all__ = [
     "step_info_of",
     "summary",
     "time_ns",
+    "undoing",
     "update",
     "uuid4",
     "variable",

@@ -44,6 +44,7 @@ class StepCall:
         loop: the kind of event loop that it needs; None is that of the App.
         slots: how many of the node's slots it takes.
         heartbeat: after so many seconds without a heartbeat an attempt is lost; 0 means never.
+        is_undo: a saga calls it to undo something.
     """
 
     name: str
@@ -56,6 +57,7 @@ class StepCall:
     loop: LoopKind | None = None
     slots: int = 1
     heartbeat: float = 0.0
+    is_undo: bool = False
 
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
@@ -70,6 +72,7 @@ class StepCall:
             self.loop,
             self.slots,
             self.heartbeat,
+            self.is_undo,
         )
 
     async def invoke(self) -> bytes:

@@ -39,6 +39,7 @@ from flowactor.workflow.scheduler import Scheduler, Task, Wait, suspend
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.signatures import Signature, looks_async, signature_of
 from flowactor.workflow.step_calls import LoopKind, StepCall
+from flowactor.workflow.undoing import IS_UNDOING
 
 __all__ = [
     "AwaitedStep",
@@ -480,7 +481,7 @@ async def compute(  # type: ignore[misc]  # mypy cannot match *args: Any with a 
 class AwaitedStep(Wait):
     """A scheduled step without an outcome; the wait of its task."""
 
-    __slots__ = ("_scheduler", "arguments", "key", "plan", "signature", "site", "task")
+    __slots__ = ("_scheduler", "arguments", "is_undo", "key", "plan", "signature", "site", "task")
 
     def __init__(
         self,
@@ -499,6 +500,7 @@ class AwaitedStep(Wait):
         self.signature = signature
         self.arguments = arguments
         self.site = site
+        self.is_undo = IS_UNDOING.get()
 
     def abort(self) -> bool:
         del self._scheduler.steps[self.key]
@@ -519,6 +521,7 @@ class AwaitedStep(Wait):
             plan.loop,
             plan.slots,
             plan.heartbeat,
+            self.is_undo,
         )
 
 

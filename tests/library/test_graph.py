@@ -531,6 +531,6 @@ def test_the_library_uses_public_names_only():
         "debounce": {"DEBOUNCE_TYPE", "built_in", "postpone"},
         "queues": {"QUEUE_TYPE", "built_in", "admit"},
         "schedules": {"SCHEDULE_TYPE", "built_in", "ScheduleEvent"},
-        "saga": {"must_await"},
+        "saga": {"must_await", "undoing"},
         "supervisor": {"must_await"},
     }

@@ -1,6 +1,7 @@
 """What a node tells Prometheus, from the counters to the text."""
 
 import asyncio
+from contextlib import suppress
 
 import httpx
 import prometheus_client
@@ -13,7 +14,7 @@ from flowactor.limits import METRIC_SERIES_MAX
 from flowactor.metrics.catalog import CATALOG
 from flowactor.metrics.exposition import Counter, Durations, Metric, histogram_lines, number_lines
 from flowactor.metrics.step_metrics import StepTotals
-from flowactor.workflow import StepInfo
+from flowactor.workflow import StepCall, StepInfo
 from tests.cluster.harness import Cluster, cluster
 
 
@@ -37,6 +38,18 @@ class Order:
 class Patient:
     async def run(self) -> None:
         await fa.sleep(86_400)
+
+
+@fa.workflow
+class Refund:
+    async def run(self, rounds: int) -> None:
+        if fa.patched("rounds") and rounds:
+            fa.continue_as_new(self.run, rounds - 1)
+        with suppress(ValueError):
+            async with fa.saga() as saga:
+                await saga.step(charge, 1, undo=lambda _: fa.gather(charge(2), charge(3)))
+                raise ValueError("sold out")
+        await charge(4)
 
 
 class Scrape:
@@ -104,6 +117,19 @@ async def test_sums_over_the_nodes_are_right(tmp_path, autojump_clock):
         assert 1 in ready.json()["waiting_groups"]
 
 
+async def test_undos_patches_and_new_histories_are_counted(tmp_path, autojump_clock):
+    """Once in the cluster. Branches of an undo count; the same step before and after does not."""
+    async with cluster(tmp_path, fa.App([Refund]), 3) as group:
+        await group.client(2).execute(Refund.run, 2)
+        await group.converge()
+        nodes = await scrape_all(group)
+        assert nodes.total("flowactor_runs_continued_total", type="Refund") == 2
+        assert nodes.total("flowactor_patches_total", type="Refund", patch="rounds") == 3
+        for how in ("failed", "completed"):
+            assert nodes.total("flowactor_step_attempts_total", step="charge", outcome=how) == 4
+            assert nodes.total("flowactor_undo_attempts_total", step="charge", outcome=how) == 2
+
+
 async def test_a_node_that_drains_is_not_ready(tmp_path, autojump_clock):
     """A load balancer sends new clients elsewhere, and no probe restarts the node."""
     async with cluster(tmp_path, fa.App([]), 1) as group:
@@ -123,9 +149,9 @@ def test_without_tls_metrics_stay_on_loopback(tmp_path):
 
 def test_names_of_steps_are_bounded():
     """Failures of further steps still count as failures."""
-    totals = StepTotals()
+    totals, call = StepTotals(), StepCall("step", print, b"", None, "")
     for number in range(METRIC_SERIES_MAX + 7):
-        totals.count(StepInfo("w", "r", ((), f"step {number}", 0), 1, ""), "failed", 1)
+        totals.count(call, StepInfo("w", "r", ((), f"step {number}", 0), 1, ""), "failed", 1)
     assert len(totals.durations()) == METRIC_SERIES_MAX + 1
     assert totals.attempts()["other", "failed"] == 7
 

@@ -30,6 +30,7 @@ from tests.tracing.traced import (
     Order,
     Recall,
     Report,
+    Returns,
     Stuck,
     copy_rows,
 )
@@ -300,3 +301,20 @@ async def test_without_a_provider_nothing_is_stored_or_imported(tmp_path, autoju
 def test_an_invalid_trace_is_none(text):
     """It must not make a request fail."""
     assert TraceContext.parse(text) is None
+
+
+async def test_patches_new_histories_and_undos_show(spans, tmp_path, autojump_clock):
+    """Once each, though three nodes apply the log."""
+    async with cluster(tmp_path, APP) as c:
+        await (await c.client(2).start(Returns.run)).wait()
+    below = "start Returns/run Returns/"
+    assert [path.removeprefix(below) for path in spans.paths() if path.startswith(below)] == [
+        "continue as new",
+        "patch second-try",
+        "step charge",
+        "step charge",
+        "step charge/POST /pay",
+        "step ship",
+    ]
+    assert all(span.attributes["flowactor.step.undo"] for span in spans.named("step charge"))
+    assert "flowactor.step.undo" not in spans.named("step ship")[0].attributes

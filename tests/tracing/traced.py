@@ -113,4 +113,14 @@ class Recall:
         await fa.start_child(Order.run, id="b")
 
 
-WORKFLOWS = [Recall, copy_rows, Delivery, Depot, Batch, Order, Report, Stuck]
+@fa.workflow
+class Returns:
+    async def run(self, is_first: bool = True) -> None:
+        if is_first and fa.patched("second-try"):
+            fa.continue_as_new(self.run, False)
+        async with fa.saga() as saga:
+            await saga.step(ship, undo=charge)
+            raise ValueError("nobody is at home")
+
+
+WORKFLOWS = [Returns, Recall, copy_rows, Delivery, Depot, Batch, Order, Report, Stuck]

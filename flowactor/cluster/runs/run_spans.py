@@ -13,9 +13,10 @@ from attrs import evolve
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol.requests import Request
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
+from flowactor.machine.commands import ContinueAsNew, MarkPatch
 from flowactor.machine.events import Failure
 from flowactor.machine.message_kinds import SendCancel, SendSignal, SendTerminate, SendUpdate
-from flowactor.machine.notices import MessageSent, Notice, RunClosed
+from flowactor.machine.notices import Advanced, MessageSent, Notice, RunClosed
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import StartRun
 from flowactor.machine.state import RunState, RunSummary
@@ -89,12 +90,14 @@ class RunSpans:
         """``StepExecutor.run`` with a span. The body's thread creates it. A worker process may be
         killed or have no provider, so this node records the span for it.
         """
-        attributes = {
+        attributes: dict[str, str | int] = {
             **_identity(run),
             "flowactor.step": info.name,
             "flowactor.step.attempt": info.attempt,
             "flowactor.node": self._node,
         }
+        if call.is_undo:
+            attributes["flowactor.step.undo"] = True
         key = f"{info.idempotency_key}:{info.attempt}"
         plan = SpanPlan(f"step {call.name}", key, self._parent_of_steps(run, key), attributes)
         if not call.in_process:
@@ -110,7 +113,7 @@ class RunSpans:
         return outcome
 
     def notify(self, applied: Sequence[Notice]) -> None:
-        """Record the spans of the runs that a log entry has closed, and of its messages."""
+        """Record the spans of a log entry: ends of runs, messages, patches and new histories."""
         if not self.is_on:
             return
         for notice in applied:
@@ -122,6 +125,16 @@ class RunSpans:
                 run = self._group.machine.find("", notice.lane.run_id)
                 if run and self._reports(run) and run.workflow_type not in BUILT_IN_TYPES:
                     self._record(self._sent(run, name, notice))
+            elif isinstance(notice, Advanced):
+                for name in filter(None, map(_span_name, notice.advance.commands)):
+                    run = self._group.machine.find("", notice.run_id)
+                    if run and self._reports(run):
+                        self._record(self._milestone(run, name, notice))
+
+    def _milestone(self, run: RunSummary, name: str, advanced: Advanced) -> EndedSpan:
+        key, at_ns = f"{run.run_id}@{advanced.position}:{name}", self._group.machine.clock_ns
+        plan = SpanPlan(name, key, self._parent_of_steps(run, key), _identity(run))
+        return EndedSpan(plan, at_ns, at_ns, {"flowactor.node": self._node}, None)
 
     def _sent(self, run: RunSummary, name: str, sent: MessageSent) -> EndedSpan:
         key, at_ns = f"{run.run_id}>{sent.send.target}:{sent.number}", self._group.machine.clock_ns
@@ -185,9 +198,13 @@ def _identity(run: RunState | RunSummary) -> Attributes:
     }
 
 
-def _span_name(message: object) -> str:
-    """Empty for messages without a span. A child has the span of its run."""
-    match message:
+def _span_name(sent: object) -> str:
+    """Empty for messages and commands without a span. A child has the span of its run."""
+    match sent:
+        case MarkPatch(name):
+            return f"patch {name}"
+        case ContinueAsNew():
+            return "continue as new"
         case SendSignal(name):
             return f"signal {name}"
         case SendUpdate(name):
