@@ -40,8 +40,25 @@ class Asker:
         return await fa.promise(str).wait()
 
 
+@fa.workflow
+class Till:
+    def __init__(self) -> None:
+        self.total, self.is_paid = 0, False
+
+    async def run(self, total: int) -> None:
+        self.total += total
+        await fa.wait_condition(lambda: self.is_paid)
+        fa.continue_as_new(self.run, self.total)
+
+    @fa.update
+    def pay(self, amount: int) -> int:
+        self.total, self.is_paid = self.total + amount, True
+        return self.total
+
+
 APP = fa.App(
-    [Line, Careful, Fan, Parent, Stopper, Rounds, Asker], queues=[fa.Queue("q", concurrency=1)]
+    [Line, Careful, Fan, Parent, Stopper, Rounds, Asker, Till],
+    queues=[fa.Queue("q", concurrency=1)],
 )
 
 
@@ -148,3 +165,20 @@ async def test_options_that_no_replay_compares_are_checked(node, autojump_clock,
         kept = (evolve(first, commands=tuple(map(change, first.commands))), *rest)
         with pytest.raises(fa.InvalidInput):
             await client._sender.change(evolve(fork, plan=evolve(fork.plan, kept=kept)))
+
+
+async def test_an_update_from_before_a_new_history_is_not_repeated(node, autojump_clock):
+    """Not in a fork, nor in its fork. One with another id, or a new run, starts afresh."""
+    async with node() as client:
+        run = await client.start(Till.run, 0, id="till")
+        assert await run.update(Till.pay, 5, id="first") == 5
+        for _ in range(2):
+            await run.terminate()
+            run = await run.fork()
+            assert await run.update(Till.pay, 5, id="first") == 5
+            assert await run.update_result("first", int) == 5
+        assert await run.update(Till.pay, 1, id="second") == 6
+        other = await run.fork(id="other")
+        assert await other.update(Till.pay, 5, id="first") == 11
+        run = await client.start(Till.run, 100, id="till", if_running="replace")
+        assert await run.update(Till.pay, 5, id="first") == 105

@@ -41,7 +41,7 @@ from flowactor.errors import (
     Unavailable,
     UpdateFailed,
 )
-from flowactor.identity import ACTOR_VERSION, NodeId, describe_version
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId, describe_version
 from flowactor.limits import LONG_HISTORY_EVENTS, PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import Failure
@@ -50,6 +50,7 @@ from flowactor.machine.replies import Done, Rejected, RunStatus
 from flowactor.machine.requests import ClientRequest, SettlePromise, SignalRun, UpdateRun
 from flowactor.machine.requests.update import same_update
 from flowactor.machine.state import RunSummary
+from flowactor.machine.updates import PendingUpdate
 from flowactor.workflow import App, Signature, encode_failure, summary
 from flowactor.workflow.prechecks import PRECHECK, CheckPromise, CheckUpdate
 
@@ -172,7 +173,7 @@ class CallService:
         earlier = self._group.machine.reply_to(request.session, request.sequence)
         if isinstance(earlier, Done):  # its run may have been replaced since
             return await self._outcome(request, body, earlier)
-        if known := self._group.machine.updates.find(run.run_id, body.id):
+        if known := self._known(run, body.id):
             return await self._outcome(
                 request, body, same_update(run.run_id, body.id, body.name, known)
             )
@@ -197,6 +198,27 @@ class CallService:
             text = f"update {body.name} was refused: {summary(refusal)}"
             return Rejected(UpdateFailed.__name__, text, cause=refusal)
         return await self.submit(request, update)
+
+    def _known(self, run: RunSummary, update_id: str) -> PendingUpdate | AnswerUpdate | None:
+        """What is known of an update. A fork has the effect of all that succeeded in the run whose
+        id it took over, but its history lacks those from before a continue-as-new.
+        """
+        machine, run_id, seen = self._group.machine, run.run_id, set[RunId]()
+        known = machine.updates.find(run_id, update_id)
+        if run.status.is_open and not machine.lineage.is_open_fork(run_id):
+            return known
+        while known is None and run_id not in seen:  # imported runs may name any origin
+            seen.add(run_id)
+            origin = machine.lineage.origin_of(run_id)
+            if (
+                origin is None
+                or machine.lineage.successor_of(run.workflow_id, origin.run_id) != run_id
+            ):
+                break
+            run_id = origin.run_id
+            answer = machine.updates.answer_of(run_id, update_id)
+            known = answer if answer is not None and answer.failure is None else None
+        return known
 
     async def _refusal(
         self, request: Request, run: RunSummary, update: UpdateRun
@@ -243,7 +265,7 @@ class CallService:
         deadline, is_current = trio.current_time() + wait_seconds, False
         while True:
             run = await self._parts.locate(body.workflow_id, body.run_id, request)
-            known = self._group.machine.updates.find(run.run_id, body.id)
+            known = self._known(run, body.id)
             if isinstance(known, AnswerUpdate):
                 return UpdateState(run.run_id, known.name, known)
             if known is not None and trio.current_time() < deadline:
