@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVarTuple, overload
 
 from flowactor.bridge import checkpoint
 from flowactor.client import typed_calls
-from flowactor.client.bulk import BulkOperation, Progress
+from flowactor.client.bulk import BulkOperation, Progress, check_progress
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.forks import Before, step_name
 from flowactor.client.handle import WorkflowHandle
@@ -98,35 +98,33 @@ class Selection:
 
     async def cancel(self, reason: str = "", *, progress: Progress | None = None) -> int:
         """Request the cancellation of the runs."""
-        return await _changed(await self.begin("cancel", reason=reason), progress)
+        return await self._act("cancel", progress, reason=reason)
 
     async def terminate(self, reason: str = "", *, progress: Progress | None = None) -> int:
         """End the runs immediately."""
-        return await _changed(await self.begin("terminate", reason=reason), progress)
+        return await self._act("terminate", progress, reason=reason)
 
     async def pause(self, note: str = "", *, progress: Progress | None = None) -> int:
         """Pause the runs."""
-        return await _changed(await self.begin("pause", reason=note), progress)
+        return await self._act("pause", progress, reason=note)
 
     async def resume(self, *, progress: Progress | None = None) -> int:
         """Continue those that are paused or parked."""
-        return await _changed(await self.begin("resume"), progress)
+        return await self._act("resume", progress)
 
     async def retry_now(self, *, progress: Progress | None = None) -> int:
         """End the back-off of their steps."""
-        return await _changed(await self.begin("retry-now"), progress)
+        return await self._act("retry-now", progress)
 
     async def delete(self, *, progress: Progress | None = None) -> int:
         """Delete the runs, which must have ended."""
-        return await _changed(await self.begin("delete"), progress)
+        return await self._act("delete", progress)
 
     async def fork(
         self, before: Before = None, *, version: int = 0, progress: Progress | None = None
     ) -> int:
         """Fork each run under its own id. One whose id has passed on stays as it is."""
-        return await _changed(
-            await self.begin("fork", name=step_name(before), version=version), progress
-        )
+        return await self._act("fork", progress, name=step_name(before), version=version)
 
     @overload
     async def signal(
@@ -145,8 +143,11 @@ class Selection:
     ) -> int:
         """Send a signal to each run."""
         call = typed_calls.handler_call(HandlerKind.SIGNAL, signal, args)
-        operation = await self.begin("signal", name=call.name, arguments=call.arguments)
-        return await _changed(operation, progress)
+        return await self._act("signal", progress, name=call.name, arguments=call.arguments)
+
+    async def _act(self, action: str, progress: Progress | None, **given: Any) -> int:
+        check_progress(progress)  # now, as nothing takes the action back
+        return await _changed(await self.begin(action, **given), progress)
 
 
 async def _changed(operation: BulkOperation, progress: Progress | None) -> int:

@@ -31,6 +31,8 @@ def describe_waits(view: RunView) -> str:
         return "it is paused until somebody resumes it"
     if view.repair.delayed_until_ns:
         return f"its start is delayed until {_time(view.repair.delayed_until_ns)}"
+    if view.repair.queued_in:
+        return f"it waits in queue {view.repair.queued_in}"
     steps = sorted(view.steps, key=lambda step: step.last_failure is None)
     count = sum(1 for _ in _waits(steps, view))
     waits = [*islice(_waits(steps, view), _NAMED_MAX)]

@@ -9,11 +9,11 @@ from typing import Any, Final
 
 from flowactor.client.bulk_run import BulkReport, BulkRun
 from flowactor.cluster.protocol.bulk import BULK_TYPE
-from flowactor.errors import DeadlineExceeded, NotFound, Unavailable
+from flowactor.errors import DeadlineExceeded, InvalidInput, NotFound, Unavailable
 from flowactor.machine.replies import RunStatus
 from flowactor.sync.handle import WorkflowHandle
 
-__all__ = ["BulkOperation", "Progress"]
+__all__ = ["BulkOperation", "Progress", "check_progress"]
 
 Progress = Callable[[int, int], object]
 """Called with the number of runs that are done, and of all."""
@@ -53,6 +53,7 @@ class BulkOperation:
 
     def wait(self, progress: Progress | None = None) -> BulkReport:
         """Wait until it has ended. Raises like ``report``."""
+        check_progress(progress)
         while True:
             with suppress(DeadlineExceeded, Unavailable):
                 self.run.wait(_LOOK_SECONDS)
@@ -61,3 +62,9 @@ class BulkOperation:
                 progress(report.done, report.total)
             if report.is_over:
                 return report
+
+
+def check_progress(progress: object) -> None:
+    """Raise ``InvalidInput`` unless this is None or a function."""
+    if progress is not None and not callable(progress):
+        raise InvalidInput(f"progress is {progress!r:.80}, it must be a function of (done, total)")

@@ -17,7 +17,7 @@ from flowactor.cluster.protocol.requests import RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import Criteria, ListPlace, Placed, SelectRuns
 from flowactor.identity import RunId
 from flowactor.limits import COUNTED_RUNS_MAX, REQUEST_NUMBER_MAX
-from flowactor.sync.bulk import BulkOperation, Progress
+from flowactor.sync.bulk import BulkOperation, Progress, check_progress
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.request_sender import BlockingSender
 from flowactor.workflow import HandlerKind
@@ -101,33 +101,33 @@ class Selection:
 
     def cancel(self, reason: str = "", *, progress: Progress | None = None) -> int:
         """Request the cancellation of the runs."""
-        return _changed(self.begin("cancel", reason=reason), progress)
+        return self._act("cancel", progress, reason=reason)
 
     def terminate(self, reason: str = "", *, progress: Progress | None = None) -> int:
         """End the runs immediately."""
-        return _changed(self.begin("terminate", reason=reason), progress)
+        return self._act("terminate", progress, reason=reason)
 
     def pause(self, note: str = "", *, progress: Progress | None = None) -> int:
         """Pause the runs."""
-        return _changed(self.begin("pause", reason=note), progress)
+        return self._act("pause", progress, reason=note)
 
     def resume(self, *, progress: Progress | None = None) -> int:
         """Continue those that are paused or parked."""
-        return _changed(self.begin("resume"), progress)
+        return self._act("resume", progress)
 
     def retry_now(self, *, progress: Progress | None = None) -> int:
         """End the back-off of their steps."""
-        return _changed(self.begin("retry-now"), progress)
+        return self._act("retry-now", progress)
 
     def delete(self, *, progress: Progress | None = None) -> int:
         """Delete the runs, which must have ended."""
-        return _changed(self.begin("delete"), progress)
+        return self._act("delete", progress)
 
     def fork(
         self, before: Before = None, *, version: int = 0, progress: Progress | None = None
     ) -> int:
         """Fork each run under its own id. One whose id has passed on stays as it is."""
-        return _changed(self.begin("fork", name=step_name(before), version=version), progress)
+        return self._act("fork", progress, name=step_name(before), version=version)
 
     @overload
     def signal(
@@ -144,8 +144,11 @@ class Selection:
     ) -> int:
         """Send a signal to each run."""
         call = typed_calls.handler_call(HandlerKind.SIGNAL, signal, args)
-        operation = self.begin("signal", name=call.name, arguments=call.arguments)
-        return _changed(operation, progress)
+        return self._act("signal", progress, name=call.name, arguments=call.arguments)
+
+    def _act(self, action: str, progress: Progress | None, **given: Any) -> int:
+        check_progress(progress)  # now, as nothing takes the action back
+        return _changed(self.begin(action, **given), progress)
 
 
 def _changed(operation: BulkOperation, progress: Progress | None) -> int:

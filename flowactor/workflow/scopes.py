@@ -36,10 +36,19 @@ _MICROSECOND: Final = dt.timedelta(microseconds=1)
 
 
 def span_seconds(span: Span | None) -> float:
-    """Convert a duration to seconds. None becomes infinite."""
+    """Convert a duration to seconds. None becomes infinite.
+
+    Raises:
+        InvalidInput: it is no duration. Workflow code gets Python's error instead, which histories
+            may have recorded.
+    """
     if span is None:
         return math.inf
-    return span.total_seconds() if isinstance(span, dt.timedelta) else span
+    if isinstance(span, dt.timedelta):
+        return span.total_seconds()
+    if not hasattr(span, "__float__") and ACTIVE.scheduler is None:
+        raise InvalidInput(f"{span!r:.80} is no duration: give seconds, or a timedelta")
+    return span
 
 
 def span_ns(span: Span) -> int:

@@ -1,5 +1,6 @@
 """Queues and schedules in the sync client, commands, pages, metrics, rights and the plugin."""
 
+from datetime import UTC, datetime
 from functools import partial
 
 import pytest
@@ -45,6 +46,39 @@ def test_commands(node):
         assert command.json("schedules", action, "s")["changed"]
     assert command.json("schedules", "list") == {"schedules": []}
     assert "30s, 5m" in command("schedules", "put", "s", "Report", "--every", "often").output
+
+
+def test_the_actors_behind_them_are_not_stopped(node):
+    """Without its actor, a queue would leave its runs waiting for ever."""
+    client, command = node.client, Commands(node.address)
+    client.schedules.put(fa.Schedule("s", fa.call(Report.run), cron="@yearly"))
+    client.queues.pause("q")
+    run = client.start(Echo.run, "late", queue="q")
+    for actor in ("flowactor.Queue/q", "flowactor.Schedule/s"):
+        for action in ("delete", "pause", "skip"):
+            assert f"cannot {action} {actor!r}" in command(action, actor).output
+    with pytest.raises(fa.DeadlineExceeded, match="it waits in queue q"):
+        run.result(timeout=0.01)
+    client.queues.resume("q")
+    assert run.result()[0] == "late"
+    assert not client.schedules.describe("s").paused
+
+
+def test_wrong_durations_and_callbacks_change_nothing(node):
+    """They are refused before the request."""
+    client, now = node.client, datetime.now(UTC)
+    client.queues.pause("q")
+    run = client.start(Echo.run, "late", queue="q")
+    for mistake, text in (
+        (lambda: client.start(Echo.run, "a", delay=now), "is no duration"),
+        (lambda: client.start(Echo.run, "a", timeout="5"), "is no duration"),
+        (lambda: client.debounce(Echo.run, "a", id="x", quiet="5"), "'5'"),
+        (lambda: run.result(timeout="5"), "is no duration"),
+        (lambda: client.select().pause(progress=True), "must be a function"),
+    ):
+        with pytest.raises(fa.InvalidInput, match=text):
+            mistake()
+    assert [view.paused for view in client.select()] == [False]
 
 
 def test_later_starts_take_json_like_start(node):

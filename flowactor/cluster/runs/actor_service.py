@@ -22,15 +22,16 @@ from flowactor.cluster.runs.call_service import CallService, ServiceParts
 from flowactor.cluster.runs.call_waiters import ADVANCED, CallWaiters
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import CodeSource, UserCode, query_rows
-from flowactor.errors import Refused, Unavailable
+from flowactor.errors import InvalidInput, Refused, Unavailable
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId, RunId, actor_of, slot_of
 from flowactor.limits import RESEND_SECONDS
 from flowactor.machine import RunState
 from flowactor.machine.actor_rows import StatePage
 from flowactor.machine.level import KEYED_ACTORS
 from flowactor.machine.live_state import waiting_signals
-from flowactor.machine.requests import SignalRun, UpdateRun
+from flowactor.machine.requests import PauseRun, RunControl, SignalRun, SkipMessage, UpdateRun
 from flowactor.workflow import App, HandlerDefinition, RunInfo, WorkflowDefinition
+from flowactor.workflow.keyed.definition import DELETE
 
 __all__ = ["ActorService", "actor_query"]
 
@@ -96,6 +97,8 @@ class ActorService:
             return await parts.relay(request, name, ACTOR_VERSION, NodeId(0))
         if isinstance(body, Query | QueryJson):
             return await self._query(request, body, definition)
+        if body.name == DELETE:
+            _check_not_built_in(name, body.workflow_id, "delete")
         await self._check_level()
         ids = (body.workflow_id, body.run_id)
         if isinstance(body, SignalRun | SignalJson):
@@ -103,6 +106,13 @@ class ActorService:
             return await parts.change(request, SignalRun(*ids, body.name, arguments))
         arguments = await self._arguments(body, definition.update_named(body.name))
         return await self._calls.submit(request, UpdateRun(*ids, body.id, body.name, arguments))
+
+    def check_control(self, body: RunControl) -> None:
+        """Raise ``InvalidInput`` if the request would stop an actor that is a part of flowactor."""
+        if isinstance(body, PauseRun | SkipMessage):
+            run = self._group.machine.find(body.workflow_id, body.run_id)
+            if run is not None and run.version == ACTOR_VERSION:
+                _check_not_built_in(run.workflow_type, run.workflow_id, body.command)
 
     async def _check_level(self) -> None:
         await self._parts.announced()
@@ -145,3 +155,12 @@ class ActorService:
         is_working = run and run.owner and not machine.hold_of(run.run_id)
         actor = machine.actors.active.get(run.run_id) if run and is_working else None
         return machine.runs[run.run_id] if run and actor and not actor.current else None
+
+
+def _check_not_built_in(actor_type: str, actor_id: str, action: str) -> None:
+    """A queue that loses its state or a message would leave its runs waiting for ever."""
+    if actor_type in BUILT_IN_TYPES:
+        raise InvalidInput(
+            f"cannot {action} {actor_id!r}, which is a part of flowactor: use the commands 'queues'"
+            " and 'schedules', or act on the runs"
+        )

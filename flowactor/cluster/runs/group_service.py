@@ -357,6 +357,7 @@ class GroupService:
                 f"{body.command} needs level {body.level}, group {self.group.group} is at level"
                 f" {self.group.machine.level}: upgrade all nodes of the cluster first"
             )
+        self._actors.check_control(body)
         return await self._change(request, body)
 
     async def _submit(self, operation: ClientOperation, seconds: float) -> _Outcome:
