@@ -51,6 +51,8 @@ _FOLLOWED_HOLDS: Final = 4
 _HOLDS_PROVEN: Final = 3
 """With so many holds it is reported. With fewer it is left alone for ``_SPARED_SECONDS``."""
 _SPARED_SECONDS: Final = 3.0
+_LATE_IN_A_ROW: Final = 3
+"""Nobody is spared at this late wake-up: a thread that was harmless may have begun to hold."""
 _RESUME: Final = opmap["RESUME"]
 _WARNING: Final = (
     "%s holds the interpreter's lock for %.2f s at a time, which stops the whole node, so it is"
@@ -207,27 +209,29 @@ class _GilWatch:
     def _follow(self) -> None:
         """Set marks for as long as there are long holds, or a thread is followed."""
         mark = self._last = _Mark(monotonic(), process_time())
-        punctual, self._is_marking = 0, True
+        punctual, late, self._is_marking = 0, 0, True
         while punctual < _MARKS_IN_VAIN or self._followed:
             sleep(_MARK_SECONDS)
             before, mark = mark, self._mark()
             is_late = mark.is_long_after(before)
             punctual = 0 if is_late or mark.time < self._paused_until else punctual + 1
+            late = late + 1 if is_late else 0
             for thread in list(self._followed):
                 if mark.time > thread.suspect.followed_until or thread not in self.enrolled:
                     self._followed.remove(thread)
                     thread.hook.detach()
             if is_late:
-                self._follow_those_at_work(mark.time)
+                self._follow_those_at_work(mark.time, spares=late != _LATE_IN_A_ROW)
             self._report()
         self._is_marking = False
 
-    def _follow_those_at_work(self, now: float) -> None:
+    def _follow_those_at_work(self, now: float, *, spares: bool) -> None:
         frames = sys._current_frames()  # noqa: SLF001  # there is no other way
         for thread in self._at_work():
             suspect = thread.suspect
             if now > suspect.followed_until:
-                if suspect.holds < _HOLDS_PROVEN and now < suspect.followed_until + _SPARED_SECONDS:
+                is_recent = now < suspect.followed_until + _SPARED_SECONDS
+                if spares and is_recent and suspect.holds < _HOLDS_PROVEN:
                     continue
                 suspect.followed_until, suspect.holds, suspect.lines = now + _FOLLOWED_SECONDS, 0, 0
             if frame := frames.get(thread.hook.thread):

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from flowactor.gil import GIL_WATCH, Enrolled
+from flowactor.gil import GIL_WATCH, Enrolled, watch
 from flowactor.gil.system import LineHook
 
 pytestmark = pytest.mark.processes
@@ -65,6 +65,21 @@ def holds_once_in_each_call(ends):
 def test_others_do_not_wait_for_a_hold_at_each_turn(work, count):
     """Also if several threads would fill each other's pauses, or each call ends after one hold."""
     with threads(work, count):
+        assert take_turns() < TURNS * HOLD_SECONDS / 3
+
+
+@pytest.mark.long
+def test_a_thread_that_was_found_harmless_may_begin_to_hold(monkeypatch):
+    """The watch does not wait until the time is over for which it wanted to leave it alone."""
+    monkeypatch.setattr(watch, "_SPARED_SECONDS", 60.0)
+
+    def work(ends):
+        with Enrolled() as thread:
+            thread.suspect.followed_until = time.monotonic()
+            while not ends.is_set():
+                hold()
+
+    with threads(work):
         assert take_turns() < TURNS * HOLD_SECONDS / 3
 
 
