@@ -102,8 +102,8 @@ class Cluster:
         raise AssertionError("a leader was found, or waiting failed")
 
     async def settle(self) -> int:
-        """Bring all nodes up, wait until they follow one leader, have applied the same and can own
-        runs. Returns the leader of the runs.
+        """Bring all nodes up, wait until their management group has one leader and one state, and
+        they can own runs. Returns the leader of the runs.
         """
         self.start()
         async with self.clients() as clients:

@@ -37,21 +37,21 @@ async def victim(cluster):
     """
     leader = await cluster.settle()
     node = cluster.nodes[leader]
-    before, term, log = node.memory_bytes(), await term_of(cluster, leader), len(node.log_text())
+    before, term, log = node.memory_bytes(), await terms_of(cluster, leader), len(node.log_text())
     yield node
     async with cluster.client(leader) as client:
         with cluster.awaiting("an ordinary client is served", 5):
             assert await client.execute(Concat.run, "still ", "here") == "still here"
     assert node.memory_bytes() - before < GROWTH_BYTES_MAX
-    assert await term_of(cluster, leader) == term
+    assert await terms_of(cluster, leader) == term
     since = node.log_text()[log:]
     assert "LinkDown" not in since
     assert "Traceback" not in since
 
 
-async def term_of(cluster, number: int) -> int:
+async def terms_of(cluster, number: int) -> list[int]:
     async with cluster.client(number) as client:
-        return (await client.status()).groups[0].term
+        return [group.term for group in (await client.status()).groups]
 
 
 @asynccontextmanager

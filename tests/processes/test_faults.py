@@ -96,10 +96,11 @@ async def test_a_f11_no_quorum(cluster):
     """
     leader = await cluster.leader()
     followers = [number for number in cluster.nodes if number != leader]
+    async with cluster.client(leader) as client:
+        await client.variable("a-f11", int).set(1)
+        await client.start(Journey.run, 3, [2], id="a-f11")
     async with cluster.client(leader, request_timeout=1.0) as client:
         count = client.variable("a-f11", int)
-        await count.set(1)
-        run = await client.start(Journey.run, 3, [2], id="a-f11")
         await cluster.executed("a-f11", step_name(1))
         cluster.end(signal.SIGKILL, *followers)
         with cluster.awaiting("a refusal"):

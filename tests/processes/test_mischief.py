@@ -95,9 +95,10 @@ async def culprits(cluster, *names, lead=1):
 
 async def assert_others_are_served(cluster, seconds=WATCHED_SECONDS):
     """Runs with a step complete through each node, for so long at least."""
-    took, end = [], time.monotonic() + seconds
+    begun = time.monotonic()
     async with cluster.clients() as clients:
-        while not took or time.monotonic() < end:
+        took, end = [time.monotonic() - begun], time.monotonic() + seconds
+        while len(took) == 1 or time.monotonic() < end:
             for client in clients:
                 begun = time.monotonic()
                 with cluster.awaiting("another run"):
