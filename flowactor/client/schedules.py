@@ -1,7 +1,7 @@
 """``client.schedules``: schedules at run time."""
 
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, Final
 
 from flowactor.client.built_in_actors import BuiltInActors
 from flowactor.client.checked_calls import check_call
@@ -17,6 +17,9 @@ from flowactor.workflow import Schedule, ScheduleView
 from flowactor.workflow.starting.schedules import schedule_name
 
 __all__ = ["Schedules"]
+
+_YEARS: Final = range(1900, 9999)
+"""Far enough from the ends of the calendar for any time zone."""
 
 
 class Schedules:
@@ -82,6 +85,8 @@ class Schedules:
         """
         if moment_ns("start", start) > moment_ns("end", end):
             raise InvalidInput(f"the start of a backfill, {start}, is after its end, {end}")
+        if start.year < _YEARS.start or end.year not in _YEARS:
+            raise InvalidInput(f"a backfill must lie in the years {_YEARS[0]} to {_YEARS[-1]}")
         span = (start.astimezone(UTC), end.astimezone(UTC))
         return int(await self._update(schedule, "backfill", *span))
 

@@ -124,6 +124,7 @@ def test_the_page_backfills(node):
         backfill = partial(visitor.send_form, "/schedules?name=s", action="backfill")
         assert "is no time" in backfill(start="soon", end="2021-01-01T00:00").text
         assert "is after its end" in backfill(start="2022-01-01", end="2021-01-01T00:00").text
+        assert "in the years 1900" in backfill(start="0001-01-01T00:00+05", end="2021-01-01").text
         assert "no past time" in backfill(start="2020-02-01T00:00", end="2020-03-01T00:00").text
         assert not node.client.schedules.describe("s").started
         page = backfill(start="2019-06-01T00:00", end="2020-01-01T00:00")
