@@ -65,8 +65,8 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "The undo {{ $labels.step }} keeps failing"
-          description: "Its saga tries until it succeeds. The log has the run and the error."
+          summary: "The undo {{ $labels.step }} has failed again and again for 30 minutes"
+          description: "A saga tries until it succeeds. The log has the runs and the errors."
       - alert: FlowactorStepsWait
         expr: flowactor_steps_waiting > 0
         for: 10m

@@ -100,7 +100,7 @@ class RunRecords:
     """All of these tables of a group, by name.
 
     Attributes:
-        tally: how often things have happened in this process, for metrics. It is not state.
+        tally: how often things have happened since the metrics emptied it. It is not state.
     """
 
     def __init__(self, rows: RowReader, journal: Journal) -> None:

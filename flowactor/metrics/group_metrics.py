@@ -2,7 +2,7 @@
 
 from collections import Counter as Multiset
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from attrs import define, field
@@ -80,8 +80,7 @@ class GroupMetrics:
         self._types: dict[RunId, str] = {}
         self._machine: AnyMachine | None = None
         self._last_replayed = 0
-        self._tally: Mapping[tuple[str, ...], int] = {}
-        self._counted: Mapping[tuple[str, ...], int] = {}
+        self._tally: dict[tuple[str, ...], int] = {}
         self._term = 0
         self._leader = NodeId(0)
         self._leads = False
@@ -142,7 +141,7 @@ class GroupMetrics:
         is_new = entry.index > self._last_replayed
         if is_new:
             self._totals.applied.add(self._name)
-        if self._tally != self._counted:
+        if self._tally:
             self._count_tally(counts=is_new and self._leads)
         for notice in outcome.notices:
             if type(notice) in _OF_RUNS:
@@ -154,10 +153,11 @@ class GroupMetrics:
                 self._totals.messages.add(describe_message(notice.send.message).split()[0], how)
 
     def _count_tally(self, *, counts: bool) -> None:
-        before, self._counted = self._counted, dict(self._tally)
-        for key, total in self._counted.items() if counts else ():
-            if total != before.get(key, 0):
-                self._totals.tallies[key[0]].add(*key[1:], amount=total - before.get(key, 0))
+        """Empty the tally, whose keys have names of users and no limit."""
+        for key, count in self._tally.items() if counts else ():
+            if count:
+                self._totals.tallies[key[0]].add(*key[1:], amount=count)
+        self._tally.clear()
 
     def closed(self) -> None:
         """See ``Probe``."""
@@ -166,7 +166,7 @@ class GroupMetrics:
         """Count the runs of a machine from scratch."""
         self._machine = machine
         self._tally = machine.records.tally if isinstance(machine, Machine) else {}
-        self._counted = dict(self._tally)
+        self._tally.clear()
         runs = machine.runs if isinstance(machine, Machine) else {}
         self._types = {run_id: run.workflow_type for run_id, run in runs.items()}
         self.open = Multiset(self._types.values())

@@ -186,7 +186,7 @@ class NodeMetrics:
             **{f"flowactor_{name}_total": each.values for name, each in groups.tallies.items()},
             "flowactor_step_attempts_total": steps.attempts(),
             "flowactor_step_retries_total": steps.retries.values,
-            "flowactor_undo_attempts_total": steps.undos.values,
+            "flowactor_undo_attempts_total": steps.undos,
             "flowactor_proposals_total": groups.proposals.values,
             "flowactor_entries_applied_total": groups.applied.values,
             "flowactor_elections_total": groups.elections.values,

@@ -26,7 +26,7 @@ class StepTotals:
     def __init__(self) -> None:
         self._by_name: Final[dict[str, tuple[dict[str, int], Histogram]]] = {}
         self.retries: Final = Counter()
-        self.undos: Final = Counter()
+        self.undos: Final[dict[tuple[str, ...], float]] = {}
 
     def count(self, call: StepCall, info: StepInfo, outcome: str, duration_ns: int) -> None:
         """Count an attempt that has ended."""
@@ -37,7 +37,8 @@ class StepTotals:
         if info.attempt > 1:
             self.retries.add(name)
         if call.is_undo:
-            self.undos.add(name, outcome)
+            labels = (name if name in self._by_name else OTHER, outcome)
+            self.undos[labels] = self.undos.get(labels, 0) + 1
 
     def _admit(self, name: str) -> tuple[dict[str, int], Histogram]:
         # All outcomes begin at 0, or increase() would miss the first failure.

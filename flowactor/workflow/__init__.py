@@ -99,7 +99,7 @@ from flowactor.workflow.step_calls import (
 )
 from flowactor.workflow.steps import PlainStep, RetryPolicy, Step, compute, step
 from flowactor.workflow.streams import Stream
-from flowactor.workflow.undoing import undoing
+from flowactor.workflow.undo_marks import undoing
 from flowactor.workflow.updates import Update, result_of, update
 from flowactor.workflow.variables import Variable, variable
 

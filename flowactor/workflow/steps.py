@@ -39,7 +39,7 @@ from flowactor.workflow.scheduler import Scheduler, Task, Wait, suspend
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.signatures import Signature, looks_async, signature_of
 from flowactor.workflow.step_calls import LoopKind, StepCall
-from flowactor.workflow.undoing import IS_UNDOING
+from flowactor.workflow.undo_marks import IS_UNDOING
 
 __all__ = [
     "AwaitedStep",

@@ -125,6 +125,7 @@ async def test_undos_patches_and_new_histories_are_counted(tmp_path, autojump_cl
         nodes = await scrape_all(group)
         assert nodes.total("flowactor_runs_continued_total", type="Refund") == 2
         assert nodes.total("flowactor_patches_total", type="Refund", patch="rounds") == 3
+        assert not any(group.node(n).group.machine.records.tally for n in group.running)
         for how in ("failed", "completed"):
             assert nodes.total("flowactor_step_attempts_total", step="charge", outcome=how) == 4
             assert nodes.total("flowactor_undo_attempts_total", step="charge", outcome=how) == 2
@@ -149,11 +150,11 @@ def test_without_tls_metrics_stay_on_loopback(tmp_path):
 
 def test_names_of_steps_are_bounded():
     """Failures of further steps still count as failures."""
-    totals, call = StepTotals(), StepCall("step", print, b"", None, "")
+    totals, call = StepTotals(), StepCall("step", print, b"", None, "", is_undo=True)
     for number in range(METRIC_SERIES_MAX + 7):
         totals.count(call, StepInfo("w", "r", ((), f"step {number}", 0), 1, ""), "failed", 1)
     assert len(totals.durations()) == METRIC_SERIES_MAX + 1
-    assert totals.attempts()["other", "failed"] == 7
+    assert totals.attempts()["other", "failed"] == totals.undos["other", "failed"] == 7
 
 
 def assert_replicates(nodes: Scrapes, leader: int) -> None:

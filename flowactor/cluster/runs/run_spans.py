@@ -128,12 +128,12 @@ class RunSpans:
             elif isinstance(notice, Advanced):
                 for name in filter(None, map(_span_name, notice.advance.commands)):
                     run = self._group.machine.find("", notice.run_id)
-                    if run and self._reports(run):
+                    if run and self._reports(run) and run.version != ACTOR_VERSION:
                         self._record(self._milestone(run, name, notice))
 
     def _milestone(self, run: RunSummary, name: str, advanced: Advanced) -> EndedSpan:
         key, at_ns = f"{run.run_id}@{advanced.position}:{name}", self._group.machine.clock_ns
-        plan = SpanPlan(name, key, self._parent_of_steps(run, key), _identity(run))
+        plan = SpanPlan(name, key, self._plan(run), _identity(run))
         return EndedSpan(plan, at_ns, at_ns, {"flowactor.node": self._node}, None)
 
     def _sent(self, run: RunSummary, name: str, sent: MessageSent) -> EndedSpan:
