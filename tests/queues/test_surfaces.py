@@ -48,14 +48,14 @@ def test_commands(node):
     assert "30s, 5m" in command("schedules", "put", "s", "Report", "--every", "often").output
 
 
-def test_the_actors_behind_them_are_not_stopped(node):
+def test_the_actors_behind_them_lose_nothing(node):
     """Without its actor, a queue would leave its runs waiting for ever."""
     client, command = node.client, Commands(node.address)
     client.schedules.put(fa.Schedule("s", fa.call(Report.run), cron="@yearly"))
     client.queues.pause("q")
     run = client.start(Echo.run, "late", queue="q")
     for actor in ("flowactor.Queue/q", "flowactor.Schedule/s"):
-        for action in ("delete", "pause", "skip"):
+        for action in ("delete", "skip"):
             assert f"cannot {action} {actor!r}" in command(action, actor).output
     with pytest.raises(fa.DeadlineExceeded, match="it waits in queue q"):
         run.result(timeout=0.01)

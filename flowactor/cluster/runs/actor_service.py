@@ -29,7 +29,7 @@ from flowactor.machine import RunState
 from flowactor.machine.actor_rows import StatePage
 from flowactor.machine.level import KEYED_ACTORS
 from flowactor.machine.live_state import waiting_signals
-from flowactor.machine.requests import PauseRun, RunControl, SignalRun, SkipMessage, UpdateRun
+from flowactor.machine.requests import RunControl, SignalRun, SkipMessage, UpdateRun
 from flowactor.workflow import App, HandlerDefinition, RunInfo, WorkflowDefinition
 from flowactor.workflow.keyed.definition import DELETE
 
@@ -108,8 +108,8 @@ class ActorService:
         return await self._calls.submit(request, UpdateRun(*ids, body.id, body.name, arguments))
 
     def check_control(self, body: RunControl) -> None:
-        """Raise ``InvalidInput`` if the request would stop an actor that is a part of flowactor."""
-        if isinstance(body, PauseRun | SkipMessage):
+        """Raise ``InvalidInput`` if an actor that is a part of flowactor would lose a message."""
+        if isinstance(body, SkipMessage):
             run = self._group.machine.find(body.workflow_id, body.run_id)
             if run is not None and run.version == ACTOR_VERSION:
                 _check_not_built_in(run.workflow_type, run.workflow_id, body.command)
