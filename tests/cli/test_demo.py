@@ -30,6 +30,7 @@ def is_listening(address: str) -> bool:
         return probe.connect_ex((host, int(port))) == 0
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_demo_finishes_every_order(tmp_path):
     """Every order completes although an owner is killed. No step is recorded twice, and no process

@@ -180,6 +180,7 @@ def messages() -> set[str]:
     return found
 
 
+@pytest.mark.long
 def test_messages_quoted_in_operations_exist():
     """Phrases in italics, and sentences in the output of commands, are texts of flowactor: an
     operator searches the page for what the terminal shows.

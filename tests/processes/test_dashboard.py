@@ -116,6 +116,7 @@ def test_a_run_is_ended_with_a_reason(nodes, client, tab, action, end):
     nodes.nodes[2].wait_log(f'(dashboard)", "request": "{action} run", "target": "{action}"')
 
 
+@pytest.mark.long
 def test_keys_lead_through_a_list_that_changes(nodes, client, tab):
     """A new run appears by itself, and the focus stays on its run."""
     for name in ("key-b", "key-c"):

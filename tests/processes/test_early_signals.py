@@ -48,6 +48,7 @@ def prefix(request):
     return NEW_CONTAINER
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("hash_seed", ["random", "0"])
 def test_sigterm_while_the_app_is_imported(tmp_path, prefix, hash_seed):
     """The import can take long, and may catch every exception. The end is a clean one."""

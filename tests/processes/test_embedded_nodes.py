@@ -48,7 +48,8 @@ async def lead(client):
     return group.leader, group.term
 
 
-@pytest.mark.parametrize("loop", ["trio", pytest.param("asyncio", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("loop", ["trio", "asyncio"])
 async def test_a_program_that_blocks_its_loop_does_not_block_its_node(new_cluster, loop):
     """The node leads and owns runs. Nobody notices that its program does nothing for seconds."""
     with embedded_node(new_cluster, 3, loop) as program:

@@ -310,6 +310,7 @@ async def test_a_client_that_asks_again_hears_the_same(kept, autojump_clock):
 # -- histories and frames -------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("folder", FORMATS)
 def test_histories_replay(folder):
     """The code that made them agrees with all exported histories, open and closed."""

@@ -145,6 +145,7 @@ def execute(*command):
     return ended.stdout
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", PLAIN)
 def test_programs_run(name, folder):
     """Programs of users, and scripts that ``simulate`` printed, run and print what they did."""

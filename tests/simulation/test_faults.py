@@ -86,7 +86,9 @@ def test_every_kind_is_tried():
 
 
 @pytest.mark.parametrize("kind", FAULTS)
-@pytest.mark.parametrize("depth", Depth, ids=lambda depth: depth.value)
+@pytest.mark.parametrize(
+    "depth", [Depth.CORE, pytest.param(Depth.NODE, marks=pytest.mark.long)], ids=lambda d: d.value
+)
 def test_a_fault_costs_nothing_but_time(kind, depth):
     """Under every fault, each order is paid exactly once and all requests are answered."""
     outcome = simulate(scenario(*FAULTS[kind]), depth, keep=True)

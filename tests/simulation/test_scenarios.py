@@ -37,6 +37,8 @@ LONG = {
     "leader-kill-loop",
     "leader-removed-while-partitioned",
     "lost-disk-as-a-new-node",
+    "messages-on-the-move",
+    "removed-leader-under-load",
     "rolling-restart",
     "two-joiners",
 }

@@ -193,6 +193,7 @@ async def test_an_interrupt_in_the_main_thread_ends_the_program(node_of):
             await node.client.execute(Calls.run, "interrupts")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["waits_for_a_thread", "shields_itself", "sleeps"])
 async def test_a_time_limit_holds_whatever_the_body_does(node_of, events, embedded, name):
     """A body that does not end when its time is up is abandoned: its run goes on at once, and the

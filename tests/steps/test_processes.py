@@ -26,6 +26,7 @@ async def test_a_process_runs_steps_one_after_another(node_of):
     assert not runs(first)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "told"),
     [

@@ -90,9 +90,9 @@ def run(command, folder):
 
 
 COMMANDS = range(len(CONSOLE.findall(PAGE)))
-LONG = {0, 2, 3, 4, 5}
+LONG = {0, 2, 3, 4, 5, 6}
 """Campaigns, a crash at each position of a run, and tests that do the same. By default shorter ones
-are looked at: those of the README below, and what ``tests/cli/test_simulate.py`` has printed.
+are looked at: that of the second command, and what ``tests/cli/test_simulate.py`` has printed.
 """
 
 
@@ -110,6 +110,7 @@ def test_commands_of_the_tutorial_print_what_it_shows(place, folder, rewrite_tut
     compare(DOCS / "testing.md", output, run(command, folder), rewrite_tutorial)
 
 
+@pytest.mark.long
 def test_the_readme_shows_what_comes_of_its_order(tmp_path, rewrite_tutorial):
     """Its program survives every crash of its owner, and its test passes, as it says."""
     page = DOCS.parent / "README.md"

@@ -85,6 +85,7 @@ def test_no_valid_certificate_gets_no_answer(site, name):
                 visitor.get(address)
 
 
+@pytest.mark.long
 def test_a_revoked_certificate_ends_a_visit(site):
     """The node needs no restart."""
 

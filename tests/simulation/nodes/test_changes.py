@@ -259,6 +259,7 @@ ORDERED = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ORDERED)
 def test_groups_and_slots_change(name):
     """Each order is carried out, every shop order is paid once, and in the end each slot is where
