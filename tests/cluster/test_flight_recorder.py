@@ -12,6 +12,7 @@ from flowactor.cluster.runs.flight_recorder import Note, Work, blame, open_recor
 from flowactor.cluster.runs.noted_calls import NotedCalls
 from flowactor.cluster.runs.trials import Trial, Trials
 from flowactor.errors import StorageError
+from flowactor.limits import FIRST_TRIAL_SECONDS
 from flowactor.machine.operations import Suspect
 from flowactor.storage import DirectoryDisk
 from flowactor.workflow import StepCall
@@ -47,6 +48,9 @@ def call_of(function, *, is_plain=False) -> StepCall:
         ([], []),
         # Code that ran on an event loop is the culprit.
         ([(RUNNING, NONE), (WAITING, NONE), (BLOCKING, NONE)], [4, 0, 0]),
+        # But a thread on trial may have interrupted it.
+        ([(RUNNING, NONE), (BLOCKING, UNDER_WAY)], [2, 0]),
+        ([(RUNNING, UNDER_WAY), (BLOCKING, PASSED)], [4, 0]),
         # Otherwise code in one of the threads, and hardly a body that waited.
         ([(WAITING, NONE), (BLOCKING, NONE), (BLOCKING, NONE)], [0, 4, 4]),
         ([(WAITING, NONE), (WAITING, UNDER_WAY)], [1, 1]),
@@ -180,6 +184,8 @@ async def test_suspected_runs_take_turns(nursery, autojump_clock):
             await trio.sleep(seconds)
             trial.entries.discard(entry)
 
+    async with trials.of("first"):
+        assert trio.current_time() == FIRST_TRIAL_SECONDS
     for name, seconds, entry in (("a", 1, 1), ("a", 2, 2), ("b", 100, 3)):
         nursery.start_soon(body, name, seconds, entry)
         await trio.testing.wait_all_tasks_blocked()
@@ -194,7 +200,7 @@ async def test_suspected_runs_take_turns(nursery, autojump_clock):
     assert passed == [3]
 
 
-async def test_who_needs_a_trial():
+async def test_who_needs_a_trial(autojump_clock):
     """Runs that were suspected repeatedly. While they take turns, all other suspects do, too."""
     trials = Trials(lambda _: None)
     assert [trials.concerns(run("r", n)) for n in (0, 4, 8)] == [False, False, True]

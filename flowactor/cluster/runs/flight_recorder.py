@@ -81,18 +81,19 @@ def blame(notes: Sequence[Note]) -> list[int]:
     """Return how strongly each note is suspected: ``NOT``, ``HARDLY``, ``PERHAPS`` or ``PROBABLY``.
 
     - If code was running, it is the culprit. All else only waited or blocked. Threads share a lock,
-      so seldom more than one runs.
+      so seldom more than one runs. Beside a thread on trial, it may only have been interrupted.
     - Otherwise it is in one of the worker threads. Of these, a run on trial is suspected instead of
       those that passed theirs. Beside runs that need no trial, either may be the culprit.
     - If no thread was at work, something killed the process from outside, or a body left a task or
       thread in the background.
     """
     works = {note.work for note in notes}
+    trials = {note.trial for note in notes if note.work == Work.BLOCKING}
     if Work.RUNNING in works:
-        return [PROBABLY if note.work == Work.RUNNING else NOT for note in notes]
+        weight = PERHAPS if Trial.UNDER_WAY in trials else PROBABLY
+        return [weight if note.work == Work.RUNNING else NOT for note in notes]
     if Work.BLOCKING not in works:
         return [HARDLY for _ in notes]
-    trials = {note.trial for note in notes if note.work == Work.BLOCKING}
     weights = {
         Trial.NONE: PROBABLY,
         Trial.UNDER_WAY: PERHAPS if Trial.NONE in trials else PROBABLY,

@@ -13,7 +13,7 @@ import trio
 from attrs import Factory, define
 
 from flowactor.identity import RunId
-from flowactor.limits import SUSPICION_TRIED, TRIAL_SECONDS
+from flowactor.limits import FIRST_TRIAL_SECONDS, SUSPICION_TRIED, TRIAL_SECONDS
 from flowactor.machine.state import RunState
 
 __all__ = ["Trial", "Trials"]
@@ -53,6 +53,7 @@ class Trials:
         self._passed: Final = passed
         self._current: Trial | None = None
         self._waiting = 0
+        self._begin_at: float | None = None
 
     def concerns(self, run: RunState) -> bool:
         """True if the run's next step needs a trial: it was suspected repeatedly, or it was
@@ -80,6 +81,10 @@ class Trials:
     async def _turn(self, run_id: RunId) -> Trial:
         self._waiting += 1
         try:
+            if self._begin_at is None:
+                self._begin_at = trio.current_time() + FIRST_TRIAL_SECONDS
+            if trio.current_time() < self._begin_at:
+                await trio.sleep_until(self._begin_at)
             while (current := self._current) is not None and current.run_id != run_id:
                 with trio.move_on_after(TRIAL_SECONDS / self._waiting):
                     await current.over.wait()
