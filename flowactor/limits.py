@@ -117,10 +117,6 @@ TRIAL_SECONDS: Final = 10.0
 """How long suspected runs wait for the steps of another suspected one, divided by their number. So
 50 of them have all begun within 45 s.
 """
-FIRST_TRIAL_SECONDS: Final = 0.5
-"""The first of these steps in a process waits so long. Meanwhile the node replays its other runs,
-whose code would be blamed if it ran at the moment of the next death.
-"""
 LOOP_BLOCKED_SECONDS: Final = 0.1
 """An event loop that has not begun its step bodies for this long is blocked by one of them."""
 CLOSE_TIMEOUT_SECONDS: Final = 1.0

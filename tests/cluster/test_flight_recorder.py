@@ -12,7 +12,7 @@ from flowactor.cluster.runs.flight_recorder import Note, Work, blame, open_recor
 from flowactor.cluster.runs.noted_calls import NotedCalls
 from flowactor.cluster.runs.trials import Trial, Trials
 from flowactor.errors import StorageError
-from flowactor.limits import FIRST_TRIAL_SECONDS
+from flowactor.limits import TRIAL_SECONDS
 from flowactor.machine.operations import Suspect
 from flowactor.storage import DirectoryDisk
 from flowactor.workflow import StepCall
@@ -47,7 +47,7 @@ def call_of(function, *, is_plain=False) -> StepCall:
     [
         ([], []),
         # Code that ran on an event loop is the culprit.
-        ([(RUNNING, NONE), (WAITING, NONE), (BLOCKING, NONE)], [4, 0, 0]),
+        ([(RUNNING, NONE), (WAITING, NONE), (BLOCKING, NONE)], [4, 0, 1]),
         # But a thread on trial may have interrupted it.
         ([(RUNNING, NONE), (BLOCKING, UNDER_WAY)], [2, 0]),
         ([(RUNNING, UNDER_WAY), (BLOCKING, PASSED)], [4, 0]),
@@ -175,7 +175,7 @@ def run(name: str, suspicion: int):
 async def test_suspected_runs_take_turns(nursery, autojump_clock):
     """The steps of one run belong together. A long turn is passed on, and is marked as such."""
     passed, order = [], []
-    trials = Trials(passed.extend)
+    trials = Trials(passed.extend, bool)
 
     async def body(name: str, seconds: float, entry: int) -> None:
         async with trials.of(name) as trial:
@@ -184,8 +184,6 @@ async def test_suspected_runs_take_turns(nursery, autojump_clock):
             await trio.sleep(seconds)
             trial.entries.discard(entry)
 
-    async with trials.of("first"):
-        assert trio.current_time() == FIRST_TRIAL_SECONDS
     for name, seconds, entry in (("a", 1, 1), ("a", 2, 2), ("b", 100, 3)):
         nursery.start_soon(body, name, seconds, entry)
         await trio.testing.wait_all_tasks_blocked()
@@ -200,10 +198,23 @@ async def test_suspected_runs_take_turns(nursery, autojump_clock):
     assert passed == [3]
 
 
-async def test_who_needs_a_trial(autojump_clock):
+async def test_who_needs_a_trial():
     """Runs that were suspected repeatedly. While they take turns, all other suspects do, too."""
-    trials = Trials(lambda _: None)
+    trials = Trials(lambda _: None, bool)
     assert [trials.concerns(run("r", n)) for n in (0, 4, 8)] == [False, False, True]
     async with trials.of("r"):
         assert [trials.concerns(run("r", n)) for n in (0, 4, 8)] == [False, True, True]
     assert not trials.concerns(run("r", 4))
+
+
+@pytest.mark.parametrize(("busy_seconds", "seconds"), [(0, 0.06), (3, 3.06), (99, TRIAL_SECONDS)])
+async def test_suspects_wait_for_calm_once(autojump_clock, busy_seconds, seconds):
+    """Until the replays are over, but not for ever. A waiter that is cancelled harms no other."""
+    trials = Trials(lambda _: None, lambda: trio.current_time() < busy_seconds)
+    with trio.move_on_after(0.001):
+        await trials.calm()
+    async with trio.open_nursery() as nursery:
+        for _ in range(50):
+            nursery.start_soon(trials.calm)
+    await trials.calm()
+    assert trio.current_time() == pytest.approx(seconds, abs=0.02)

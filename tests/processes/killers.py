@@ -95,4 +95,16 @@ class Blocks:
         return await blocks(seconds)
 
 
-app = fa.App([Blocks, Exits, ExitsInAThread, ExitsItself, ExitsLate, ExitsOnceDeployed, Waits])
+@fa.workflow(version=1)
+class Ponders:
+    """Its replay takes a while, like that of a long history."""
+
+    async def run(self) -> None:
+        for _ in range(30_000_000):
+            pass
+        await fa.sleep(3600)
+
+
+app = fa.App(
+    [Ponders, Blocks, Exits, ExitsInAThread, ExitsItself, ExitsLate, ExitsOnceDeployed, Waits]
+)

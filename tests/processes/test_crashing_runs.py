@@ -16,6 +16,7 @@ from tests.processes.killers import (
     ExitsItself,
     ExitsLate,
     ExitsOnceDeployed,
+    Ponders,
     Waits,
 )
 
@@ -134,6 +135,18 @@ async def test_several_killers_at_once(alone):
             for run in innocents:
                 await run.result()
         assert deaths[1] <= 4 * len(killers)
+
+
+@pytest.mark.long
+async def test_a_thread_that_kills_during_a_long_replay(alone):
+    """The code that happens to run at each restart is not parked in its place."""
+    alone.start(app=KILLERS)
+    async with supervised(alone) as deaths, alone.client() as client:
+        innocent = await client.start(Ponders.run, id="innocent")
+        await client.start(ExitsInAThread.run, id="killer")
+        assert "step exits_in_a_thread" in await parked(client, "killer")
+        assert (await innocent.describe()).status is fa.RunStatus.RUNNING
+        assert deaths[1] <= 5
 
 
 @pytest.mark.long

@@ -80,8 +80,9 @@ def pack(group: GroupId, run_id: RunId, step: str, work: int, trial: int = Trial
 def blame(notes: Sequence[Note]) -> list[int]:
     """Return how strongly each note is suspected: ``NOT``, ``HARDLY``, ``PERHAPS`` or ``PROBABLY``.
 
-    - If code was running, it is the culprit. All else only waited or blocked. Threads share a lock,
-      so seldom more than one runs. Beside a thread on trial, it may only have been interrupted.
+    - If code was running, it is the culprit: threads share a lock, so seldom more than one runs.
+      But a worker thread may have interrupted it, above all one on trial. So other threads are
+      hardly suspected, which makes them wait for ``Trials.calm`` in the next process.
     - Otherwise it is in one of the worker threads. Of these, a run on trial is suspected instead of
       those that passed theirs. Beside runs that need no trial, either may be the culprit.
     - If no thread was at work, something killed the process from outside, or a body left a task or
@@ -90,8 +91,12 @@ def blame(notes: Sequence[Note]) -> list[int]:
     works = {note.work for note in notes}
     trials = {note.trial for note in notes if note.work == Work.BLOCKING}
     if Work.RUNNING in works:
-        weight = PERHAPS if Trial.UNDER_WAY in trials else PROBABLY
-        return [weight if note.work == Work.RUNNING else NOT for note in notes]
+        running = PERHAPS if Trial.UNDER_WAY in trials else PROBABLY
+        others = {(Work.BLOCKING, Trial.NONE): HARDLY}
+        return [
+            running if note.work == Work.RUNNING else others.get((note.work, note.trial), NOT)
+            for note in notes
+        ]
     if Work.BLOCKING not in works:
         return [HARDLY for _ in notes]
     weights = {
@@ -117,7 +122,7 @@ class FlightRecorder:
 
     def __init__(self, memory: memoryview | None = None) -> None:
         self.memory: Final = memory or memoryview(bytearray(_ENTRY.size))
-        self.trials: Final = Trials(self._passed)
+        self.trials: Final = Trials(self._passed, self._is_code_running)
         self._free: Final[list[int]] = []
         self._suspects: Final[dict[int, tuple[GroupId, Suspect]]] = {}
         self._is_open = True
@@ -161,6 +166,9 @@ class FlightRecorder:
         for entry in [entry for entry, (of, _) in self._suspects.items() if of == group]:
             del self._suspects[entry]
             self.end(entry)
+
+    def _is_code_running(self) -> bool:
+        return Work.RUNNING in self.memory[_ENTRY.size :: _ENTRY.size].tobytes()
 
     def _passed(self, entries: Iterable[int]) -> None:
         for entry in entries:

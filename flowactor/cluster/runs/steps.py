@@ -14,6 +14,7 @@ from flowactor.actors import single_error
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.cluster.runs.engine_steps import ENGINE_STEPS, run_in_engine
+from flowactor.cluster.runs.flight_recorder import HARDLY
 from flowactor.cluster.runs.noted_calls import NotedCalls
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.trials import Trial
@@ -104,6 +105,10 @@ class StepRunner:
         ):
             return await self._in_engine(call, due(), self._serve)
         begun = await self._take_slots(call, due)
+        if begun is not None and _may_kill_in_a_thread(call, begun[0]):
+            begun[2].release()
+            await self._calls.trials.calm()
+            begun = await self._take_slots(call, due)
         if begun is None:
             return None
         run, _, taken = begun
@@ -309,3 +314,8 @@ def _outcome_name(outcome: bytes | Failure | None) -> str:
     if isinstance(outcome, bytes):
         return "completed"
     return "timed out" if outcome.error_type == "flowactor.errors.StepTimedOut" else "failed"
+
+
+def _may_kill_in_a_thread(call: StepCall, run: RunState) -> bool:
+    """An async step is hardly suspected after any death. With more, it may have used a thread."""
+    return run.suspicion > (0 if call.is_plain else HARDLY) and not call.in_process

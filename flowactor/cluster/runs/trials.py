@@ -7,16 +7,21 @@ Runs that are not suspected never wait here.
 
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
+from math import inf
 from typing import Final
 
 import trio
 from attrs import Factory, define
 
 from flowactor.identity import RunId
-from flowactor.limits import FIRST_TRIAL_SECONDS, SUSPICION_TRIED, TRIAL_SECONDS
+from flowactor.limits import SUSPICION_TRIED, TRIAL_SECONDS
 from flowactor.machine.state import RunState
 
 __all__ = ["Trial", "Trials"]
+
+_LOOK_SECONDS: Final = 0.01
+_CALM_LOOKS: Final = 6
+"""In a row. A replay has short gaps between its pages."""
 
 
 @define(eq=False)
@@ -47,13 +52,30 @@ class Trials:
 
     Args:
         passed: called with the entries of a trial that others no longer wait for.
+        is_code_running: True while workflow code or an async step runs.
     """
 
-    def __init__(self, passed: Callable[[Collection[int]], None]) -> None:
+    def __init__(
+        self, passed: Callable[[Collection[int]], None], is_code_running: Callable[[], bool]
+    ) -> None:
         self._passed: Final = passed
+        self._is_code_running: Final = is_code_running
+        self._looking: Final = trio.Lock()
+        self._calm_at = inf
         self._current: Trial | None = None
         self._waiting = 0
-        self._begin_at: float | None = None
+
+    async def calm(self) -> None:
+        """Wait until no code has run for a moment, once in a process and ``TRIAL_SECONDS`` at most.
+        Runs are replayed after a restart, and their code would be blamed for what a thread does.
+        """
+        self._calm_at = min(self._calm_at, trio.current_time() + TRIAL_SECONDS)
+        async with self._looking:
+            calm_looks = 0
+            while calm_looks < _CALM_LOOKS and trio.current_time() < self._calm_at:
+                await trio.sleep(_LOOK_SECONDS)
+                calm_looks = 0 if self._is_code_running() else calm_looks + 1
+            self._calm_at = -inf
 
     def concerns(self, run: RunState) -> bool:
         """True if the run's next step needs a trial: it was suspected repeatedly, or it was
@@ -81,10 +103,6 @@ class Trials:
     async def _turn(self, run_id: RunId) -> Trial:
         self._waiting += 1
         try:
-            if self._begin_at is None:
-                self._begin_at = trio.current_time() + FIRST_TRIAL_SECONDS
-            if trio.current_time() < self._begin_at:
-                await trio.sleep_until(self._begin_at)
             while (current := self._current) is not None and current.run_id != run_id:
                 with trio.move_on_after(TRIAL_SECONDS / self._waiting):
                     await current.over.wait()
