@@ -212,9 +212,25 @@ async def test_suspects_wait_for_calm_once(autojump_clock, busy_seconds, seconds
     """Until the replays are over, but not for ever. A waiter that is cancelled harms no other."""
     trials = Trials(lambda _: None, lambda: trio.current_time() < busy_seconds)
     with trio.move_on_after(0.001):
-        await trials.calm()
+        await trials.calm(run("r", 4))
     async with trio.open_nursery() as nursery:
         for _ in range(50):
-            nursery.start_soon(trials.calm)
-    await trials.calm()
+            nursery.start_soon(trials.calm, run("r", 4))
+    await trials.calm(run("r", 4))
     assert trio.current_time() == pytest.approx(seconds, abs=0.02)
+
+
+@pytest.mark.parametrize("suspicions", [(4, 4), (4, 8), (8, 4)])
+async def test_all_that_waited_take_turns_if_one_must(autojump_clock, suspicions):
+    """Whoever asks first. A suspect that comes later is judged by itself."""
+    trials, answers = Trials(lambda _: None, bool), []
+
+    async def ask(suspicion: int) -> None:
+        answers.append(await trials.calm(run("r", suspicion)))
+
+    async with trio.open_nursery() as nursery:
+        for suspicion in suspicions:
+            nursery.start_soon(ask, suspicion)
+            await trio.sleep(0.001)
+    await ask(4)
+    assert answers == [8 in suspicions, 8 in suspicions, False]

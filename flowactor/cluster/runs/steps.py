@@ -104,15 +104,15 @@ class StepRunner:
             and call.function in ENGINE_STEPS
         ):
             return await self._in_engine(call, due(), self._serve)
-        begun = await self._take_slots(call, due)
+        begun, takes_turns = await self._take_slots(call, due), False
         if begun is not None and _may_kill_in_a_thread(call, begun[0]):
             begun[2].release()
-            await self._calls.trials.calm()
+            takes_turns = await self._calls.trials.calm(begun[0])
             begun = await self._take_slots(call, due)
         if begun is None:
             return None
         run, _, taken = begun
-        if not self._calls.trials.concerns(run):
+        if not takes_turns and not self._calls.trials.concerns(run):
             return await self._execute(call, *begun, None, reports)
         taken.release()  # others may have them until it is this run's turn
         async with self._calls.trials.of(run.run_id) as trial:

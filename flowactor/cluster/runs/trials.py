@@ -62,13 +62,18 @@ class Trials:
         self._is_code_running: Final = is_code_running
         self._looking: Final = trio.Lock()
         self._calm_at = inf
+        self._has_tried = False
         self._current: Trial | None = None
         self._waiting = 0
 
-    async def calm(self) -> None:
+    async def calm(self, run: RunState) -> bool:
         """Wait until no code has run for a moment, once in a process and ``TRIAL_SECONDS`` at most.
         Runs are replayed after a restart, and their code would be blamed for what a thread does.
+
+        Returns True if one of those that have waited needs a trial. Then all of them take turns.
         """
+        is_in_time = trio.current_time() < self._calm_at
+        self._has_tried |= run.suspicion >= SUSPICION_TRIED
         self._calm_at = min(self._calm_at, trio.current_time() + TRIAL_SECONDS)
         async with self._looking:
             calm_looks = 0
@@ -76,6 +81,7 @@ class Trials:
                 await trio.sleep(_LOOK_SECONDS)
                 calm_looks = 0 if self._is_code_running() else calm_looks + 1
             self._calm_at = -inf
+        return is_in_time and self._has_tried
 
     def concerns(self, run: RunState) -> bool:
         """True if the run's next step needs a trial: it was suspected repeatedly, or it was
