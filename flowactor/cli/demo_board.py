@@ -98,7 +98,10 @@ class Board:
 
     def line(self) -> str:
         """The state as one line of text."""
-        owned = "  ".join(f"node {node}: {count}" for node, count in sorted(self.owned().items()))
+        owned = "  ".join(
+            f"node {node}: {count}" if node else f"none yet: {count}"
+            for node, count in sorted(self.owned().items())
+        )
         total = len(self.orders)
         steps = f"steps {self.steps_recorded}/{total * len(STEPS)}"
         return f"orders done {self.finished}/{total}  {steps}  open runs by owner: {owned or '-'}"
