@@ -2,9 +2,10 @@
 
 import re
 import shlex
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any, Final
 
+from flowactor.client.criteria import parse_time
 from flowactor.errors import InvalidInput
 from flowactor.machine.replies import RunStatus
 
@@ -86,10 +87,9 @@ def _value(name: str, text: str, now: datetime) -> object:
 def _moment(name: str, text: str, now: datetime) -> datetime:
     try:
         age = parse_span(text)
-        moment = datetime.fromisoformat(text) if age is None else now - age
-    except (ValueError, OverflowError):
+        return parse_time(text) if age is None else now - age
+    except (InvalidInput, ValueError, OverflowError):
         raise InvalidInput(
             f"{name}={text:.80}: write an age such as 15m, 2h or 7d, or a time such as"
             " 2026-03-01T14:00 (UTC unless it has an offset)"
         ) from None
-    return moment if moment.tzinfo else moment.replace(tzinfo=UTC)

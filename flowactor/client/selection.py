@@ -146,19 +146,16 @@ class Selection:
         return await self._act("signal", progress, name=call.name, arguments=call.arguments)
 
     async def _act(self, action: str, progress: Progress | None, **given: Any) -> int:
-        check_progress(progress)  # now, as nothing takes the action back
-        return await _changed(await self.begin(action, **given), progress)
-
-
-async def _changed(operation: BulkOperation, progress: Progress | None) -> int:
-    report = await operation.wait(progress)
-    if report.refused:
-        text = "%d runs refused to %s; see client.get_bulk(%r).report(). The first: %s"
-        logging.getLogger("flowactor").warning(
-            text, report.refused, report.action, operation.id, report.refusals[0]
-        )
-    await operation.run.result()  # raises if somebody has stopped it
-    return report.changed
+        check_progress(progress)  # before the action, which cannot be taken back
+        operation = await self.begin(action, **given)
+        report = await operation.wait(progress)
+        if report.refused:
+            text = "%d runs refused to %s; see client.get_bulk(%r).report(). The first: %s"
+            logging.getLogger("flowactor").warning(
+                text, report.refused, report.action, operation.id, report.refusals[0]
+            )
+        await operation.run.result()  # raises if somebody has stopped it
+        return report.changed
 
 
 class _Runs(AsyncIterator[RunView]):

@@ -52,7 +52,7 @@ _HOLDS_PROVEN: Final = 3
 """With so many holds it is reported. With fewer it is left alone for ``_SPARED_SECONDS``."""
 _SPARED_SECONDS: Final = 3.0
 _LATE_IN_A_ROW: Final = 3
-"""Nobody is spared at this late wake-up: a thread that was harmless may have begun to hold."""
+"""After so many late wake-ups, spared threads are followed too: one may hold the lock now."""
 _RESUME: Final = opmap["RESUME"]
 _WARNING: Final = (
     "%s holds the interpreter's lock for %.2f s at a time, which stops the whole node, so it is"

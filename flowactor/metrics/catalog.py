@@ -29,7 +29,7 @@ _ALL: Final = (
     _gauge("flowactor_runs_owned", "Open runs that this node executes."),
     _counter("flowactor_runs_deleted_total", "Closed runs that were deleted.", "cause"),
     _counter("flowactor_runs_continued_total", "Histories that began anew.", "type"),
-    _counter("flowactor_patches_total", "How often the new way was taken.", "type", "patch"),
+    _counter("flowactor_patches_total", "Uses of the new code of a patch.", "type", "patch"),
     _counter("flowactor_actor_messages_total", "Messages that actors handled.", "type", "outcome"),
     _counter("flowactor_messages_total", "Handled messages between runs.", "kind", "outcome"),
     _gauge("flowactor_messages_undelivered", "Messages between runs that have no answer."),

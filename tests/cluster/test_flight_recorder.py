@@ -208,15 +208,15 @@ async def test_who_needs_a_trial():
 
 
 @pytest.mark.parametrize(("busy_seconds", "seconds"), [(0, 0.06), (3, 3.06), (99, TRIAL_SECONDS)])
-async def test_suspects_wait_for_calm_once(autojump_clock, busy_seconds, seconds):
+async def test_suspects_wait_for_replays_once(autojump_clock, busy_seconds, seconds):
     """Until the replays are over, but not for ever. A waiter that is cancelled harms no other."""
     trials = Trials(lambda _: None, lambda: trio.current_time() < busy_seconds)
     with trio.move_on_after(0.001):
-        await trials.calm(run("r", 4))
+        await trials.wait_for_replays(run("r", 4))
     async with trio.open_nursery() as nursery:
         for _ in range(50):
-            nursery.start_soon(trials.calm, run("r", 4))
-    await trials.calm(run("r", 4))
+            nursery.start_soon(trials.wait_for_replays, run("r", 4))
+    await trials.wait_for_replays(run("r", 4))
     assert trio.current_time() == pytest.approx(seconds, abs=0.02)
 
 
@@ -226,7 +226,7 @@ async def test_all_that_waited_take_turns_if_one_must(autojump_clock, suspicions
     trials, answers = Trials(lambda _: None, bool), []
 
     async def ask(suspicion: int) -> None:
-        answers.append(await trials.calm(run("r", suspicion)))
+        answers.append(await trials.wait_for_replays(run("r", suspicion)))
 
     async with trio.open_nursery() as nursery:
         for suspicion in suspicions:

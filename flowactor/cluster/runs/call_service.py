@@ -173,7 +173,7 @@ class CallService:
         earlier = self._group.machine.reply_to(request.session, request.sequence)
         if isinstance(earlier, Done):  # its run may have been replaced since
             return await self._outcome(request, body, earlier)
-        if known := self._known(run, body.id):
+        if known := self._find_update(run, body.id):
             return await self._outcome(
                 request, body, same_update(run.run_id, body.id, body.name, known)
             )
@@ -199,7 +199,7 @@ class CallService:
             return Rejected(UpdateFailed.__name__, text, cause=refusal)
         return await self.submit(request, update)
 
-    def _known(self, run: RunSummary, update_id: str) -> PendingUpdate | AnswerUpdate | None:
+    def _find_update(self, run: RunSummary, update_id: str) -> PendingUpdate | AnswerUpdate | None:
         """What is known of an update. A fork has the effect of all that succeeded in the run whose
         id it took over, but its history lacks those from before a continue-as-new.
         """
@@ -265,7 +265,7 @@ class CallService:
         deadline, is_current = trio.current_time() + wait_seconds, False
         while True:
             run = await self._parts.locate(body.workflow_id, body.run_id, request)
-            known = self._known(run, body.id)
+            known = self._find_update(run, body.id)
             if isinstance(known, AnswerUpdate):
                 return UpdateState(run.run_id, known.name, known)
             if known is not None and trio.current_time() < deadline:

@@ -81,8 +81,8 @@ def blame(notes: Sequence[Note]) -> list[int]:
     """Return how strongly each note is suspected: ``NOT``, ``HARDLY``, ``PERHAPS`` or ``PROBABLY``.
 
     - If code was running, it is the culprit: threads share a lock, so seldom more than one runs.
-      But a worker thread may have interrupted it, above all one on trial. So other threads are
-      hardly suspected, which makes them wait for ``Trials.calm`` in the next process.
+      But a worker thread may have interrupted it, above all one on trial. Other threads are
+      ``HARDLY`` suspected. That makes them wait for the replays in the next process.
     - Otherwise it is in one of the worker threads. Of these, a run on trial is suspected instead of
       those that passed theirs. Beside runs that need no trial, either may be the culprit.
     - If no thread was at work, something killed the process from outside, or a body left a task or

@@ -129,9 +129,9 @@ class RunSpans:
                 for name in filter(None, map(_span_name, notice.advance.commands)):
                     run = self._group.machine.find("", notice.run_id)
                     if run and self._reports(run) and run.version != ACTOR_VERSION:
-                        self._record(self._milestone(run, name, notice))
+                        self._record(self._of_command(run, name, notice))
 
-    def _milestone(self, run: RunSummary, name: str, advanced: Advanced) -> EndedSpan:
+    def _of_command(self, run: RunSummary, name: str, advanced: Advanced) -> EndedSpan:
         key, at_ns = f"{run.run_id}@{advanced.position}:{name}", self._group.machine.clock_ns
         plan = SpanPlan(name, key, self._plan(run), _identity(run))
         return EndedSpan(plan, at_ns, at_ns, {"flowactor.node": self._node}, None)
@@ -198,9 +198,9 @@ def _identity(run: RunState | RunSummary) -> Attributes:
     }
 
 
-def _span_name(sent: object) -> str:
+def _span_name(action: object) -> str:
     """Empty for messages and commands without a span. A child has the span of its run."""
-    match sent:
+    match action:
         case MarkPatch(name):
             return f"patch {name}"
         case ContinueAsNew():

@@ -106,8 +106,9 @@ class StepRunner:
             return await self._in_engine(call, due(), self._serve)
         begun, takes_turns = await self._take_slots(call, due), False
         if begun is not None and _may_kill_in_a_thread(call, begun[0]):
-            begun[2].release()
-            takes_turns = await self._calls.trials.calm(begun[0])
+            run, _, taken = begun
+            taken.release()
+            takes_turns = await self._calls.trials.wait_for_replays(run)
             begun = await self._take_slots(call, due)
         if begun is None:
             return None
@@ -317,5 +318,5 @@ def _outcome_name(outcome: bytes | Failure | None) -> str:
 
 
 def _may_kill_in_a_thread(call: StepCall, run: RunState) -> bool:
-    """An async step is hardly suspected after any death. With more, it may have used a thread."""
+    """Any death gives a waiting async step ``HARDLY``. With more, it may have used a thread."""
     return run.suspicion > (0 if call.is_plain else HARDLY) and not call.in_process

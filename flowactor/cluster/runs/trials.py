@@ -20,8 +20,8 @@ from flowactor.machine.state import RunState
 __all__ = ["Trial", "Trials"]
 
 _LOOK_SECONDS: Final = 0.01
-_CALM_LOOKS: Final = 6
-"""In a row. A replay has short gaps between its pages."""
+_IDLE_LOOKS: Final = 6
+"""So many in a row must find no code running, as a replay has short gaps between its pages."""
 
 
 @define(eq=False)
@@ -61,27 +61,27 @@ class Trials:
         self._passed: Final = passed
         self._is_code_running: Final = is_code_running
         self._looking: Final = trio.Lock()
-        self._calm_at = inf
-        self._has_tried = False
+        self._wait_ends_at = inf
+        self._one_needs_a_trial = False
         self._current: Trial | None = None
         self._waiting = 0
 
-    async def calm(self, run: RunState) -> bool:
+    async def wait_for_replays(self, run: RunState) -> bool:
         """Wait until no code has run for a moment, once in a process and ``TRIAL_SECONDS`` at most.
         Runs are replayed after a restart, and their code would be blamed for what a thread does.
 
         Returns True if one of those that have waited needs a trial. Then all of them take turns.
         """
-        is_in_time = trio.current_time() < self._calm_at
-        self._has_tried |= run.suspicion >= SUSPICION_TRIED
-        self._calm_at = min(self._calm_at, trio.current_time() + TRIAL_SECONDS)
+        has_to_wait = trio.current_time() < self._wait_ends_at
+        self._one_needs_a_trial |= run.suspicion >= SUSPICION_TRIED
+        self._wait_ends_at = min(self._wait_ends_at, trio.current_time() + TRIAL_SECONDS)
         async with self._looking:
-            calm_looks = 0
-            while calm_looks < _CALM_LOOKS and trio.current_time() < self._calm_at:
+            idle_looks = 0
+            while idle_looks < _IDLE_LOOKS and trio.current_time() < self._wait_ends_at:
                 await trio.sleep(_LOOK_SECONDS)
-                calm_looks = 0 if self._is_code_running() else calm_looks + 1
-            self._calm_at = -inf
-        return is_in_time and self._has_tried
+                idle_looks = 0 if self._is_code_running() else idle_looks + 1
+            self._wait_ends_at = -inf
+        return has_to_wait and self._one_needs_a_trial
 
     def concerns(self, run: RunState) -> bool:
         """True if the run's next step needs a trial: it was suspected repeatedly, or it was
