@@ -123,11 +123,13 @@ CLOSE_TIMEOUT_SECONDS: Final = 1.0
 """How long the other side has to receive the reason of a disconnect. It may hang, so this is
 short.
 """
-STATE_FLUSH_SECONDS: Final = 0.25
+STATE_FLUSH_SECONDS: Final = 1.0
 """The longest delay before applied state is written to disk; until then the log holds the changes.
 A longer delay merges more changes of the same row. After a restart this much of the log is applied
 again.
 """
+STATE_FLUSH_SECONDS_MIN: Final = 0.25
+"""The delay while the compaction of the log waits for the state."""
 SNAPSHOT_PATIENCE_SECONDS: Final = 30.0
 """A snapshot transfer is abandoned when the follower accepts no data for this long. Longer than a
 restart takes.

@@ -16,6 +16,7 @@ import trio
 from flowactor.actors import Mailbox, Promise
 from flowactor.cluster.group.batch_stamps import BatchStamps
 from flowactor.cluster.group.compaction import Compaction
+from flowactor.cluster.group.flushes import Flushes
 from flowactor.cluster.group.log_clock import LogClock
 from flowactor.cluster.group.messages import (
     Alarm,
@@ -55,13 +56,7 @@ from flowactor.cluster.protocol.peer_messages import (
 from flowactor.codec.records import encode
 from flowactor.errors import Overloaded, StorageError, StoragePoisoned, Unavailable
 from flowactor.identity import GroupId, NodeId
-from flowactor.limits import (
-    ELECTION_TICKS_MAX,
-    MAILBOX_MESSAGES_MAX,
-    NANOSECONDS,
-    RESEND_SECONDS,
-    STATE_FLUSH_SECONDS,
-)
+from flowactor.limits import ELECTION_TICKS_MAX, MAILBOX_MESSAGES_MAX, NANOSECONDS, RESEND_SECONDS
 from flowactor.machine import Machine
 from flowactor.machine.operations import Advance
 from flowactor.observability.events import LeaderChanged, Observer, SnapshotInstalled
@@ -88,8 +83,6 @@ from flowactor.raft import (
 )
 
 __all__ = ["ExecutionGroup", "GroupActor", "ManagementGroup"]
-
-_STATE_FLUSH_NS: Final = int(STATE_FLUSH_SECONDS * NANOSECONDS)
 
 _PROPOSAL_TOKEN: Final = 0
 """One proposal per step at most. Reads number their tokens from 1."""
@@ -197,10 +190,9 @@ class GroupActor(Generic[M]):
         self._reads: Final = Reads()
         self._next = NextEntry(clock)
         self._stamps: Final = BatchStamps(self.clock)
-        self._flush: Promise[None] = Promise()
+        self._flushes: Final = Flushes(clock)
         self.known: Final[dict[bytes, Advance]] = {}
         self.ticking: Final = Ticking(clock)
-        self._next_flush_ns = clock.monotonic_ns()
 
     # -- doors ------------------------------------------------------------------------------------
 
@@ -341,23 +333,13 @@ class GroupActor(Generic[M]):
         """Write the applied state to the state file, in the background."""
         if self.state.applied_index < self.applied:
             self.hand_over_rows()
-            self.state.flush(self._flushed)
-
-    def _flush_if_due(self) -> None:
-        now_ns = self._clock.monotonic_ns()
-        if now_ns >= self._next_flush_ns:
-            self._next_flush_ns = now_ns + _STATE_FLUSH_NS
-            self.flush()
+            self.state.flush(self._flushes.ended)
 
     async def next_flush(self) -> None:
         """Wait for the next completed write of the state file. Starts one if rows are pending."""
-        written = self._flush
+        written = self._flushes.next
         self.flush()
         await written.wait()
-
-    def _flushed(self) -> None:
-        flush, self._flush = self._flush, Promise()
-        flush.set(None)
 
     def _flush_for_copy(self, done: Callable[[], None]) -> None:
         self.hand_over_rows()
@@ -414,10 +396,11 @@ class GroupActor(Generic[M]):
         for action in batch.deferred:
             action()
         if ticked:
-            self._snapshots.tick(self._driver.core.status(), self.applied)
+            is_awaited = self._snapshots.tick(self._driver.core.status(), self.applied)
             self.known.clear()
             self._on_tick()
-            self._flush_if_due()
+            if self._flushes.take_due(is_awaited=is_awaited):
+                self.flush()
         self._set_alarm()
 
     def _sort_peer_message(self, batch: BatchInput, sender: NodeId, envelope: GroupMessage) -> None:
@@ -520,7 +503,7 @@ class GroupActor(Generic[M]):
         self._observer(SnapshotInstalled(self.group, snapshot.index))
         self._reads.applied(self.applied)
         self._proposals.skipped_entries()
-        self._flushed()  # waiters for a flush of the old state continue with the new one
+        self._flushes.ended()  # waiters for a flush of the old state continue with the new one
         self.mailbox.put_always(RetryPending())
         self._on_restored(before)
 

@@ -113,15 +113,17 @@ class Snapshots:
         """Stop sending: this node does not lead."""
         self._sender.stop()
 
-    def tick(self, status: Status, applied: int) -> None:
-        """Continue transfers, and compact the log if it is too large."""
+    def tick(self, status: Status, applied: int) -> bool:
+        """Continue transfers, and compact the log if it is too large. Return True if that waits
+        for a flush of the state.
+        """
         peers = dict(status.peers)
         if status.role is Role.LEADER:
             self._sender.tick(peers)
         size, held_index = self._log.size(self._group), self._sender.held_index
         target = self._compaction.target(size, applied, peers.values(), held_index)
         if target is None:
-            return
+            return False
         state = self._states.current
         index = min(target, state.durable_index)
         if index >= size.first_index and index > self._compacted:
@@ -130,6 +132,7 @@ class Snapshots:
             self._observer(LogCompacted(self._group, index))
         if state.durable_index < min(target, state.applied_index):
             state.checkpoint()
+        return state.applied_index < target
 
     def replace(self) -> AppliedState:
         """Make the received snapshot, which is durable, the current state."""
