@@ -189,6 +189,7 @@ class GroupActor(Generic[M]):
         self._proposals: Final = Proposals()
         self._reads: Final = Reads()
         self._next = NextEntry(clock)
+        self._put_off: list[Entry] = []  # committed, and not applied yet
         self._stamps: Final = BatchStamps(self.clock)
         self._flushes: Final = Flushes(clock)
         self.known: Final[dict[bytes, Advance]] = {}
@@ -392,9 +393,13 @@ class GroupActor(Generic[M]):
         if self._reads.has_new:
             self._request_reads(batch)
         self._propose_or_forward(batch)
-        self._handle_effects(self._driver.step(batch.events), batch)
+        put_off = self._put_off
+        if batch.events:
+            self._handle_effects(self._driver.step(batch.events), batch)
         for action in batch.deferred:
             action()
+        if put_off and self._put_off is put_off:
+            self.defer(self._apply_put_off)  # after the messages of this step have left
         if ticked:
             is_awaited = self._snapshots.tick(self._driver.core.status(), self.applied)
             self.known.clear()
@@ -470,7 +475,12 @@ class GroupActor(Generic[M]):
         self._snapshots.on_effects(effects)
         if effects.restored is not None:
             self._switch_to(effects.restored)
-        waiting = self._apply(effects.committed) if effects.committed else ()
+        waiting: tuple[NodeId, ...] = ()
+        if effects.committed and self._acknowledges_first(effects):
+            self._put_off = effects.committed
+        elif effects.committed or (self._put_off and effects.status_changed):
+            entries, self._put_off = self._put_off + effects.committed, []
+            waiting = self._apply(entries)
         if effects.status_changed:
             self._status_changed()
         if self.is_leader and effects.committed and (waiting or self._next.is_holding):
@@ -479,6 +489,20 @@ class GroupActor(Generic[M]):
             if self._next.is_holding:
                 self._propose_or_forward(batch)
             self._handle_effects(self._driver.step(batch.events), batch)
+
+    def _acknowledges_first(self, effects: Effects) -> bool:
+        """Under load a commit comes with the next entry, for which the leader waits. If nobody here
+        waits for the commit, it is applied after the group's next batch: usually the end of the
+        write, at the latest a tick.
+        """
+        if self.is_leader or effects.write is None or effects.status_changed or self._put_off:
+            return False
+        is_awaited = self.known or len(self._proposals) or self._reads.is_waiting
+        return bool(effects.write.entries) and not is_awaited
+
+    def _apply_put_off(self) -> None:
+        entries, self._put_off = self._put_off, []
+        self._apply(entries)
 
     def _refused(self, token: int, reason: RefusalReason, batch: BatchInput) -> None:
         if token > _PROPOSAL_TOKEN:
@@ -495,7 +519,7 @@ class GroupActor(Generic[M]):
         """Switch to the leader's snapshot, which is durable here."""
         before, self.state = self.machine, self._snapshots.replace()
         self.machine = self._restore(self.state)
-        self.applied = self.state.applied_index
+        self.applied, self._put_off = self.state.applied_index, []
         assert self.applied == snapshot.index, "the state is the one that was installed"
         self.clock.follow(self.machine.clock_ns)
         if self._probe is not None:
