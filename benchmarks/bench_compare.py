@@ -1,7 +1,7 @@
 """The working tree beside an earlier commit: commits, steps, counts, idle nodes, the simulator.
 
 Both run at the same time and take turns, round by round, so that what else the machine does hits
-both. Figures are medians of the rounds, and so are the ratios. About two minutes.
+both. Figures are medians of the rounds, and so are the ratios. About four minutes.
 
     python benchmarks/bench_compare.py COMMIT [--only PART ...] [--rounds N] [--apart] [--json]
                                        [--without LEVER]
@@ -39,6 +39,8 @@ import flowactor as fa
 ROOT = Path(__file__).parents[1]
 STEPS = 5
 ROUND_SECONDS = 0.5
+LOADED_SECONDS = 2.0
+"""A round under load: longer than the pause between two writes of the state."""
 QUIET_SECONDS = 5.0
 APART = "--apart"
 LEVERS = ("warm-standbys", "generated-codec")
@@ -59,25 +61,40 @@ def cpu_seconds(cluster: Cluster) -> float:
     return sum(member.ask(order="cpu")["seconds"] for member in cluster)
 
 
+def flush(cluster: Cluster) -> float:
+    """Have the state written, so that no work is left for a later round. Returns the seconds."""
+    begun = time.perf_counter()
+    for member in cluster:
+        member.send(order="flush")
+    for member in cluster:
+        member.answer()
+    return time.perf_counter() - begun
+
+
+def seconds_of(load: int) -> float:
+    return LOADED_SECONDS if load > 1 else ROUND_SECONDS
+
+
 def timed(cluster: Cluster, what: str, each: int, work: Callable[[], Any]) -> Figures:
     """The figures of ``work``, whose operations count ``each`` times."""
     before = cpu_seconds(cluster)
     answer = work()
+    elapsed = answer["elapsed"] + flush(cluster)
     done = len(answer["latencies"]) * each
     return {
-        f"{what}: per second": done / answer["elapsed"],
+        f"{what}: per second": done / elapsed,
         f"{what}: p50, ms": statistics.median(answer["latencies"]) * 1000 / each,
         f"{what}: CPU, us": (cpu_seconds(cluster) - before) * 1e6 / done,
     }
 
 
 def commits(load: int, cluster: Cluster) -> Figures:
-    work = partial(leader_of(cluster).ask, order="write", load=load, seconds=ROUND_SECONDS)
+    work = partial(leader_of(cluster).ask, order="write", load=load, seconds=seconds_of(load))
     return timed(cluster, f"commits, {load} outstanding", 1, work)
 
 
 def steps(load: int, cluster: Cluster) -> Figures:
-    work = partial(drive, cluster, leader_of(cluster), STEPS, load, ROUND_SECONDS)
+    work = partial(drive, cluster, leader_of(cluster), STEPS, load, seconds_of(load))
     return timed(cluster, f"steps, {load} at once, cluster of {len(cluster)}", STEPS, work)
 
 
@@ -90,10 +107,11 @@ def idle(cluster: Cluster) -> Figures:
 
 def counts(cluster: Cluster) -> Figures:
     def so_far() -> Counter[str]:
+        flush(cluster)
         return sum((Counter(member.ask(order="count")) for member in cluster), Counter())
 
     leader, before = leader_of(cluster), so_far()
-    runs = len(drive(cluster, leader, STEPS, 32, 4 * ROUND_SECONDS)["latencies"])
+    runs = len(drive(cluster, leader, STEPS, 32, 2 * LOADED_SECONDS)["latencies"])
     return {f"per run, all 3 nodes: {key}": n / runs for key, n in (so_far() - before).items()}
 
 
@@ -211,6 +229,17 @@ async def cpu(_node: fa.Node, _order: dict[str, Any]) -> dict[str, Any]:
     return {"seconds": time.process_time()}
 
 
+async def write_state(node: fa.Node, _order: dict[str, Any]) -> dict[str, Any]:
+    async def written(_: object = None) -> None:
+        if node.group.state.applied_index < node.group.applied:
+            await node.group.next_flush()
+
+    # In the event loop of the node, which the first release shares with the program.
+    in_node = getattr(getattr(node.client, "_sender", None), "run", None)
+    await (written() if in_node is None else in_node(written))
+    return {}
+
+
 def member_app() -> fa.App:
     """Also switches off the lever that the command line names."""
     if "generated-codec" in sys.argv:
@@ -226,6 +255,7 @@ if __name__ == "__main__":
     if "--member" in sys.argv:
         logging.getLogger("flowactor").setLevel(logging.ERROR)  # links are down at start and end
         orders = {"write": write, "run": run_chains, "cpu": cpu, "count": count}
+        orders["flush"] = write_state
         member_main(member_app(), orders, **({"embedded": False} if APART in sys.argv else {}))
     elif "--simulate" in sys.argv:
         simulate_here()

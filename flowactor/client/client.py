@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from datetime import datetime
+from math import inf
 from typing import Any, TypeVar, TypeVarTuple, Unpack, overload
 from urllib.parse import quote
 
@@ -21,6 +22,7 @@ from flowactor.client.handle import WorkflowHandle
 from flowactor.client.imports import ImportPlan
 from flowactor.client.queues import Queues
 from flowactor.client.request_sender import RequestSender, expect
+from flowactor.client.results import outcome, start_and_wait, wait_for_end
 from flowactor.client.schedules import Schedules
 from flowactor.client.search_terms import parse_terms
 from flowactor.client.selection import Selection
@@ -49,6 +51,7 @@ from flowactor.machine.filing import Attribute, encode_attributes
 from flowactor.machine.promises import parse_token
 from flowactor.machine.replies import Done, Received, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
+from flowactor.observability.tracing import is_tracing
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
 from flowactor.workflow import Call, Queue, RunOptions, Span, actor_id, definition_of
@@ -141,16 +144,19 @@ class Client:
             AlreadyExists: the id belongs to a run with another type or input.
         """
         call = typed_calls.workflow_call(workflow, args)
+        body = self._start_of(call, id, start_fields(call, version, timeout, options))
+        started = expect(await self._sender.change(body), Started)
+        return WorkflowHandle(self._sender, started.workflow_id, started.run_id, call.result_type)
+
+    def _start_of(self, call: Call, workflow_id: str | None, fields: Any) -> StartRun:
         entropy = self._sender.entropy
-        body = StartRun(
-            workflow_id=entropy.token_hex(16) if id is None else id,
+        return StartRun(
+            workflow_id=entropy.token_hex(16) if workflow_id is None else workflow_id,
             run_id=RunId(entropy.token_hex(16)),
             arguments=call.arguments,
             origin=NodeId(0),
-            **start_fields(call, version, timeout, options),
+            **fields,
         )
-        started = expect(await self._sender.change(body), Started)
-        return WorkflowHandle(self._sender, started.workflow_id, started.run_id, call.result_type)
 
     async def start_json(
         self,
@@ -216,10 +222,14 @@ class Client:
         """Start a workflow and wait for its result. Raises the errors of ``start`` and
         ``result``.
         """
-        handle = await self.start(
-            workflow, *args, id=id, version=version, timeout=timeout, **options
-        )
-        return await handle.result()
+        call = typed_calls.workflow_call(workflow, args)
+        body = self._start_of(call, id, start_fields(call, version, timeout, options))
+        if is_tracing():  # the span of the start ends in this thread, before the wait
+            started = expect(await self._sender.change(body), Started)
+            ended = await self._sender.run(wait_for_end, started.workflow_id, started.run_id, inf)
+        else:
+            ended = await self._sender.run(start_and_wait, body)
+        return outcome(ended, call.result_type)
 
     @overload
     async def debounce(

@@ -1,5 +1,6 @@
 """How runs end: waits for that, and turns it into a result or an error."""
 
+from math import inf
 from typing import Any, Final
 
 import trio
@@ -16,14 +17,21 @@ from flowactor.errors import (
     WorkflowTerminated,
     WorkflowTimedOut,
 )
-from flowactor.machine.replies import RunStatus
+from flowactor.machine.replies import RunStatus, Started
+from flowactor.machine.requests import StartRun
 from flowactor.workflow import decode_failure, summary
 from flowactor.workflow.tracebacks import file_with_line
 
-__all__ = ["outcome", "wait_for_end"]
+__all__ = ["outcome", "start_and_wait", "wait_for_end"]
 
 ANSWER_SECONDS: Final = 1.0
 """The node waits until the caller's deadline. This is the extra time for its answer to arrive."""
+
+
+async def start_and_wait(sender: RequestSender, start: StartRun) -> Ended:
+    """See ``Client.execute``. In the event loop of the channel, so that its caller wakes once."""
+    started = expect(await sender.send_change(start, ""), Started)
+    return await wait_for_end(sender, started.workflow_id, started.run_id, inf)
 
 
 async def wait_for_end(

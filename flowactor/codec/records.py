@@ -25,6 +25,7 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.errors import MalformedDataError
 
 __all__ = [
+    "as_string",
     "decode",
     "decode_plain",
     "encode",
@@ -106,13 +107,19 @@ def decode_plain(data: bytes) -> Any:
 
 def join(items: Sequence[bytes]) -> bytes:
     """Join encoded items to one CBOR array without decoding them."""
-    count = len(items)
+    return _head(0x80, len(items)) + b"".join(items)
+
+
+def as_string(data: bytes) -> bytes:
+    """The same as ``encode_plain(data)``."""
+    return _head(0x40, len(data)) + data
+
+
+def _head(major: int, count: int) -> bytes:
     if count < 24:
-        head = bytes((0x80 | count,))
-    elif count < 0x100:
-        head = bytes((0x98, count))
-    elif count < 0x10000:
-        head = b"\x99" + count.to_bytes(2)
-    else:
-        head = b"\x9a" + count.to_bytes(4)
-    return head + b"".join(items)
+        return bytes((major | count,))
+    if count < 0x100:
+        return bytes((major | 24, count))
+    if count < 0x10000:
+        return bytes((major | 25,)) + count.to_bytes(2)
+    return bytes((major | 26,)) + count.to_bytes(4)

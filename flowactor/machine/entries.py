@@ -100,7 +100,7 @@ def encode_kept(operation: Operation) -> bytes:
     """Encode an operation whose bytes the machine keeps. It is a byte string in the batch, so that
     it need not be encoded again for the history.
     """
-    return records.encode_plain(records.encode(operation))
+    return records.as_string(records.encode(operation))
 
 
 def kept_bytes(encoded: bytes) -> bytes:

@@ -58,6 +58,8 @@ __all__ = ["INTEGER_MAX", "LiveState", "waiting_signals"]
 
 INTEGER_MAX = 2**63 - 1
 """The maximum of an integer column. Later times (after the year 2262) are reduced to it."""
+_COMPLETED = Closed(RunStatus.COMPLETED, "")
+_COMPLETED_ROW = records.encode(_COMPLETED)
 
 
 class LiveState:
@@ -283,7 +285,8 @@ class LiveState:
         if run.inbox and self._level.number >= SIGNALS_BEFORE_THE_END:
             unread = tuple(event.name for event in waiting_signals(run).values())
         never_began = status is RunStatus.CANCELLED and not run.position
-        self.record(run, Closed(status, reason, unread, never_began), 1 + len(unread))
+        closed = Closed(status, reason, unread, never_began)
+        self.record(run, closed, 1 + len(unread), _COMPLETED_ROW if closed == _COMPLETED else None)
         self.count_refused_end(run, 0)
         self.suspect(run, 0)
         if run.owner:

@@ -151,6 +151,8 @@ class RunActors:
             match notice:
                 case notices.Advanced():
                     self._advanced(notice)
+                case notices.VariableChanged():
+                    self._variables.changed(notice.name)
                 case notices.InboxGrew() | notices.RunResumed() | notices.ProgressRecorded():
                     self._tell(notice.run_id, Recheck())
                 case notices.RunOpened():
@@ -163,8 +165,6 @@ class RunActors:
                     self._hold_changed(notice.run_id)
                 case notices.RunForked():
                     self._tell(notice.run_id, notices.StepsDue(notice.run_id, ()))
-                case notices.VariableChanged():
-                    self._variables.changed(notice.name)
                 case notices.SlotsLeft():
                     self._variables.slots_left(frozenset(notice.slots))
                 case notices.RunArrived() | notices.ActorWoke():

@@ -170,6 +170,8 @@ class StartRun:
         name = self.workflow_type
         if name in BUILT_IN_TYPES:
             return BUILT_IN_TYPES[name]
+        if self.version and ownership.is_known(name, self.version):  # the usual case
+            return self.version
         registered = ownership.registered()
         versions = [version for known, version in registered if known == name]
         if not versions:
