@@ -129,7 +129,7 @@ A longer delay merges more changes of the same row. After a restart this much of
 again.
 """
 STATE_FLUSH_SECONDS_MIN: Final = 0.25
-"""The delay while the compaction of the log waits for the state."""
+"""The delay while somebody waits for it: a follower of events, or the compaction of the log."""
 SNAPSHOT_PATIENCE_SECONDS: Final = 30.0
 """A snapshot transfer is abandoned when the follower accepts no data for this long. Longer than a
 restart takes.

@@ -15,6 +15,7 @@ import trio
 
 from flowactor.actors import Mailbox, Promise
 from flowactor.cluster.group.batch_stamps import BatchStamps
+from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.group.compaction import Compaction
 from flowactor.cluster.group.flushes import Flushes
 from flowactor.cluster.group.log_clock import LogClock
@@ -32,6 +33,7 @@ from flowactor.cluster.group.messages import (
 from flowactor.cluster.group.next_entry import NextEntry
 from flowactor.cluster.group.probe import AnyMachine, Probe
 from flowactor.cluster.group.proposals import PendingOperation, Proposals
+from flowactor.cluster.group.put_off import PutOff
 from flowactor.cluster.group.raft_driver import RaftDriver
 from flowactor.cluster.group.reads import Reads, RemoteRead
 from flowactor.cluster.group.snapshot_sender import TransferRate
@@ -103,15 +105,10 @@ class GroupActor(Generic[M]):
         send: queues a message for a peer; never blocks.
         clock: the clock of this node.
         confirmed_ns: see ``LogClock``, which stamps batches.
-        on_notices: called with the notices of applied entries, in order.
-        on_tick: called after each tick was handled.
-        on_leader: called when the known leader or its term changes; there may be no leader.
-        on_restored: called with the old machine after a snapshot replaced it. The skipped entries
-            produce no notices.
+        callbacks: those of the actors on top.
         on_failure: called with disk errors.
         observer: receives events about leadership, log and state.
         is_alive: whether a node was heard from recently, in any message.
-        is_busy: whether the actors on top of this group have pending work that needs ticks.
         compaction: when the log is compacted.
         transfer_rate: returns the current limits for sending snapshots.
         probe: sees each step of the core and each applied entry.
@@ -137,14 +134,10 @@ class GroupActor(Generic[M]):
         send: Callable[[NodeId, GroupMessage], None],
         clock: Clock,
         confirmed_ns: Callable[[], int],
-        on_notices: Callable[[Sequence[Any]], None],
-        on_tick: Callable[[], None],
-        on_leader: Callable[[], None],
-        on_restored: Callable[[M], None],
+        callbacks: GroupCallbacks,
         on_failure: Callable[[StorageError], None],
         observer: Observer,
         is_alive: Callable[[NodeId], bool] = lambda _: False,
-        is_busy: Callable[[], bool] = lambda: False,
         compaction: Compaction = Compaction(),  # noqa: B008  # frozen
         transfer_rate: Callable[[], TransferRate] = TransferRate,
         probe: Probe | None = None,
@@ -178,18 +171,14 @@ class GroupActor(Generic[M]):
         self._restore: Final = restore
         self._send: Final = send
         self._clock: Final = clock
-        self._on_notices: Final = on_notices
-        self._on_tick: Final = on_tick
-        self._on_leader: Final = on_leader
-        self._on_restored: Final = on_restored
+        self._callbacks: Final = callbacks
         self._is_alive: Final = is_alive
-        self._is_busy: Final = is_busy
         self._observer: Final = observer
         self._probe: Final = probe
         self._proposals: Final = Proposals()
         self._reads: Final = Reads()
         self._next = NextEntry(clock)
-        self._put_off: list[Entry] = []  # committed, and not applied yet
+        self._put_off: Final = PutOff(partial(self.defer, self._go_on))
         self._stamps: Final = BatchStamps(self.clock)
         self._flushes: Final = Flushes(clock)
         self.known: Final[dict[bytes, Advance]] = {}
@@ -338,9 +327,7 @@ class GroupActor(Generic[M]):
 
     async def next_flush(self) -> None:
         """Wait for the next completed write of the state file. Starts one if rows are pending."""
-        written = self._flushes.next
-        self.flush()
-        await written.wait()
+        await self._flushes.wait(self.flush)
 
     def _flush_for_copy(self, done: Callable[[], None]) -> None:
         self.hand_over_rows()
@@ -393,18 +380,17 @@ class GroupActor(Generic[M]):
         if self._reads.has_new:
             self._request_reads(batch)
         self._propose_or_forward(batch)
-        put_off = self._put_off
         if batch.events:
             self._handle_effects(self._driver.step(batch.events), batch)
         for action in batch.deferred:
             action()
-        if put_off and self._put_off is put_off:
-            self.defer(self._apply_put_off)  # after the messages of this step have left
+        if self._put_off.entries:
+            self._put_off.batch_ended()
         if ticked:
-            is_awaited = self._snapshots.tick(self._driver.core.status(), self.applied)
+            is_needed = self._snapshots.tick(self._driver.core.status(), self.applied)
             self.known.clear()
-            self._on_tick()
-            if self._flushes.take_due(is_awaited=is_awaited):
+            self._callbacks.tick()
+            if self._flushes.take_due(for_compaction=is_needed):
                 self.flush()
         self._set_alarm()
 
@@ -475,34 +461,35 @@ class GroupActor(Generic[M]):
         self._snapshots.on_effects(effects)
         if effects.restored is not None:
             self._switch_to(effects.restored)
-        waiting: tuple[NodeId, ...] = ()
-        if effects.committed and self._acknowledges_first(effects):
-            self._put_off = effects.committed
-        elif effects.committed or (self._put_off and effects.status_changed):
-            entries, self._put_off = self._put_off + effects.committed, []
-            waiting = self._apply(entries)
-        if effects.status_changed:
+        if (effects.committed and not self._puts_off(effects)) or effects.status_changed:
+            self._go_on(effects.committed, status_changed=effects.status_changed)
+
+    def _puts_off(self, effects: Effects) -> bool:
+        """Put the committed entries off if a message should leave first; see ``put_off``."""
+        if effects.status_changed or self._put_off.entries:
+            return False
+        if self.is_leader:
+            if peers := self._next.waiting_for(effects.committed[-1].index):
+                self._put_off.keep(effects.committed, batches=1)
+                self._handle_effects(self._driver.step([ShareCommit(peers)]), BatchInput())
+            return bool(peers)
+        if effects.write is None or self.known or len(self._proposals) or self._reads.is_waiting:
+            return False
+        self._put_off.keep(effects.committed, batches=2)
+        return True
+
+    def _go_on(self, committed: Sequence[Entry] = (), *, status_changed: bool = False) -> None:
+        """Apply what was put off and then ``committed``, and act on the outcome."""
+        entries = [*self._put_off.take(), *committed]
+        waiting = self._apply(entries) if entries else ()
+        if status_changed:
             self._status_changed()
-        if self.is_leader and effects.committed and (waiting or self._next.is_holding):
+        if self.is_leader and entries and (waiting or self._next.is_holding):
             # One step, so that the next entry carries the news of the commit.
             batch = BatchInput([ShareCommit(waiting)] if waiting else [])
             if self._next.is_holding:
                 self._propose_or_forward(batch)
             self._handle_effects(self._driver.step(batch.events), batch)
-
-    def _acknowledges_first(self, effects: Effects) -> bool:
-        """Under load a commit comes with the next entry, for which the leader waits. If nobody here
-        waits for the commit, it is applied after the group's next batch: usually the end of the
-        write, at the latest a tick.
-        """
-        if self.is_leader or effects.write is None or effects.status_changed or self._put_off:
-            return False
-        is_awaited = self.known or len(self._proposals) or self._reads.is_waiting
-        return bool(effects.write.entries) and not is_awaited
-
-    def _apply_put_off(self) -> None:
-        entries, self._put_off = self._put_off, []
-        self._apply(entries)
 
     def _refused(self, token: int, reason: RefusalReason, batch: BatchInput) -> None:
         if token > _PROPOSAL_TOKEN:
@@ -519,7 +506,8 @@ class GroupActor(Generic[M]):
         """Switch to the leader's snapshot, which is durable here."""
         before, self.state = self.machine, self._snapshots.replace()
         self.machine = self._restore(self.state)
-        self.applied, self._put_off = self.state.applied_index, []
+        self.applied = self.state.applied_index
+        self._put_off.take()  # the snapshot includes them
         assert self.applied == snapshot.index, "the state is the one that was installed"
         self.clock.follow(self.machine.clock_ns)
         if self._probe is not None:
@@ -529,7 +517,7 @@ class GroupActor(Generic[M]):
         self._proposals.skipped_entries()
         self._flushes.ended()  # waiters for a flush of the old state continue with the new one
         self.mailbox.put_always(RetryPending())
-        self._on_restored(before)
+        self._callbacks.restored(before)
 
     def _apply(self, entries: list[Entry]) -> tuple[NodeId, ...]:
         """Return the peers that should learn of this commit at once."""
@@ -543,7 +531,7 @@ class GroupActor(Generic[M]):
                 self._proposals.settle(outcome.replies)
                 self.applied = entry.index
                 if outcome.notices:
-                    self._on_notices(outcome.notices)
+                    self._callbacks.notices(outcome.notices)
                     if self.is_leader:
                         busy = nodes_with_work(self.machine, outcome.notices, self.leader)
                         share.update(dict.fromkeys(busy))
@@ -569,7 +557,7 @@ class GroupActor(Generic[M]):
         self._next = NextEntry(self._clock)  # senders repeat what was held
         if self.status.leader:
             self.mailbox.put_always(RetryPending())
-        self._on_leader()
+        self._callbacks.leader()
 
     def _is_incomplete(self) -> bool:
         """True if a member is silent although its node is alive. Its replica may yet start, which
@@ -583,7 +571,7 @@ class GroupActor(Generic[M]):
         """True if nothing here needs ticks. Due timers have their own alarm."""
         if not self.status.quiet or len(self._proposals) or self._reads.is_waiting:
             return False
-        return self.state.applied_index == self.applied and not self._is_busy()
+        return self.state.applied_index == self.applied and not self._callbacks.is_busy()
 
     def _set_alarm(self) -> None:
         """Schedule the next wake-up: the next tick unless the group rests, or an earlier timer."""

@@ -77,14 +77,19 @@ class NextEntry:
         if batch.senders:
             self._waiting[index] = tuple(batch.senders)
 
+    def waiting_for(self, index: int) -> tuple[NodeId, ...]:
+        """Return the peers that have operations in this entry, if it is the latest, and large."""
+        is_large = index == self._last_index and self._last_count >= LINGER_OPERATIONS_MIN
+        return self._waiting.get(index, ()) if is_large else ()
+
     def applied(self, index: int) -> tuple[NodeId, ...]:
         """An entry is applied. Return the peers that have operations in it."""
-        senders, count = self._waiting.pop(index, ()), self._last_count
-        if senders and index == self._last_index and count >= LINGER_OPERATIONS_MIN:
+        if self.waiting_for(index):
+            count = self._last_count
             self._awaited = _count(self._held) + count * LINGER_SHARE
             seconds = min(count * LINGER_SECONDS_EACH, LINGER_SECONDS_MAX)
             self._until_ns = self._clock.monotonic_ns() + round(seconds * NANOSECONDS)
-        return senders
+        return self._waiting.pop(index, ())
 
 
 def _count(batch: BatchInput) -> int:

@@ -12,10 +12,11 @@ from types import MappingProxyType
 from typing import Any, Final, TypeVarTuple
 
 import trio
-from attrs import define, frozen
+from attrs import frozen
 
 from flowactor.actors import TURN, Promise
 from flowactor.cluster.group.actor import ExecutionGroup, GroupActor, ManagementGroup
+from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.group.compaction import Compaction
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.group.probe import Probe, ProbeFactory
@@ -35,7 +36,7 @@ from flowactor.ports import Clock, Disk, Entropy, RowReader, Worker
 from flowactor.raft import Configuration, Raft, RaftConfig, Restored
 from flowactor.storage import LogStore, LogWriter, StateFiles, remove_leftovers
 
-__all__ = ["AttachRuntime", "GroupCallbacks", "NodeContext", "Replica", "Replicas"]
+__all__ = ["AttachRuntime", "NodeContext", "Replica", "Replicas"]
 
 Ts = TypeVarTuple("Ts")
 
@@ -93,17 +94,6 @@ class NodeContext:
     is_busy: Callable[[GroupId], bool]
     quiet_ticks: int
     level: int
-
-
-@define(eq=False)
-class GroupCallbacks:
-    """The callbacks of a group's actor (see ``GroupActor``), replaced by the runtime on top."""
-
-    notices: Callable[..., None] = lambda _: None
-    tick: Callable[[], None] = lambda: None
-    leader: Callable[[], None] = lambda: None
-    restored: Callable[..., None] = lambda _: None
-    is_busy: Callable[[], bool] = lambda: False
 
 
 class Replica(Tasks):
@@ -319,12 +309,14 @@ class Replicas:
             send=context.send,
             clock=context.clock,
             confirmed_ns=lambda: context.confirmed_ns(actor.status.configuration),
-            on_notices=notify,
-            on_tick=tick,
-            on_leader=lambda: callbacks.leader(),  # noqa: PLW0108
-            on_restored=lambda before: callbacks.restored(before),  # noqa: PLW0108
+            callbacks=GroupCallbacks(
+                notices=notify,
+                tick=tick,
+                leader=lambda: callbacks.leader(),  # noqa: PLW0108
+                restored=lambda before: callbacks.restored(before),  # noqa: PLW0108
+                is_busy=lambda: callbacks.is_busy() or context.is_busy(group),
+            ),
             is_alive=context.is_alive,
-            is_busy=lambda: callbacks.is_busy() or context.is_busy(group),
             on_failure=context.on_failure,
             observer=context.observer,
             compaction=context.compaction,

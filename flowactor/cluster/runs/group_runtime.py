@@ -6,7 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.cluster.group.replicas import GroupCallbacks, Replica
+from flowactor.cluster.group.callbacks import GroupCallbacks
+from flowactor.cluster.group.replicas import Replica
 from flowactor.cluster.runs.courier import Courier
 from flowactor.cluster.runs.flight_recorder import FlightRecorder
 from flowactor.cluster.runs.group_service import GroupService, Peers

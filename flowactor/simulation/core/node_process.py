@@ -10,6 +10,7 @@ import trio
 
 from flowactor.actors import Promise
 from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
+from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.peers.failure_detector import FailureDetector, monitored_nodes, quiet_ticks
 from flowactor.cluster.peers.wall_clocks import WallClocks
 from flowactor.cluster.protocol.peer_messages import GroupMessage, Heartbeat
@@ -175,16 +176,18 @@ class NodeProcess:
             send=self._carry,
             clock=self._clock,
             confirmed_ns=lambda: self.clocks.confirmed_ns(self.group.status.configuration),
-            on_notices=self._notified,
-            on_tick=self._ticked,
-            on_leader=self._leader_changed,
-            on_restored=self._restored,
+            callbacks=GroupCallbacks(
+                notices=self._notified,
+                tick=self._ticked,
+                leader=self._leader_changed,
+                restored=self._restored,
+                is_busy=lambda: (
+                    self.liveness.is_busy or self.instances.is_busy or self._courier.is_busy
+                ),
+            ),
             on_failure=self._storage_failed,
             observer=self._observe,
             is_alive=self.vigil.is_alive,
-            is_busy=lambda: (
-                self.liveness.is_busy or self.instances.is_busy or self._courier.is_busy
-            ),
             compaction=context.compaction,
             transfer_rate=context.pace,
             probe=witness,

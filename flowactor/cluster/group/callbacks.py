@@ -1,0 +1,27 @@
+"""How a group's actor reaches the actors on top of it."""
+
+from collections.abc import Callable
+
+from attrs import define
+
+__all__ = ["GroupCallbacks"]
+
+
+@define(eq=False)
+class GroupCallbacks:
+    """They run on the event loop and must not block.
+
+    Attributes:
+        notices: called with the notices of applied entries, in order.
+        tick: called after each tick was handled.
+        leader: called when the known leader or its term changes; there may be no leader.
+        restored: called with the old machine after a snapshot replaced it. The skipped entries
+            produce no notices.
+        is_busy: whether the actors on top have pending work that needs ticks.
+    """
+
+    notices: Callable[..., None] = lambda _: None
+    tick: Callable[[], None] = lambda: None
+    leader: Callable[[], None] = lambda: None
+    restored: Callable[..., None] = lambda _: None
+    is_busy: Callable[[], bool] = lambda: False
