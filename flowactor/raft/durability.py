@@ -35,11 +35,12 @@ class Durability:
         index: all entries up to it are durable, exactly as in memory.
         term: the durable term.
         vote: the durable vote in that term.
-        submitted: the hard state of the last write.
+        submitted: the latest hard state that was passed to a write.
         submitted_index: the last entry passed to a write.
         truncate_from: where the next write truncates the log; 0 if nowhere.
         snapshot: replaces the whole log with the next write.
         number: the number of the last write.
+        submitted_tick: when ``submitted`` was written.
         pending: the writes in flight, oldest first.
     """
 
@@ -51,6 +52,7 @@ class Durability:
     truncate_from: int = 0
     snapshot: Snapshot | None = None
     number: int = 0
+    submitted_tick: int = -1
     pending: deque[_Pending] = Factory(deque)
 
     def cut_from(self, first: int) -> None:
@@ -79,7 +81,8 @@ class Durability:
     ) -> LogWrite | None:
         """Return a write with all changes since the last one, or None without changes.
 
-        A new commit index alone causes no write; the next write includes it.
+        A new commit index alone causes no write. It is a hint for restarts, and one write in each
+        tick includes it: the hard state is one more page to sync.
         """
         submitted = self.submitted
         entries = log.last_index > self.submitted_index
@@ -87,8 +90,10 @@ class Durability:
         if not changed and submitted.term == term and submitted.vote == vote:
             return None
         hard_state = None
-        if submitted.commit != commit or submitted.term != term or submitted.vote != vote:
+        is_due = submitted.commit != commit and (tick != self.submitted_tick or self.snapshot)
+        if is_due or submitted.term != term or submitted.vote != vote:
             hard_state = self.submitted = HardState(term, vote, commit)
+            self.submitted_tick = tick
         self.number += 1
         write = LogWrite(
             self.number,
