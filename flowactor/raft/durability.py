@@ -8,7 +8,7 @@ from flowactor.identity import NodeId
 from flowactor.raft.configuration import Snapshot
 from flowactor.raft.effects import LogWrite
 from flowactor.raft.log import RaftLog
-from flowactor.raft.messages import HardState
+from flowactor.raft.messages import Entry, EntryKind, HardState
 
 __all__ = ["Durability"]
 
@@ -81,32 +81,34 @@ class Durability:
     ) -> LogWrite | None:
         """Return a write with all changes since the last one, or None without changes.
 
-        A new commit index alone causes no write. It is a hint for restarts, and one write in each
-        tick includes it: the hard state is one more page to sync.
+        A new commit index alone causes no write.
         """
         submitted = self.submitted
         entries = log.last_index > self.submitted_index
         changed = entries or self.truncate_from or self.snapshot is not None
         if not changed and submitted.term == term and submitted.vote == vote:
             return None
+        new = tuple(log.between(self.submitted_index + 1, log.last_index)) if entries else ()
         hard_state = None
-        is_due = submitted.commit != commit and (tick != self.submitted_tick or self.snapshot)
+        is_due = submitted.commit != commit and self._states_commit(tick, new)
         if is_due or submitted.term != term or submitted.vote != vote:
             hard_state = self.submitted = HardState(term, vote, commit)
             self.submitted_tick = tick
         self.number += 1
-        write = LogWrite(
-            self.number,
-            hard_state,
-            self.truncate_from,
-            tuple(log.between(self.submitted_index + 1, log.last_index)) if entries else (),
-            self.snapshot,
-        )
+        write = LogWrite(self.number, hard_state, self.truncate_from, new, self.snapshot)
         self.pending.append(_Pending(self.number, log.last_index, term, vote, tick))
         self.submitted_index = log.last_index
         self.truncate_from = 0
         self.snapshot = None
         return write
+
+    def _states_commit(self, tick: int, entries: tuple[Entry, ...]) -> bool:
+        """The commit index is a hint for restarts, and one more page to sync. So it goes with one
+        write in each tick, and with a configuration, as it tells that the one before is committed.
+        """
+        if tick != self.submitted_tick or self.snapshot is not None:
+            return True
+        return EntryKind.CONFIGURATION in [entry.kind for entry in entries]
 
     def persisted(self, number: int) -> None:
         """The writes up to ``number`` are durable."""
