@@ -1,4 +1,4 @@
-"""Bugs in what makes a step cheap: warm standbys, and operations that wait for the next entry."""
+"""Bugs in what makes a step cheap: warm standbys, and operations and entries that wait a moment."""
 
 from typing import Final
 
@@ -6,10 +6,12 @@ from attrs import evolve
 
 from flowactor.cluster.group.messages import BatchInput
 from flowactor.cluster.group.next_entry import NextEntry
+from flowactor.cluster.group.put_off import PutOff
 from flowactor.cluster.runs.young_runs import YoungRuns
 from flowactor.identity import NodeId
 from flowactor.limits import NANOSECONDS, WARM_SECONDS
 from flowactor.machine.state import RunState
+from flowactor.raft import Entry
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
@@ -50,3 +52,18 @@ def lingers_without_end(original: Original, entry: NextEntry, index: int) -> tup
     if entry._awaited:
         entry._until_ns += 3600 * NANOSECONDS
     return senders
+
+
+@mutant(PutOff.take, rule="restart_emits_nothing_twice")
+def put_off_entries_stay(original: Original, put_off: PutOff) -> list[Entry]:
+    """Entries that were put off are applied again with the next ones."""
+    return list(put_off.entries)
+
+
+@mutant(
+    PutOff.batch_ended,
+    rule="one_delivery_path",
+    test="tests/cluster/test_put_off.py::test_a_hanging_write_holds_no_commit_back",
+)
+def put_off_until_the_next_commit(original: Original, put_off: PutOff) -> None:
+    """Entries that were put off wait for later ones, which may never be durable here."""

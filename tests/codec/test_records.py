@@ -152,10 +152,11 @@ def test_data_may_end_like_the_mark(data: bytes):
 @pytest.mark.parametrize("count", [0, 1, 23, 24, 255, 256, 65535, 65536])
 def test_join_writes_one_array(count: int):
     """Joining encoded items gives the same bytes as encoding the array, for every size of its
-    header.
+    header. So does making a string of them.
     """
     item = records.encode_plain(7)
     assert records.join([item] * count) == cbor2.dumps([7] * count)
+    assert records.as_string(item * count) == cbor2.dumps(item * count)
 
 
 # -- any record ------------------------------------------------------------------------------------

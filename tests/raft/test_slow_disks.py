@@ -123,3 +123,25 @@ def test_slow_vote_delays_the_next_campaign():
     assert voter.step([Tick()] * 60).messages == []
     write = voter.step([Receive(2, Append(1, 0, 0, 0, 1, ())), *[Tick()] * 20]).messages
     assert Vote in {type(message) for _, message in write}
+
+
+def test_one_write_in_each_tick_has_the_commit_index():
+    """So has each write of members. Only the hard state tells it to a restart."""
+    cluster = Cluster()
+    cluster.elect(1)
+    cluster.join(4)
+
+    def stored_after(act):
+        before = cluster.status(1).commit_index
+        act()
+        cluster.settle()
+        return cluster.members[1].disk.hard_state.commit == before
+
+    def write():
+        cluster.propose(1, b"x")
+
+    cluster.tick(1)
+    assert [stored_after(write) for _ in range(3)] == [True, False, False]
+    assert stored_after(lambda: cluster.change(1, 1, 2, 3, learners=(4,)))
+    cluster.tick(1)
+    assert stored_after(write)
