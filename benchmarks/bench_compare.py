@@ -80,10 +80,12 @@ def timed(cluster: Cluster, what: str, each: int, work: Callable[[], Any]) -> Fi
     before = cpu_seconds(cluster)
     answer = work()
     elapsed = answer["elapsed"] + flush(cluster)
-    done = len(answer["latencies"]) * each
+    latencies = sorted(answer["latencies"])
+    done = len(latencies) * each
     return {
         f"{what}: per second": done / elapsed,
-        f"{what}: p50, ms": statistics.median(answer["latencies"]) * 1000 / each,
+        f"{what}: p50, ms": statistics.median(latencies) * 1000 / each,
+        f"{what}: p99, ms": latencies[len(latencies) * 99 // 100] * 1000 / each,
         f"{what}: CPU, us": (cpu_seconds(cluster) - before) * 1e6 / done,
     }
 
@@ -231,7 +233,8 @@ async def cpu(_node: fa.Node, _order: dict[str, Any]) -> dict[str, Any]:
 
 async def write_state(node: fa.Node, _order: dict[str, Any]) -> dict[str, Any]:
     async def written(_: object = None) -> None:
-        if node.group.state.applied_index < node.group.applied:
+        target = node.group.applied
+        while node.group.state.applied_index < target:
             await node.group.next_flush()
 
     # In the event loop of the node, which the first release shares with the program.

@@ -5,6 +5,7 @@ from functools import partial
 from typing import Any
 
 from flowactor.machine.tables import TABLES
+from flowactor.newer_rows import NewerRows
 from flowactor.ports import RowReader, RowWrite, merged_page
 
 __all__ = ["RowOverlay"]
@@ -19,7 +20,7 @@ class RowOverlay:
 
     def __init__(self, rows: RowReader) -> None:
         self._rows = rows
-        self._waiting: dict[str, dict[tuple[Any, ...], RowWrite]] = {}
+        self._waiting: dict[str, NewerRows[RowWrite]] = {}
 
     def __bool__(self) -> bool:
         """True if it contains rows."""
@@ -28,7 +29,10 @@ class RowOverlay:
     def add(self, writes: Iterable[RowWrite]) -> None:
         """Add rows; the last write of a key wins."""
         for write in writes:
-            self._waiting.setdefault(write.table, {})[write.key] = write
+            rows = self._waiting.get(write.table)
+            if rows is None:
+                rows = self._waiting[write.table] = NewerRows()
+            rows[write.key] = write
 
     def take(self) -> list[RowWrite]:
         """Remove and return all added rows, once each. The underlying reader must return them from
@@ -39,7 +43,8 @@ class RowOverlay:
 
     def get(self, table: str, key: Sequence[Any]) -> tuple[Any, ...] | None:
         """See ``ports.RowReader``."""
-        write = self._waiting.get(table, {}).get(tuple(key))
+        rows = self._waiting.get(table)
+        write = rows.get(tuple(key)) if rows else None
         return self._rows.get(table, key) if write is None else write.values
 
     def scan(self, table: str, prefix: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
@@ -47,15 +52,14 @@ class RowOverlay:
         rows = self._rows.scan(table, prefix)
         if table not in self._waiting:
             return rows
-        start, width = tuple(prefix), len(prefix)
-        newer = [write for key, write in self._waiting[table].items() if key[:width] == start]
+        newer = self._waiting[table].under(prefix)
         if not newer:
             return rows
         cut = _KEY_WIDTH[table]
         merged: dict[tuple[Any, ...], tuple[Any, ...] | None] = {
             row[:cut]: row[cut:] for row in rows
         }
-        merged.update((write.key, write.values) for write in newer)
+        merged.update((key, write.values) for key, write in newer)
         return [(*key, *values) for key, values in sorted(merged.items()) if values is not None]
 
     def candidates(self, prefixes: Mapping[str, tuple[Any, ...]]) -> set[str]:
@@ -66,6 +70,7 @@ class RowOverlay:
         self, table: str, prefix: Sequence[Any], start: Any, limit: int
     ) -> list[tuple[Any, ...]]:
         """See ``ports.RowReader``."""
-        newer = ((key, write.values) for key, write in self._waiting.get(table, {}).items())
+        rows = self._waiting.get(table)
+        newer = [(key, write.values) for key, write in rows.under(prefix)] if rows else []
         older = partial(self._rows.page, table, prefix, start)
         return merged_page(older, newer, (*prefix, start), limit)

@@ -22,6 +22,7 @@ from flowactor.errors import (
     WorldError,
 )
 from flowactor.identity import GroupId
+from flowactor.newer_rows import NewerRows
 from flowactor.ports import Disk, RowWrite, Table, Worker, merged_page
 from flowactor.storage.background_jobs import Slices, ask
 from flowactor.storage.background_reads import Select, read_consistently
@@ -46,7 +47,7 @@ BUSY_MILLISECONDS: Final = 5000
 _APPLIED_INDEX: Final = "CREATE TABLE applied_index (idx INTEGER NOT NULL) STRICT"
 T = TypeVar("T")
 _Row = tuple[Any, ...]
-_Overlay = dict[str, dict[_Row, _Row | None]]
+_Overlay = dict[str, NewerRows[_Row | None]]
 """table -> key -> values, or None for a deleted row."""
 _Flushed = Callable[[], None]
 
@@ -116,8 +117,8 @@ class StateStore:
         self._flushing_index = self._written_index = self._applied_index
         # Rows that a crashed process did not sync are durable once the WAL has been copied.
         self._durable_index = self._applied_index if everything_synced else 0
-        self._waiting: _Overlay = {name: {} for name in self._sql}
-        self._flushing: _Overlay = {name: {} for name in self._sql}
+        self._waiting: _Overlay = {name: NewerRows() for name in self._sql}
+        self._flushing: _Overlay = {name: NewerRows() for name in self._sql}
         self._is_used: Final[dict[str, bool]] = {}  # False if the table in the file is empty
         self._busy = False
         self._done_now: list[_Flushed] = []
@@ -162,16 +163,13 @@ class StateStore:
         return None
 
     def scan(self, table: str, prefix: Sequence[Any] = ()) -> list[_Row]:
-        """See ``ports.RowReader``. Takes time in proportion to the overlay and the result."""
+        """See ``ports.RowReader``."""
         sql, start, width = self._sql[table], tuple(prefix), len(prefix)
         if width == sql.key_width:
             values = self.get(table, start)
             return [] if values is None else [(*start, *values)]
         rows = self.select(sql.scan(width), start)
-        newer: dict[_Row, _Row | None] = {}
-        for overlay in (self._flushing[table], self._waiting[table]):
-            if overlay:
-                newer |= {key: values for key, values in overlay.items() if key[:width] == start}
+        newer = self._newer(table, start)
         if not newer:
             return rows
         merged: dict[_Row, _Row | None] = {
@@ -183,8 +181,12 @@ class StateStore:
     def page(self, table: str, prefix: Sequence[Any], start: Any, limit: int) -> list[_Row]:
         """See ``ports.RowReader``."""
         sql, lowest = self._sql[table].page(len(prefix)), (*prefix, start)
-        newer = chain(self._flushing[table].items(), self._waiting[table].items())
+        newer = self._newer(table, prefix)
         return merged_page(lambda most: self.select(sql, (*lowest, most)), newer, lowest, limit)
+
+    def _newer(self, table: str, prefix: Sequence[Any]) -> list[tuple[_Row, _Row | None]]:
+        """The rows that are not in the file yet. Of two with one key, the later one counts."""
+        return self._flushing[table].under(prefix) + self._waiting[table].under(prefix)
 
     def candidates(self, prefixes: Mapping[str, _Row]) -> set[str]:
         """See ``ports.RowReader``."""
@@ -386,8 +388,8 @@ class StateStore:
     def _put_back(self) -> None:
         """Let the rows of a failed flush wait again, behind newer rows with the same keys."""
         for table, rows in self._flushing.items():
-            self._waiting[table] = rows | self._waiting[table]
-            self._flushing[table] = {}
+            self._waiting[table] = NewerRows(chain(rows.items(), self._waiting[table].items()))
+            rows.clear()
         self._done_next = self._done_now + self._done_next
         self._done_now = []
 

@@ -1,9 +1,6 @@
 """The failure detector: when nodes count as failed or alive, and which groups are told."""
 
-from itertools import pairwise
-
 import pytest
-import trio
 
 from flowactor.cluster.peers.failure_detector import FailureDetector, monitored_nodes, quiet_ticks
 from flowactor.cluster.protocol.peer_messages import Heartbeat
@@ -18,7 +15,6 @@ from flowactor.limits import (
     TICK_SECONDS,
 )
 from flowactor.raft import Configuration, Role, Status
-from tests.cluster.harness import TrioClock
 
 OTHER = NodeId(2)
 
@@ -241,22 +237,3 @@ def test_group_stays_awake_longer_than_a_lease(lease_seconds):
     """So a node that fails in an idle group loses its runs before the group stops counting."""
     ticks = quiet_ticks(lease_seconds)
     assert ticks >= max(QUIET_TICKS, lease_seconds / TICK_SECONDS + ELECTION_TICKS_MAX)
-
-
-@pytest.mark.parametrize("ahead_seconds", [0, 0.013, 0.24, -7.1])
-async def test_beats_follow_the_wall_clock(autojump_clock, ahead_seconds):
-    """So nodes with equal clocks beat together. A clock that is set causes no long pause."""
-    clock, beats = TrioClock(), []
-    clock.ahead_seconds = ahead_seconds
-
-    def beat():
-        beats.append((trio.current_time(), clock.now_ns() / NANOSECONDS % BEAT_SECONDS))
-        if len(beats) == 3:
-            clock.ahead_seconds -= 3600.02
-
-    with trio.move_on_after(2):
-        await FailureDetector(clock, set, lambda *_: None).run(beat)
-    assert all(min(phase, BEAT_SECONDS - phase) < 1e-5 for _, phase in beats)
-    pauses = [later - earlier for (earlier, _), (later, _) in pairwise(beats)]
-    assert len(pauses) >= 6
-    assert BEAT_SECONDS / 10 <= min(pauses) <= max(pauses) <= BEAT_SECONDS * 1.1

@@ -3,9 +3,9 @@
 Messages leave at the end of a turn, and a large entry takes milliseconds to apply. Two messages
 are awaited by other nodes meanwhile:
 
-- A follower's acknowledgement. Under load the news of a commit comes with the next entry. If nobody
-  here waits for that commit, it is applied after the group's next batch: usually the end of the
-  write, at the latest a tick.
+- A follower's acknowledgement. Under load the news of a commit comes with the next entry. Unless
+  this node has operations or reads under way, that commit is applied after the group's next batch:
+  usually the end of the write, at the latest a tick. Waits for results take that much longer here.
 - A leader's news of a commit, for followers with operations in a large entry. All nodes then apply
   it at the same time.
 

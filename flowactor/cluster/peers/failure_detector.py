@@ -28,8 +28,6 @@ from flowactor.raft import Role, Status
 __all__ = ["FailureDetector", "monitored_nodes", "quiet_ticks"]
 
 _BEAT_NS: Final = int(BEAT_SECONDS * NANOSECONDS)
-_PAUSE_NS_MIN: Final = _BEAT_NS // 10
-"""A timer that fires a little early must not cause a second beat."""
 _SILENCE_NS: Final = int(SILENCE_SECONDS * NANOSECONDS)
 _WANTED_NS: Final = 2 * _SILENCE_NS
 """How long a request for heartbeats is valid. Longer than the silence that counts as a failure, so
@@ -94,14 +92,9 @@ class FailureDetector:
             self._report_lost(node)
 
     async def run(self, beat: Callable[[], None]) -> NoReturn:
-        """Check for silent nodes and send heartbeats, every ``BEAT_SECONDS``.
-
-        All nodes do so at the same moments of the wall clock. Heartbeats then arrive while a node
-        is awake anyway, and wake-ups are most of the cost of an idle node.
-        """
+        """Check for silent nodes and send heartbeats, every ``BEAT_SECONDS``."""
         while True:
-            left_ns = (-self._clock.now_ns() - _PAUSE_NS_MIN) % _BEAT_NS + _PAUSE_NS_MIN
-            await self._clock.sleep(left_ns / NANOSECONDS)
+            await self._clock.sleep(BEAT_SECONDS)
             self.check()
             beat()
 
