@@ -150,7 +150,7 @@ PARTS: dict[str, tuple[int, Callable[[Any], Figures]]] = {
     "simulator": (0, simulator),
 }
 """What can be measured, in this order, with the size of its cluster."""
-ROUNDS_MAX = {"idle": 1, "counts": 1, "simulator": 3}
+ROUNDS_MAX = {"idle": 1, "counts": 1, "simulator": 7}
 
 
 def alternate(measure: Callable[[Any], Figures], pair: list[Any], rounds: int) -> Iterator[Line]:

@@ -4,6 +4,10 @@
 and names that were imported before (``from time import time``). So while workflow code or a step
 body runs, and in all tasks that the body started, Python's profile hook checks every call to a C
 function, and the audit hook is active.
+
+The profile hook makes code several times slower. So it is off while an activation is repeated that
+the same code has made, watched, as the owner. If a repetition has another outcome, that is found
+when its commands are compared.
 """
 
 import os
@@ -31,7 +35,7 @@ from flowactor.simulation.runtime.sandbox import (
     explain,
 )
 from flowactor.simulation.runtime.stack_frames import user_behind
-from flowactor.workflow import Interpreter, StepCall
+from flowactor.workflow import Interpreter, StepCall, WorkflowDefinition
 from flowactor.workflow.nondeterminism import C_EVENTS, may_raise
 
 __all__ = ["bodies_watched"]
@@ -100,6 +104,7 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
     """
     watch = _Watch(on_escape)
     invoke, consume = StepCall.invoke, Interpreter.consume
+    owners_code: dict[str, WorkflowDefinition] = {}  # by run id
 
     async def watched_invoke(call: StepCall) -> bytes:
         mark = IN_BODY.set(True)
@@ -111,7 +116,13 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
             IN_BODY.reset(mark)
 
     def watched_consume(interpreter: Interpreter, work: Any) -> None:
-        watch.watch()
+        run_id, code = interpreter.info.run_id, interpreter.definition
+        if interpreter.live:
+            owners_code[run_id] = code
+        if interpreter.live or work.recorded is None or owners_code.get(run_id) is not code:
+            watch.watch()
+        else:
+            watch.listen()
         try:
             consume(interpreter, work)
         finally:
@@ -170,6 +181,10 @@ class _Watch(trio.abc.Instrument):
         """User code runs from now on: turn on both hooks."""
         EARS.told = self._refuse
         sys.setprofile(self.look)
+
+    def listen(self) -> None:
+        """Like ``watch``, with the audit hook alone."""
+        EARS.told = self._refuse
 
     def rest(self) -> None:
         """User code has stopped running: turn off both hooks."""
