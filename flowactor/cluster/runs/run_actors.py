@@ -361,6 +361,8 @@ class RunActors:
         run = self._group.machine.runs.get(run_id)
         if run is not None and run.version == ACTOR_VERSION and run.owner != self._node:
             self._dropped.add(run_id)  # keyed actors have no standbys
+        elif run is not None and self._calls.holds_back(run_id):
+            self._sleeping[run_id] = None  # a restart applies the entry that opened it once more
         elif run is not None:  # otherwise the same log entry closed it
             self._turns.add(self._create_actor(run_id), self._actor_ended)
 
