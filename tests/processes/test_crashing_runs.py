@@ -116,6 +116,24 @@ async def test_code_that_kills_whoever_replays_it(alone):
 
 
 @pytest.mark.long
+async def test_a_killer_whose_start_is_only_in_the_log(alone, tmp_path):
+    """Each process applies the start again, as none lives long enough to write its state."""
+    alone.start(app=KILLERS)
+    async with alone.client() as client:
+        run = await client.start(ExitsOnceDeployed.run, id="killer")
+        assert await run.query(ExitsOnceDeployed.is_well)
+        await trio.sleep(0.2)
+        await client.variable("later", int).set(1)  # the log now tells that the run is committed
+        alone.outside.open("deployed")
+        alone.nodes[1].kill()
+        for file in (tmp_path / "data-1").glob("state-1.db*"):
+            file.unlink()
+        async with supervised(alone) as deaths:
+            assert "workflow code" in await parked(client, "killer")
+            assert deaths[1] == 4
+
+
+@pytest.mark.long
 async def test_several_killers_at_once(alone):
     """Each of them is found. A thread that kills the process may do so while another killer's code
     runs, which is then blamed. So there may be a few more deaths than three for each.
