@@ -61,7 +61,7 @@ def shared_commit_forgotten(
     role.peers[peer].commit_sent = state.commit
 
 
-@mutant(Durability._vouch_up_to, rule="async_append_aba", seeds=100)
+@mutant(Durability._vouch_up_to, rule="async_append_aba", seeds=400)
 def old_write_vouches(original: Original, durable: Durability, index: int) -> None:
     """A write that completes after the log was truncated acknowledges the entries that replaced its
     own.

@@ -55,7 +55,7 @@ def damage_is_a_torn_tail(
     """Everything behind a damaged frame is dropped like an interrupted write."""
 
 
-@mutant(wal_check.lost_commit, rule="torn_tail_vs_corruption", workload=FAILING_DISKS)
+@mutant(wal_check.lost_commit, rule="torn_tail_vs_corruption", workload=FAILING_DISKS, seeds=150)
 def torn_tail_is_damage(
     original: Original, read: wal_check.Reader, size_bytes: int, frames_replayed: int
 ) -> int | None:
