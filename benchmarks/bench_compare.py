@@ -1,7 +1,7 @@
 """The working tree beside an earlier commit: commits, steps, counts, idle nodes, the simulator.
 
 Both run at the same time and take turns, round by round, so that what else the machine does hits
-both. Figures are medians of the rounds, and so are the ratios. About four minutes.
+both. Figures are medians of the rounds, and so are the ratios. About five minutes.
 
     python benchmarks/bench_compare.py COMMIT [--only PART ...] [--rounds N] [--apart] [--json]
                                        [--without LEVER]
