@@ -90,7 +90,7 @@ class Durability:
             return None
         new = tuple(log.between(self.submitted_index + 1, log.last_index)) if entries else ()
         hard_state = None
-        is_due = submitted.commit != commit and self._states_commit(tick, new)
+        is_due = submitted.commit != commit and self._includes_commit(tick, new)
         if is_due or submitted.term != term or submitted.vote != vote:
             hard_state = self.submitted = HardState(term, vote, commit)
             self.submitted_tick = tick
@@ -102,7 +102,7 @@ class Durability:
         self.snapshot = None
         return write
 
-    def _states_commit(self, tick: int, entries: tuple[Entry, ...]) -> bool:
+    def _includes_commit(self, tick: int, entries: tuple[Entry, ...]) -> bool:
         """The commit index is a hint for restarts, and one more page to sync. So it goes with one
         write in each tick, and with a configuration, as it tells that the one before is committed.
         """

@@ -137,11 +137,11 @@ class Client:
             AlreadyExists: the id belongs to a run with another type or input.
         """
         call = typed_calls.workflow_call(workflow, args)
-        body = self._start_of(call, id, start_fields(call, version, timeout, options))
+        body = self._start_request(call, id, start_fields(call, version, timeout, options))
         started = expect(self._sender.change(body), Started)
         return WorkflowHandle(self._sender, started.workflow_id, started.run_id, call.result_type)
 
-    def _start_of(self, call: Call, workflow_id: str | None, fields: Any) -> StartRun:
+    def _start_request(self, call: Call, workflow_id: str | None, fields: Any) -> StartRun:
         entropy = self._sender.entropy
         return StartRun(
             workflow_id=entropy.token_hex(16) if workflow_id is None else workflow_id,
@@ -216,7 +216,7 @@ class Client:
         ``result``.
         """
         call = typed_calls.workflow_call(workflow, args)
-        body = self._start_of(call, id, start_fields(call, version, timeout, options))
+        body = self._start_request(call, id, start_fields(call, version, timeout, options))
         if is_tracing():  # the span of the start ends in this thread, before the wait
             started = expect(self._sender.change(body), Started)
             ended = self._sender.run(wait_for_end, started.workflow_id, started.run_id, inf)

@@ -178,7 +178,7 @@ class GroupActor(Generic[M]):
         self._proposals: Final = Proposals()
         self._reads: Final = Reads()
         self._next = NextEntry(clock)
-        self._put_off: Final = PutOff(partial(self.defer, self._go_on))
+        self._put_off: Final = PutOff(partial(self.defer, self._apply_committed))
         self._stamps: Final = BatchStamps(self.clock)
         self._flushes: Final = Flushes(clock)
         self.known: Final[dict[bytes, Advance]] = {}
@@ -387,10 +387,10 @@ class GroupActor(Generic[M]):
         if self._put_off.entries:
             self._put_off.batch_ended()
         if ticked:
-            is_needed = self._snapshots.tick(self._driver.core.status(), self.applied)
+            awaits_flush = self._snapshots.tick(self._driver.core.status(), self.applied)
             self.known.clear()
             self._callbacks.tick()
-            if self._flushes.take_due(for_compaction=is_needed):
+            if self._flushes.take_due(for_compaction=awaits_flush):
                 self.flush()
         self._set_alarm()
 
@@ -461,11 +461,11 @@ class GroupActor(Generic[M]):
         self._snapshots.on_effects(effects)
         if effects.restored is not None:
             self._switch_to(effects.restored)
-        if (effects.committed and not self._puts_off(effects)) or effects.status_changed:
-            self._go_on(effects.committed, status_changed=effects.status_changed)
+        if (effects.committed and not self._try_to_put_off(effects)) or effects.status_changed:
+            self._apply_committed(effects.committed, status_changed=effects.status_changed)
 
-    def _puts_off(self, effects: Effects) -> bool:
-        """Put the committed entries off if a message should leave first; see ``put_off``."""
+    def _try_to_put_off(self, effects: Effects) -> bool:
+        """Put the committed entries off, and return True, if a message should leave first."""
         if effects.status_changed or self._put_off.entries:
             return False
         if self.is_leader:
@@ -478,7 +478,9 @@ class GroupActor(Generic[M]):
         self._put_off.keep(effects.committed, batches=2)
         return True
 
-    def _go_on(self, committed: Sequence[Entry] = (), *, status_changed: bool = False) -> None:
+    def _apply_committed(
+        self, committed: Sequence[Entry] = (), *, status_changed: bool = False
+    ) -> None:
         """Apply what was put off and then ``committed``, and act on the outcome."""
         entries = [*self._put_off.take(), *committed]
         waiting = self._apply(entries) if entries else ()

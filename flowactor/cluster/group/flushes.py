@@ -15,7 +15,7 @@ from flowactor.ports import Clock
 __all__ = ["Flushes"]
 
 _PAUSE_NS: Final = round(STATE_FLUSH_SECONDS * NANOSECONDS)
-_SHORT_NS: Final = round(STATE_FLUSH_SECONDS_MIN * NANOSECONDS)
+_SHORT_PAUSE_NS: Final = round(STATE_FLUSH_SECONDS_MIN * NANOSECONDS)
 
 
 class Flushes:
@@ -32,7 +32,8 @@ class Flushes:
         cannot be compacted beyond the state file.
         """
         now_ns = self._clock.monotonic_ns()
-        if now_ns - self._last_ns < (_SHORT_NS if for_compaction or self._waiters else _PAUSE_NS):
+        pause_ns = _SHORT_PAUSE_NS if for_compaction or self._waiters else _PAUSE_NS
+        if now_ns - self._last_ns < pause_ns:
             return False
         self._last_ns = now_ns
         return True
