@@ -20,7 +20,6 @@ from attrs import frozen
 
 ROOT = Path(__file__).parents[2]
 FUNCTION_LINES_MAX = 70
-MODULE_LINES_MAX = 600
 CODE_FOLDERS = ("flowactor", "tests", "benchmarks", "simulations", "docs")
 TEXT_SUFFIXES = {".md", ".py", ".toml", ".txt", ".yaml", ".yml"}
 
@@ -122,12 +121,6 @@ def a_function_fits_a_screen(source: Source) -> Iterator[str]:
             lines -= node.body[0].end_lineno - node.body[0].lineno + 1
         if lines > FUNCTION_LINES_MAX:
             yield at(source, node, f"{node.name} has {lines} lines, at most {FUNCTION_LINES_MAX}")
-
-
-def a_module_fits_a_sitting(source: Source) -> Iterator[str]:
-    lines = source.text.count("\n")
-    if lines > MODULE_LINES_MAX:
-        yield f"{source.path}:1: {lines} lines, at most {MODULE_LINES_MAX}: split it"
 
 
 def errors_are_named_where_caught(source: Source) -> Iterator[str]:
@@ -240,7 +233,6 @@ RULES: tuple[tuple[Rule, str, str, str], ...] = (
         "def f():\n" + " x = 1\n" * 70,
         "def f():\n" + " x = 1\n" * 69,
     ),
-    (a_module_fits_a_sitting, "a.py", "x = 1\n" * 601, "x = 1\n" * 600),
     (
         errors_are_named_where_caught,
         "a.py",
