@@ -3,8 +3,8 @@
 The first release is level 1. An entry of the group's own log raises the level. The effect of an
 entry is therefore defined by the level at its position, on every node and for ever.
 
-The rules of levels 1 to 5 are fixed: ``tests/released`` has logs that were written with them. A
-changed rule begins at level 6.
+The rules of levels 1 to 5 are fixed: ``tests/released`` has logs that were written with them. Level 6
+is not released yet, so every changed rule begins there.
 """
 
 from collections.abc import Iterator
