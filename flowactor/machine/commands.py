@@ -6,7 +6,7 @@ for diagnostics and never compared: moving a line is not a determinism violation
 
 from attrs import field, frozen
 
-from flowactor.codec.records import record
+from flowactor.codec.records import record, since
 from flowactor.facts import fact
 from flowactor.identity import StepKey, TimerKey
 from flowactor.machine.events import Failure, RunEvent
@@ -208,12 +208,13 @@ class RunEndedCancelled:
 @frozen
 class BeginMessage:
     """A keyed actor begins inbox item ``number``, and does not end it in this activation. All later
-    commands belong to it, so a replay starts here.
+    commands belong to it, so a replay starts here. Its code runs under the rules of ``level``.
     """
 
     number: int
     event: RunEvent
     site: str = field(default="", eq=False)
+    level: int = since(6, default=4)
 
 
 @record(602)
@@ -227,6 +228,7 @@ class EndMessage:
         cleared: prefixes of the actor's rows that are deleted first.
         writes: keys and values of rows; an empty value deletes one.
         failure: the error of a message that has no caller, or was skipped.
+        level: the level whose rules its code ran under.
     """
 
     number: int
@@ -236,6 +238,7 @@ class EndMessage:
     writes: tuple[tuple[bytes, bytes], ...] = ()
     failure: Failure | None = None
     site: str = field(default="", eq=False)
+    level: int = since(6, default=4)
 
 
 @record(610)

@@ -170,13 +170,16 @@ class ReplyReceived:
 @record(600)
 @frozen
 class Reminder:
-    """A message from a keyed actor to itself. Message number ``set_by`` has set it."""
+    """A message from a keyed actor to itself. Message number ``set_by`` has set it. A reminder that
+    failed and is ``redelivered`` no longer has a row, so it cannot be replaced or removed.
+    """
 
     name: str
     key: str
     arguments: bytes
     due_ns: int
     set_by: int
+    redelivered: bool = since(6, default=False)
 
 
 RunEvent = (

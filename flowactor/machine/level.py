@@ -21,12 +21,14 @@ from flowactor.machine.tables import META_KEY
 from flowactor.ports import RowWrite
 
 __all__ = [
+    "ACTOR_MESSAGE_LEVELS",
     "CHECKED_CALLS",
     "CONDITIONS_ONE_BY_ONE",
     "EDGE_DURATIONS",
     "ENDLESS_LOOPS_FAIL",
     "EVENTS_REACH_BUSY_CODE",
     "EXACT_VALUES",
+    "FAILED_MESSAGES",
     "FILINGS",
     "IMPORTS",
     "KEYED_ACTORS",
@@ -35,10 +37,12 @@ __all__ = [
     "MISUSE_IS_EXPLAINED",
     "MOVES_AFTER_A_SPLIT",
     "REPAIR",
+    "SELF_DELETION",
     "SETS_IN_ORDER",
     "SIGNALS_BEFORE_THE_END",
     "SUSPECTS",
     "TRACEBACKS",
+    "TYPED_MAP_KEYS",
     "UPDATES",
     "Level",
     "RaiseLevel",
@@ -105,6 +109,26 @@ FILINGS: Final = 4
 """Runs have attributes and a retention, and closed ones can be deleted."""
 KEYED_ACTORS: Final = 4
 """From this level on, the first message to the id of a keyed actor creates it."""
+
+ACTOR_MESSAGE_LEVELS: Final = 6
+"""From this level on, each message of a keyed actor runs under the rules of the level at which it
+began, as a run does. Messages that began earlier run under the rules of ``KEYED_ACTORS``.
+"""
+
+FAILED_MESSAGES: Final = 6
+"""From this level on, a keyed actor keeps the signals, reminders and ends of children whose handler
+raised, until an operator redelivers or discards them.
+"""
+
+SELF_DELETION: Final = 6
+"""In messages that begin at this level or a later one, an actor that calls ``delete`` on a
+reference to itself is deleted when the handler ends. Older messages wait for themselves forever.
+"""
+
+TYPED_MAP_KEYS: Final = 6
+"""In runs and messages that begin at this level or a later one, the keys of a ``Map`` keep their
+type, such as an enum or a named tuple. Older code gets a plain ``str``, ``int`` or ``tuple``.
+"""
 
 REPAIR: Final = 4
 """From this level on, runs can be paused, delayed and forked, and workflow ids used again."""
