@@ -37,6 +37,7 @@
     |-- QueryFailed                a query method raised; the run itself is not affected
     |-- StepError                  a failed step, raised in the workflow where it was awaited
     |   |-- StepFailed             the step raised a type that this process does not know
+    |   |-- StepOutcomeUnknown     an at-most-once step was interrupted, and is not run again
     |   `-- StepTimedOut           ``kind`` names the timeout that expired
     |-- NonRetryableError          for users to raise or subclass in a step: no more attempts
     |-- PromiseRejected            a person rejected a promise by command or in the dashboard
@@ -78,6 +79,7 @@ __all__ = [
     "SessionExpired",
     "StepError",
     "StepFailed",
+    "StepOutcomeUnknown",
     "StepTimedOut",
     "StorageCorrupt",
     "StorageError",
@@ -290,6 +292,14 @@ class StepFailed(StepError):
     def __init__(self, message: str, error_type: str = "") -> None:
         super().__init__(message)
         self.error_type = error_type
+
+
+class StepOutcomeUnknown(StepError):
+    """An at-most-once step was interrupted, so it may or may not have had its effect. It is not run
+    again. If a timeout interrupted it, ``__cause__`` is the ``StepTimedOut``.
+    """
+
+    outcome_unknown = True
 
 
 class StepTimedOut(StepError):

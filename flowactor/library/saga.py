@@ -16,6 +16,7 @@ from flowactor.workflow import (
     sleep,
     undoing,
 )
+from flowactor.workflow.at_most_once import at_most_once_calls
 
 __all__ = ["Saga", "saga"]
 
@@ -84,15 +85,13 @@ class Saga:
         # Anything else ends this copy of the code, for example when the run leaves memory.
         if not isinstance(error, Exception | Cancelled | BaseExceptionGroup):
             return
-        mistakes: list[Exception] = []
+        failures: list[Exception] = []
         with CancelScope(shield=True), undoing():
             for undo, args in registered:
-                try:
-                    await _until_done(undo, args)
-                except (InvalidInput, WorkflowMisuse) as mistake:
-                    mistakes.append(mistake)
-        if mistakes:
-            raise mistakes[0]
+                if (failure := await _until_done(undo, args)) is not None:
+                    failures.append(failure)
+        if failures:
+            raise failures[0]
 
 
 def saga() -> Saga:
@@ -128,22 +127,34 @@ def _check(undo: Callable[..., object], args: tuple[Any, ...]) -> None:
         raise WorkflowMisuse(f"undo {name} must take the {len(args)} arguments it gets") from None
 
 
-async def _until_done(undo: Callable[..., Awaitable[object]], args: tuple[Any, ...]) -> None:
-    """Goes on where the retry policy of a step gives up. A wrong call is not repeated."""
+async def _until_done(
+    undo: Callable[..., Awaitable[object]], args: tuple[Any, ...]
+) -> Exception | None:
+    """Repeat a compensation until it succeeds, even after the retry policy of its step gives up.
+
+    Returns:
+        The error of a compensation that must not be repeated: the call is wrong, or it has called
+        an at-most-once step.
+    """
     seconds = _PAUSE_SECONDS_MIN
     while True:
         try:
-            begun: object = undo(*args)
-            if inspect.isawaitable(begun):  # a lambda may have done its work already
-                await begun
+            with at_most_once_calls() as unrepeatable:
+                begun: object = undo(*args)
+                if inspect.isawaitable(begun):  # a lambda may have done its work already
+                    await begun
         except (AlreadyClosed, NotFound) as error:
             logger.warning("undo %s is left out: %s", _name_of(undo), error)
-            return
-        except (InvalidInput, WorkflowMisuse):
-            raise
+            return None
+        except (InvalidInput, WorkflowMisuse) as mistake:
+            return mistake
         except Exception as error:  # noqa: BLE001  # whatever it is, the effect must not stay
+            if unrepeatable:
+                text = "undo %s failed and is not repeated, because step %s is at-most-once: %r"
+                logger.error(text, _name_of(undo), unrepeatable[0], error)
+                return error
             logger.warning("undo %s failed, next try in %g s: %r", _name_of(undo), seconds, error)
         else:
-            return
+            return None
         await sleep(seconds)
         seconds = min(2 * seconds, _PAUSE_SECONDS_MAX)

@@ -42,7 +42,8 @@ class RetryRule:
     """A ``RetryPolicy`` as replicated state.
 
     ``attempts_max`` includes the first attempt. 0 means no limit, also for ``maximum_ns``.
-    ``non_retryable`` lists error types as ``module.Name`` or ``Name``.
+    ``non_retryable`` lists error types as ``module.Name`` or ``Name``. The body of a step that is
+    ``at_most_once`` starts only after the log has recorded that, and never starts again.
     """
 
     initial_ns: int
@@ -50,6 +51,7 @@ class RetryRule:
     maximum_ns: int
     attempts_max: int
     non_retryable: tuple[str, ...] = ()
+    at_most_once: bool = since(6, default=False)
 
 
 @record(21)
@@ -69,6 +71,11 @@ class ScheduleStep:
     schedule_to_close_ns: int = 0
     local: bool = False
     site: str = field(default="", eq=False)
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group that can record this command (``level.AT_MOST_ONCE``)."""
+        return 6 if self.retry.at_most_once else 1
 
 
 @record(22)

@@ -29,7 +29,8 @@ class Failure:
     fields, or ``b""``. ``notes`` are the texts passed to ``add_note``. ``traceback`` has the
     outermost frame first. It is stored for people and never compared, because lines move.
     ``was_handled`` means that the failure occurred while ``cause`` was handled, and is not a
-    consequence that the code declared.
+    consequence that the code declared. ``was_cut_off`` means that an attempt of a step did not
+    fail by itself: the program around the node cancelled it.
     """
 
     error_type: str
@@ -40,3 +41,4 @@ class Failure:
     retryable: bool = True
     traceback: tuple[Frame, ...] = since(3, default=(), eq=False)
     was_handled: bool = since(3, default=False)
+    was_cut_off: bool = since(6, default=False)

@@ -3,8 +3,8 @@
 The first release is level 1. An entry of the group's own log raises the level. The effect of an
 entry is therefore defined by the level at its position, on every node and for ever.
 
-The rules of levels 1 to 5 are fixed: ``tests/released`` has logs that were written with them. Level 6
-is not released yet, so every changed rule begins there.
+The rules of levels 1 to 5 are fixed: ``tests/released`` has logs that were written with them.
+Level 6 is not released yet, so every changed rule begins there.
 """
 
 from collections.abc import Iterator
@@ -22,6 +22,7 @@ from flowactor.ports import RowWrite
 
 __all__ = [
     "ACTOR_MESSAGE_LEVELS",
+    "AT_MOST_ONCE",
     "CHECKED_CALLS",
     "CONDITIONS_ONE_BY_ONE",
     "EDGE_DURATIONS",
@@ -36,6 +37,7 @@ __all__ = [
     "MESSAGES",
     "MISUSE_IS_EXPLAINED",
     "MOVES_AFTER_A_SPLIT",
+    "ONLY_FAILURES_COUNT",
     "REPAIR",
     "SELF_DELETION",
     "SETS_IN_ORDER",
@@ -146,6 +148,17 @@ name actor types as such. In runs that start from then on, the result of a child
 SETS_IN_ORDER: Final = 3
 """In runs that start at this level or a later one, workflow code iterates over sets in a fixed
 order. Older runs keep the order of the process.
+"""
+
+AT_MOST_ONCE: Final = 6
+"""From this level on there are at-most-once steps. Below it, a run that calls one is parked until
+the level rises.
+"""
+
+ONLY_FAILURES_COUNT: Final = 6
+"""From this level on, an attempt that was cut off by a change of its run's owner, or by the
+shutdown of an asyncio loop, does not count towards ``maximum_attempts``. Before, a change of the
+owner never ended a step but left fewer retries, and the shutdown of a loop was a failure.
 """
 
 

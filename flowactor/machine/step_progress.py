@@ -66,6 +66,10 @@ class StepProgress:
         progress: Progress = _NONE if held is None else held.get(_key(step), _NONE)
         return progress
 
+    def has_started(self, run_id: RunId, step: StepKey) -> bool:
+        """True if a step has a report. An at-most-once step reports before its body starts."""
+        return self.of(run_id, step) is not _NONE
+
     def is_next(self, run: RunState, report: ReportProgress) -> bool:
         """False for a repeated report, and for one of an attempt that no longer counts."""
         step, last = run.steps.get(report.step), self.of(run.run_id, report.step)

@@ -7,7 +7,11 @@ An attempt ends in one of three ways:
 - The run gets a new owner, and the next attempt starts at once.
 
 Each of them checks the number of the attempt, so an outcome counts only once, and late outcomes of
-earlier attempts are ignored.
+earlier attempts are ignored. Only failures count towards the limit of attempts: for each attempt
+that is cut off, the limit of the pending step rises by one.
+
+An at-most-once step has a single attempt, whose start is recorded before its body runs. A new owner
+takes over the attempt if it has not started. Otherwise the step ends with an unknown outcome.
 """
 
 from typing import Final
@@ -20,6 +24,7 @@ from flowactor.limits import NANOSECONDS, RETRY_WAIT_SECONDS_MAX
 from flowactor.machine.commands import RetryRule
 from flowactor.machine.events import Failure, StepEnded
 from flowactor.machine.history import AttemptFailed, AttemptStarted
+from flowactor.machine.level import ONLY_FAILURES_COUNT
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import ProgressRecorded
 from flowactor.machine.operations import FailAttempt
@@ -31,6 +36,7 @@ from flowactor.machine.timers import DueKind
 __all__ = [
     "backoff_ns",
     "fail_attempt",
+    "outcome_unknown",
     "report_progress",
     "restart_steps",
     "retry",
@@ -38,6 +44,7 @@ __all__ = [
     "wait_after_ns",
 ]
 
+CUT_OFF_RETRY_SECONDS: Final = 1
 WAIT_NS_MAX: Final = RETRY_WAIT_SECONDS_MAX * NANOSECONDS
 
 
@@ -60,7 +67,7 @@ def wait_after_ns(step: PendingStep, failure: Failure, now_ns: int) -> int | Non
     """How long the next attempt will wait if this one fails now; None if there is none."""
     if not _may_retry(step.rule, step.attempt, failure):
         return None
-    wait_ns = backoff_ns(step.rule, step.attempt)
+    wait_ns = _delay_ns(step, failure)
     return None if step.deadline_ns and now_ns + wait_ns >= step.deadline_ns else wait_ns
 
 
@@ -80,12 +87,14 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
         return
     failure = operation.failure
     step.last_failure = failure
-    due_ns = live.clock_ns + backoff_ns(step.rule, step.attempt)
+    due_ns = live.clock_ns + _delay_ns(step, failure)
     if not _may_retry(step.rule, step.attempt, failure):
         _end(live, run, step, failure)
     elif step.deadline_ns and due_ns >= step.deadline_ns:
         _end(live, run, step, failure, _out_of_time(step))
     else:
+        if failure.was_cut_off:
+            _leave_uncounted(step)
         step.state = StepState.BACKING_OFF
         step.due_ns = due_ns
         live.put_step(run, step)
@@ -134,8 +143,39 @@ def restart_steps(live: LiveState, run: RunState) -> None:
         live.set_hold(run, evolve(hold, has_new_owner=True))
         return
     for key, step in sorted(run.steps.items()):
-        if step.state is StepState.RUNNING and not live.starts_in_this_entry(run, key):
+        if step.state is not StepState.RUNNING or live.starts_in_this_entry(run, key):
+            continue
+        if not step.rule.at_most_once:
+            if live.level >= ONLY_FAILURES_COUNT:
+                _leave_uncounted(step)
             _next_attempt(live, run, step)
+        elif live.progress.has_started(run.run_id, key):
+            failure = outcome_unknown(key, "its node stopped or lost the run")
+            _end(live, run, step, failure)
+
+
+def outcome_unknown(step: StepKey, reason: str, cause: Failure | None = None) -> Failure:
+    """The error of an at-most-once step that was interrupted."""
+    return Failure(
+        "flowactor.errors.StepOutcomeUnknown",
+        f"the outcome of step {describe_key(step)} is unknown: it was interrupted ({reason}), and"
+        " an at-most-once step is not run again. Check whether it had its effect",
+        cause=cause,
+        retryable=False,
+    )
+
+
+def _delay_ns(step: PendingStep, failure: Failure) -> int:
+    if failure.was_cut_off:
+        return CUT_OFF_RETRY_SECONDS * NANOSECONDS
+    return backoff_ns(step.rule, step.attempt)
+
+
+def _leave_uncounted(step: PendingStep) -> None:
+    """Allow one more attempt in place of the current one. The caller must store the step."""
+    if step.rule.attempts_max:
+        rule = evolve(step.rule, attempts_max=step.rule.attempts_max + 1)
+        step.command = evolve(step.command, retry=rule)
 
 
 def _next_attempt(live: LiveState, run: RunState, step: PendingStep) -> None:
@@ -146,10 +186,11 @@ def _next_attempt(live: LiveState, run: RunState, step: PendingStep) -> None:
 
 def _may_retry(rule: RetryRule, attempt: int, failure: Failure) -> bool:
     """Types are listed by their qualified name or by their class name."""
+    if rule.at_most_once or not failure.retryable:
+        return False
     named = (failure.error_type, failure.error_type.rpartition(".")[2])
-    return (
-        failure.retryable
-        and not any(name in rule.non_retryable for name in named)
+    return failure.was_cut_off or (
+        not any(name in rule.non_retryable for name in named)
         and (rule.attempts_max == 0 or attempt < rule.attempts_max)
     )
 

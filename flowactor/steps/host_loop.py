@@ -3,18 +3,22 @@
 import asyncio
 from abc import ABC, abstractmethod
 from contextvars import Context, copy_context
-from typing import Final
+from typing import Any, Final
 
 import trio
+from attrs import evolve
 
 from flowactor.bridge import AsyncioLoop, EventLoop, current_loop
 from flowactor.errors import Unavailable
 from flowactor.limits import WATCH_SECONDS
+from flowactor.machine.events import Failure
+from flowactor.machine.level import ONLY_FAILURES_COUNT
 from flowactor.steps.block_watch import BlockWatch, WatchedAsyncio, WatchedLoop, WatchedTrio
 from flowactor.steps.jobs import Job
 from flowactor.steps.loop_threads import scope_of
 from flowactor.steps.outcomes import Outcome, failure_of, perform
 from flowactor.workflow import encode_failure, step_context
+from flowactor.workflow.step_calls import current_step
 from flowactor.workflow.tracebacks import stopped_at
 
 __all__ = ["HostLoop", "host_loop"]
@@ -62,7 +66,7 @@ class HostLoop(ABC):
                 await self._has_jobs.wait()
             await trio.sleep(WATCH_SECONDS)
         for job in list(self._jobs):
-            self._settle(job, _closed(job))
+            self._settle(job, _cut_off(job))
 
     def _settle(self, job: Job, outcome: Outcome | None) -> None:
         if job in self._jobs:
@@ -130,20 +134,44 @@ class _TrioHost(HostLoop):
             self._end(job, outcome)
 
 
+class _BodyTask(asyncio.Task[None]):
+    """The task of a body. It knows whether the body cancelled it, or the program around it did.
+
+    Attributes:
+        step_context: for ``WatchedAsyncio``.
+    """
+
+    job: Job
+    step_context: Context
+    is_cancelled_from_outside = False
+
+    def cancel(self, msg: Any = None) -> bool:
+        if not self.done() and current_step() is not self.job.info:
+            self.is_cancelled_from_outside = True
+        return super().cancel(msg)
+
+
 class _AsyncioHost(HostLoop):
     """Bodies are tasks of asyncio."""
 
     def __init__(self, host: AsyncioLoop, watch: BlockWatch) -> None:
         super().__init__(host, watch)
         self._loop: Final = host.loop
-        self._running: Final[set[asyncio.Task[None]]] = set()
+        self._running: Final[set[_BodyTask]] = set()
         self._cancelled: Final[set[Job]] = set()
 
     def _start(self, job: Job, context: Context) -> None:
-        task = self._loop.create_task(self._live(job), context=context)
-        task.step_context = context  # type: ignore[attr-defined]  # for ``WatchedAsyncio``
+        task = _BodyTask(self._live(job), loop=self._loop, context=context)
+        task.job, task.step_context = job, context
         self._running.add(task)
-        task.add_done_callback(self._running.discard)
+        task.add_done_callback(self._task_ended)
+
+    def _task_ended(self, task: _BodyTask) -> None:
+        self._running.discard(task)
+        job = task.job
+        del task.job  # the job refers to the task
+        if task.cancelled() and job.take(self):  # before its first line
+            self._end(job, _cut_off(job))
 
     def _cancel(self, job: Job) -> None:
         if not job.running.done():
@@ -181,16 +209,31 @@ class _AsyncioHost(HostLoop):
             with step_context(job.info):
                 return await job.call.invoke()
         except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
-            if isinstance(error, asyncio.CancelledError) and job.running.cancelling():
+            task: _BodyTask = job.running
+            by_node = job in self._cancelled
+            by_program = task.is_cancelled_from_outside and task.cancelling() and not by_node
+            if isinstance(error, asyncio.CancelledError) and task.cancelling():
                 job.info.stopped_at[:] = stopped_at(error)
-                return None if job in self._cancelled else _closed(job)
-            return failure_of(error, job.info, (KeyboardInterrupt, GeneratorExit))
+                if by_node:
+                    return None
+                return _cut_off(job) if by_program else _lost_its_task(job)
+            failure = failure_of(error, job.info, (KeyboardInterrupt, GeneratorExit))
+            # The body may turn the cancellation into another error, or fail while it cleans up.
+            return _cut_off(job, failure) if by_program else failure
 
 
-def _closed(job: Job) -> Outcome:
-    """The program closes its event loop: the step is tried again in another one."""
+def _lost_its_task(job: Job) -> Failure:
     text = f"the event loop of step {job.info.name} was closed, or other code cancelled its task"
     return encode_failure(Unavailable(text))
+
+
+def _cut_off(job: Job, error: Failure | None = None) -> Failure:
+    """The program cancelled the body or closed its event loop, as it does when it shuts down. The
+    attempt does not count. ``error`` is what the body raised in response.
+    """
+    if job.info.level < ONLY_FAILURES_COUNT:
+        return error or _lost_its_task(job)
+    return evolve(_lost_its_task(job), cause=error, was_cut_off=True)
 
 
 def host_loop(host: EventLoop, watch: BlockWatch) -> HostLoop:

@@ -45,6 +45,7 @@ class StepCall:
         slots: how many of the node's slots it takes.
         heartbeat: after so many seconds without a heartbeat an attempt is lost; 0 means never.
         is_undo: a saga calls it to undo something.
+        at_most_once: the code of this node declares it so. The call may be older than that code.
     """
 
     name: str
@@ -58,6 +59,7 @@ class StepCall:
     slots: int = 1
     heartbeat: float = 0.0
     is_undo: bool = False
+    at_most_once: bool = False
 
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
@@ -73,6 +75,7 @@ class StepCall:
             self.slots,
             self.heartbeat,
             self.is_undo,
+            self.at_most_once,
         )
 
     async def invoke(self) -> bytes:

@@ -1,4 +1,4 @@
-"""Steps: the parts of a workflow with side effects. Run at least once, recorded once."""
+"""Steps: the parts of a workflow with side effects. Their outcome is recorded once."""
 
 import functools
 import inspect
@@ -21,7 +21,7 @@ from typing import (
     overload,
 )
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from flowactor.codec import payloads
 from flowactor.errors import ConfigurationError, InvalidInput
@@ -31,6 +31,7 @@ from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.events import Failure
 from flowactor.machine.level import MISUSE_IS_EXPLAINED
 from flowactor.workflow import call_sites
+from flowactor.workflow.at_most_once import note_call
 from flowactor.workflow.context import ACTIVE, current
 from flowactor.workflow.definition import single_step
 from flowactor.workflow.failures import decode_failure
@@ -97,8 +98,11 @@ def _is_error_type(item: object) -> bool:
 class RetryPolicy:
     """When a failed step is retried. Intervals are in seconds.
 
-    ``maximum_attempts`` includes the first attempt; 0 means no limit. The n-th wait is
-    ``initial_interval`` times ``backoff_coefficient`` to the power n - 1, at most
+    ``maximum_attempts`` includes the first attempt; 0 means no limit. It counts only attempts that
+    fail: an attempt that a crash or a shutdown cuts off is repeated, even with a limit of 1. For a
+    body that must never start twice, use ``@step(at_most_once=True)``.
+
+    The n-th wait is ``initial_interval`` times ``backoff_coefficient`` to the power n - 1, at most
     ``maximum_interval``, which may be infinite. ``non_retryable_error_types`` contains classes
     (including subclasses) or names; such an error ends the step at once.
     """
@@ -232,6 +236,22 @@ def _rule(where: str, retry: RetryPolicy | None) -> RetryRule:
     return policy.rule()
 
 
+def _step_rule(where: str, retry: RetryPolicy | None, at_most_once: object) -> RetryRule:
+    rule = _rule(where, retry)
+    if type(at_most_once) is not bool:
+        raise ConfigurationError(
+            f"{where}: at_most_once is {at_most_once!r}, it must be True or False"
+        )
+    if not at_most_once:
+        return rule
+    if retry is not None and rule.attempts_max != 1:
+        raise ConfigurationError(
+            f"{where}: an at-most-once step is never retried, but its retry policy allows more than"
+            " one attempt. Remove either retry= or at_most_once=True"
+        )
+    return evolve(rule, attempts_max=1, at_most_once=True)
+
+
 # -- public API ---------------------------------------------------------------------------------
 
 
@@ -256,6 +276,7 @@ class Step(Generic[P, R]):
         slots: int = 1,
         process: bool = False,
         loop: LoopKind | None = None,
+        at_most_once: bool = False,
     ) -> None:
         _check_function(function)
         if loop is not None:
@@ -278,7 +299,7 @@ class Step(Generic[P, R]):
         self._plan = _Plan(
             self.name,
             function,
-            _rule(f"step {self.name}", retry),
+            _step_rule(f"step {self.name}", retry, at_most_once),
             _limit_ns(f"step {self.name}", "start_to_close", start_to_close),
             _limit_ns(f"step {self.name}", "schedule_to_close", schedule_to_close),
             is_plain=not looks_async(function),
@@ -373,6 +394,7 @@ def step(
     schedule_to_close: Span | None = None,
     heartbeat: Span | None = None,
     slots: int = 1,
+    at_most_once: bool = False,
 ) -> _Decorator: ...
 @overload
 def step(
@@ -384,6 +406,7 @@ def step(
     schedule_to_close: Span | None = None,
     heartbeat: Span | None = None,
     slots: int = 1,
+    at_most_once: bool = False,
 ) -> _AsyncDecorator: ...
 @overload
 def step(
@@ -395,6 +418,7 @@ def step(
     schedule_to_close: Span | None = None,
     heartbeat: Span | None = None,
     slots: int = 1,
+    at_most_once: bool = False,
 ) -> _PlainDecorator: ...
 def step(
     function: Callable[..., Any] | None = None,
@@ -408,6 +432,7 @@ def step(
     slots: int = 1,
     process: bool = False,
     loop: LoopKind | None = None,
+    at_most_once: bool = False,
 ) -> Any:
     """Declare a function as a durable step.
 
@@ -427,6 +452,9 @@ def step(
             For plain functions that compute for long. The process imports the function's module.
         loop: the kind of event loop that an async function needs; by default that
             of ``App(loop=)``.
+        at_most_once: never start the body a second time for one call. An error of the body is not
+            retried. If a crash, a shutdown or a timeout interrupts the body, the workflow gets
+            ``StepOutcomeUnknown``.
 
     Raises:
         ConfigurationError: ``function`` is not a function, or a setting is invalid.
@@ -444,6 +472,7 @@ def step(
             slots=slots,
             process=process,
             loop=loop,
+            at_most_once=at_most_once,
         )
 
     return decorate if function is None else decorate(function)
@@ -522,6 +551,7 @@ class AwaitedStep(Wait):
             plan.slots,
             plan.heartbeat,
             self.is_undo,
+            plan.retry.at_most_once,
         )
 
 
@@ -540,6 +570,8 @@ async def _perform(
     except InvalidInput:
         await scheduler.pass_by()  # the code may try it again and again
         raise
+    if plan.retry.at_most_once:
+        note_call(plan.name)
     key = task.next_key(plan.name)
     site = call_sites.here(task.site)
     scheduler.emit(

@@ -552,6 +552,8 @@ class RunActor:
         pending = None if run is None else run.steps.get(step)
         if run is None or pending is None or not self._is_owner(run):
             return None
+        if run.epoch != self._ownership[0]:
+            return None  # the next turn starts what is due in the new epoch
         as_begun = (pending.attempt, pending.state) == (begun[0], StepState.RUNNING)
         if self._is_held and self._bodies.get(step) == begun:
             del self._bodies[step]  # the end of the pause begins it

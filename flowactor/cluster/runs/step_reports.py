@@ -8,6 +8,7 @@ from typing import Final
 from attrs import define, field
 
 from flowactor.actors import Promise
+from flowactor.cluster.runs.at_most_once import StartRecords
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.steps import DueAttempt, StepRunner
 from flowactor.codec.records import encode
@@ -36,12 +37,13 @@ class _Reporting:
 class StepReports:
     """The part of a run's actor that executes attempts together with their reports."""
 
-    __slots__ = ("_active", "_proposals", "runner")
+    __slots__ = ("_active", "_proposals", "_starts", "runner")
 
     def __init__(self, runner: StepRunner, proposals: PendingProposals) -> None:
         self.runner: Final = runner
         self._proposals: Final = proposals
         self._active: Final[dict[AttemptReports, _Reporting]] = {}
+        self._starts: StartRecords | None = None  # few runs need them
 
     @property
     def has_news(self) -> bool:
@@ -65,13 +67,18 @@ class StepReports:
         """
         reports = self.open(call, attempt, wake)
         try:
-            outcome = await self.runner.execute(call, due, reports)
+            outcome = await self.runner.execute(call, due, reports, self._start_records)
             if recorded := self.end(reports, attempt, outcome):
                 wake()
                 await recorded.wait()
         finally:
             self.close(reports)
         return outcome
+
+    def _start_records(self) -> StartRecords:
+        if self._starts is None:
+            self._starts = StartRecords(self._proposals)
+        return self._starts
 
     def open(
         self, call: StepCall, attempt: tuple[StepKey, int], wake: Callable[[], None]
@@ -104,8 +111,12 @@ class StepReports:
 
     def propose(self, run: RunState, progress: StepProgress) -> None:
         """Propose the next report of each attempt whose last one is applied."""
+        if self._starts is not None:
+            self._starts.follow(run, progress)
         for reports, sent in self._active.items():
             last = progress.of(run.run_id, sent.step)
+            if not sent.number and last.attempt == sent.attempt:
+                sent.number = last.number  # the record of its start was the first report
             if sent.number and (last.attempt, last.number) != (sent.attempt, sent.number):
                 continue
             self._proposals.settle(reports)

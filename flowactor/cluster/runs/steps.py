@@ -1,7 +1,7 @@
 """Executes step bodies. This is the only place where users' side effects happen.
 
 A body runs on the owner, after the activation that scheduled it is committed. It may run again
-elsewhere (at least once); its outcome is recorded once.
+elsewhere (at least once), unless the step is at-most-once; its outcome is recorded once.
 """
 
 from collections.abc import Awaitable, Callable
@@ -13,6 +13,7 @@ import trio
 from flowactor.actors import single_error
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol.validation import Serve
+from flowactor.cluster.runs.at_most_once import StartRecords, final_failure
 from flowactor.cluster.runs.engine_steps import ENGINE_STEPS, run_in_engine
 from flowactor.cluster.runs.flight_recorder import HARDLY
 from flowactor.cluster.runs.noted_calls import NotedCalls
@@ -25,7 +26,7 @@ from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import Failure
 from flowactor.machine.level import TRACEBACKS, UPDATES
 from flowactor.machine.state import PendingStep, RunState
-from flowactor.machine.steps import wait_after_ns
+from flowactor.machine.steps import outcome_unknown, wait_after_ns
 from flowactor.observability.events import (
     AttemptFailed,
     Observer,
@@ -93,10 +94,15 @@ class StepRunner:
         self._calls: Final = calls or NotedCalls(GroupId(0))
 
     async def execute(
-        self, call: StepCall, due: Callable[[], DueAttempt | None], reports: AttemptReports
+        self,
+        call: StepCall,
+        due: Callable[[], DueAttempt | None],
+        reports: AttemptReports,
+        starts: Callable[[], StartRecords],
     ) -> bytes | Failure | None:
         """Run one attempt. Return the encoded result of the body or its encoded failure, or None if
-        the attempt is no longer due when there are free slots.
+        the attempt is no longer due when there are free slots. ``starts`` is called only for an
+        at-most-once step.
         """
         if (
             self._serve is not None
@@ -112,13 +118,16 @@ class StepRunner:
             begun = await self._take_slots(call, due)
         if begun is None:
             return None
-        run, _, taken = begun
+        run, pending, taken = begun
+        execute: Callable[..., Awaitable[bytes | Failure | None]] = self._execute
+        if _is_at_most_once(call, pending):
+            execute = partial(self._execute_once, starts(), due)
         if not takes_turns and not self._calls.trials.concerns(run):
-            return await self._execute(call, *begun, None, reports)
+            return await execute(call, *begun, None, reports)
         taken.release()  # others may have them until it is this run's turn
         async with self._calls.trials.of(run.run_id) as trial:
             begun = await self._take_slots(call, due)
-            return None if begun is None else await self._execute(call, *begun, trial, reports)
+            return None if begun is None else await execute(call, *begun, trial, reports)
 
     def take_at_once(
         self, call: StepCall, run: RunState, pending: PendingStep
@@ -133,6 +142,7 @@ class StepRunner:
             or command.schedule_to_close_ns
             or call.heartbeat
             or call.in_process
+            or _is_at_most_once(call, pending)
             or call.name.startswith("flowactor.")
             or run.suspicion
             or (self._spans is not None and self._spans.is_on)
@@ -209,6 +219,34 @@ class StepRunner:
         call, forget = self._calls.begin_step(call, run.run_id, trial)
         return Attempt(run, pending, name, call, info, taken, forget)
 
+    async def _execute_once(
+        self,
+        starts: StartRecords,
+        due: Callable[[], DueAttempt | None],
+        call: StepCall,
+        run: RunState,
+        pending: PendingStep,
+        taken: TakenSlots,
+        trial: Trial | None,
+        reports: AttemptReports,
+    ) -> bytes | Failure | None:
+        """Like ``_execute``, unless the body may have started before."""
+        key, may_start = pending.command.step, False
+        try:
+            if pending.rule.at_most_once:
+                await starts.record(run, pending, self._group.machine.progress)
+                if (current := due()) is None:
+                    return None
+                (run, pending), may_start = current, starts.use(key)
+            else:  # the workflow called the step before a deploy made it at-most-once
+                may_start = pending.attempt == 1
+        finally:
+            if not may_start:
+                taken.release()
+        if not may_start:
+            return outcome_unknown(key, "it may have started before")
+        return await self._execute(call, run, pending, taken, trial, reports)
+
     async def _execute(
         self,
         call: StepCall,
@@ -238,6 +276,8 @@ class StepRunner:
                 timed_out = StepTimedOut(text, kind)
                 attach(timed_out, info.stopped_at)
                 outcome = encode_failure(timed_out, level=info.level)
+            if isinstance(outcome, Failure) and _is_at_most_once(call, pending):
+                outcome = final_failure(info.step, outcome)
         finally:
             self.finish(attempt, outcome)
         return outcome
@@ -315,6 +355,10 @@ def _outcome_name(outcome: bytes | Failure | None) -> str:
     if isinstance(outcome, bytes):
         return "completed"
     return "timed out" if outcome.error_type == "flowactor.errors.StepTimedOut" else "failed"
+
+
+def _is_at_most_once(call: StepCall, pending: PendingStep) -> bool:
+    return call.at_most_once or pending.command.retry.at_most_once
 
 
 def _may_kill_in_a_thread(call: StepCall, run: RunState) -> bool:

@@ -1,0 +1,67 @@
+"""Starts the body of an at-most-once step only after the log has recorded that it starts.
+
+The record is the first report of the attempt, an empty ``ReportProgress``. It is proposed when the
+attempt has its slots, so a step that was still waiting for them survives a change of its owner. An
+owner that has lost the run cannot commit the record, and therefore never starts the body. Once the
+record is committed, only the actor that proposed it may start the body, and only once.
+"""
+
+from typing import Final
+
+from attrs import evolve
+
+from flowactor.actors import Promise
+from flowactor.cluster.runs.pending_proposals import PendingProposals
+from flowactor.codec.records import encode
+from flowactor.identity import StepKey
+from flowactor.machine.events import Failure
+from flowactor.machine.state import PendingStep, RunState
+from flowactor.machine.step_progress import ReportProgress, StepProgress
+from flowactor.machine.steps import outcome_unknown
+
+__all__ = ["StartRecords", "final_failure"]
+
+_INTERRUPTIONS: Final = ("flowactor.errors.StepTimedOut", "flowactor.errors.Unavailable")
+"""The errors of an attempt that timed out, or that lost its event loop or its process."""
+
+
+class StartRecords:
+    """The records that one run's actor has proposed, until their bodies start."""
+
+    __slots__ = ("_proposals", "_unused")
+
+    def __init__(self, proposals: PendingProposals) -> None:
+        self._proposals: Final = proposals
+        self._unused: Final[dict[StepKey, Promise[None]]] = {}
+
+    async def record(self, run: RunState, step: PendingStep, progress: StepProgress) -> None:
+        """Return when the log has a record of the step's start, from this actor or another."""
+        key = step.command.step
+        if progress.has_started(run.run_id, key):
+            return
+        recorded = self._unused[key] = Promise()
+        report = ReportProgress(run.run_id, run.epoch, key, step.attempt, 1, b"", ())
+        self._proposals.add(recorded, encode(report))
+        try:
+            await recorded.wait()
+        finally:
+            self._proposals.settle(recorded)
+
+    def use(self, step: StepKey) -> bool:
+        """After ``record``: return True if the caller may start the body. True only once."""
+        return self._unused.pop(step, None) is not None
+
+    def follow(self, run: RunState, progress: StepProgress) -> None:
+        """Wake the attempts whose record is committed, and forget steps that have ended."""
+        for step, recorded in list(self._unused.items()):
+            if step not in run.steps:
+                del self._unused[step]
+            elif not recorded.done and progress.has_started(run.run_id, step):
+                recorded.set(None)
+
+
+def final_failure(step: StepKey, failure: Failure) -> Failure:
+    """Return what the workflow gets when the only attempt of a step ends with ``failure``."""
+    if failure.error_type in _INTERRUPTIONS:
+        return outcome_unknown(step, failure.message, failure)
+    return evolve(failure, retryable=False)
