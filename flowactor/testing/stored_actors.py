@@ -27,8 +27,6 @@ async def check_actor(app: App, client: Client, run: RunView) -> Replayed:
         read_all(definition, info, StateRows(lambda _: whole, whole))
     except UnreadableState as error:
         return Replayed("", Verdict.MISMATCH, info, problem=str(error))
-    except Exception as error:  # noqa: BLE001  # user code
-        return Replayed("", Verdict.MISMATCH, info, problem=f"__init__ raises {error!r:.200}")
     return Replayed("", Verdict.OK, info)
 
 

@@ -1,10 +1,10 @@
-"""``remind``: a durable message from an actor to itself."""
+"""What a handler does to its own actor: ``remind`` and ``delete_actor``."""
 
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final, TypeVarTuple
 
-from attrs import Factory, frozen
+from attrs import Factory, define
 
 from flowactor.codec import records
 from flowactor.errors import InvalidInput, WorkflowMisuse
@@ -17,18 +17,26 @@ from flowactor.workflow.names import checked_name
 from flowactor.workflow.needless_awaits import refuse_await
 from flowactor.workflow.scopes import Span, span_ns
 
-__all__ = ["HANDLING", "Handling", "own_handler", "remind"]
+__all__ = ["HANDLING", "Handling", "delete_actor", "own_handler", "remind"]
 
 Ts = TypeVarTuple("Ts")
 
 
-@frozen
+@define
 class Handling:
-    """The message that an actor handles. ``reminders`` are the rows to write if it succeeds."""
+    """The message that an actor handles, and what takes effect if it succeeds.
+
+    Attributes:
+        has_state: returns whether the actor has stored anything.
+        reminders: the rows to write.
+        deletes: the state is deleted instead of written.
+    """
 
     definition: WorkflowDefinition
     number: int
+    has_state: Callable[[], bool]
     reminders: dict[bytes, bytes] = Factory(dict)
+    deletes: bool = False
 
 
 HANDLING: Final[ContextVar[Handling]] = ContextVar("flowactor.handling")
@@ -59,15 +67,33 @@ def remind(
     refuse_await("fa.remind")
 
 
-def own_handler(method: Any, what: str) -> HandlerDefinition:
-    """The update or signal handler of the calling actor that was given to ``what``. Raises like
-    ``remind``.
+def delete_actor() -> None:
+    """Delete this actor when the handler returns: ``fa.delete_actor()``.
+
+    All attributes and reminders are removed, including those that this handler sets. The caller of
+    an update still gets its result, and the next message finds a new actor. If the handler raises,
+    nothing is deleted.
+
+    Raises:
+        WorkflowMisuse: the caller is not an update or signal handler of an actor.
     """
+    _handling("fa.delete_actor").deletes = True
+    refuse_await("fa.delete_actor")
+
+
+def _handling(what: str) -> Handling:
     handling = HANDLING.get(None)
     if handling is None:
         raise WorkflowMisuse(f"{what} works only in the update and signal handlers of an actor")
     current(what).check_writable(what)
-    definition = handling.definition
+    return handling
+
+
+def own_handler(method: Any, what: str) -> HandlerDefinition:
+    """The update or signal handler of the calling actor that was given to ``what``. Raises like
+    ``remind``.
+    """
+    definition = _handling(what).definition
     for handler in (*definition.updates.values(), *definition.signals.values()):
         if handler.function is getattr(method, "__func__", method):
             return handler

@@ -1,5 +1,7 @@
 """Between messages the code of an actor may change freely."""
 
+import datetime as dt
+import sys
 from dataclasses import dataclass, field
 
 import pytest
@@ -98,3 +100,113 @@ async def test_state_that_does_not_fit_parks(autojump_clock, tmp_path):
         cart = await deploy(c, app)
         assert await cart.skip()
         assert await cart.query("noted") == ["kept"]
+
+
+def meter(fault):
+    """An app whose actor cannot be constructed in one of several ways, or else works."""
+
+    def no_tariff():
+        if fault == "default":
+            raise KeyError("TARIFF")
+        return 0
+
+    @fa.actor(name="Meter")
+    @dataclass
+    class Meter:
+        total: int = field(default_factory=no_tariff)
+        if fault == "map":
+            days: fa.Map[dt.date, int] = field(default_factory=fa.Map)
+        else:
+            days: dict[dt.date, int] = field(default_factory=dict)
+
+        def __post_init__(self) -> None:
+            if fault == "init":
+                raise KeyError("TARIFF")
+            if fault == "exit":
+                sys.exit("TARIFF")
+
+        @fa.signal
+        def count(self) -> None:
+            self.days[dt.date(2024, 3, 1)] = self.total = self.total + 1
+
+        @fa.update
+        def later(self) -> None:
+            fa.remind(self.count, after=60)
+
+        @fa.update
+        def read(self) -> int:
+            return self.total
+
+        @read.validator
+        def _(self) -> None: ...
+
+    return fa.App([Meter])
+
+
+@pytest.mark.parametrize(
+    ("fault", "first", "cause"),
+    [
+        ("init", "reminder", "Meter.__init__ raises KeyError: 'TARIFF'"),
+        ("default", "update", "Meter.__init__ raises KeyError: 'TARIFF'"),
+        ("exit", "signal", "Meter.__init__ raises SystemExit: TARIFF"),
+        ("map", "signal", "loading Meter.days raises"),
+    ],
+)
+async def test_an_object_that_cannot_be_constructed_parks(
+    autojump_clock, tmp_path, fault, first, cause
+):
+    """Signals, reminders and updates with a validator all wait for the rollback."""
+    async with cluster(tmp_path, meter(""), 1) as c:
+        actor = c.client(1).get_actor("Meter", "m")
+        await actor.signal("count")
+        await actor.update("later")
+        await deploy(c, meter(fault))
+        actor = c.client(1).get_actor("Meter", "m")
+        await trio.sleep(60 * (first == "reminder"))
+        if first == "signal":
+            await actor.signal("count")
+        with pytest.raises(fa.DeadlineExceeded):
+            await actor.update("read", id="waits", timeout=1)
+        view = await actor.describe()
+        assert (view.status, cause in view.reason) == (fa.RunStatus.PARKED, True)
+        await deploy(c, meter(""))
+        actor = c.client(1).get_actor("Meter", "m")
+        assert await actor.resume()
+        assert await actor.update("read", id="waits") == (1 if first == "update" else 2)
+
+
+async def test_a_new_actor_waits_for_working_code(autojump_clock, tmp_path):
+    """Its very first signal is not lost either."""
+    async with cluster(tmp_path, meter("init"), 1) as c:
+        await c.client(1).get_actor("Meter", "m").signal("count")
+        await trio.sleep(1)
+        await deploy(c, meter(""))
+        actor = c.client(1).get_actor("Meter", "m")
+        assert await actor.resume()
+        assert await actor.update("read") == 1
+
+
+@fa.actor(name="Cart")
+@dataclass
+class UnfitOrders:
+    orders: fa.Map[int, str] = field(default_factory=fa.Map)
+    notes: fa.Log[str] = field(default_factory=fa.Log)
+
+    @fa.signal
+    def note(self, text: str) -> None:
+        self.notes.append(text or self.orders[0])
+
+
+async def test_an_actor_is_parked_at_the_message_that_cannot_read(autojump_clock, tmp_path):
+    """The messages before it in the same activation count, so a skip does not hit one of them."""
+    async with cluster(tmp_path, app, 1) as c:
+        await c.client(1).get_actor(Cart, "ann").update(Cart.fill, 1)
+        cart, run = await deploy(c, fa.App([UnfitOrders])), c.client(1).get_handle("Cart/ann")
+        await run.pause()
+        for text in ("before", "", "after"):
+            await cart.signal("note", text)
+        await run.resume()
+        await trio.sleep(1)
+        assert await cart.skip()
+        cart = await deploy(c, app)
+        assert await cart.query("noted") == ["before", "after"]

@@ -253,7 +253,10 @@ class CodeSession:
             case CaughtUp():
                 self.continues = answer.continues
             case Diverged():
+                was_activating = self.activating is not None
                 self._client.on_diverged(answer.mismatch)
+                if was_activating:  # that ends a turn, and it takes another one to park the run
+                    self._client.wake()
             case Blocked():
                 self._client.on_blocked(answer.reason, counts=answer.counts)
             case Crashed():

@@ -56,7 +56,8 @@ def next_activation(
     if not events and not continues:
         return None
     consumed: tuple[Consumed, ...] = (*map(InboxRef, numbers), *completed)
-    return Activate(_activation_time(group, run, events), consumed, tuple(events))
+    now_ns = _activation_time(group, run, events)
+    return Activate(now_ns, consumed, tuple(events), level=group.machine.level)
 
 
 def _next_results(

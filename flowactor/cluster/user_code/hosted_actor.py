@@ -93,7 +93,7 @@ class _HostedActor(HostedRun):
         actor, now_ns = self._actor, request.now_ns
         actor.live = True
         consumed, commands = yield from actor.activate_in_slices(
-            now_ns, request.consumed, request.events
+            now_ns, request.consumed, request.events, request.level
         )
         advance = Advance(ticket.run_id, ticket.epoch, ticket.position, now_ns, consumed, commands)
         calls = self._calls(each.step for each in commands if isinstance(each, ScheduleStep))

@@ -95,12 +95,14 @@ class Activate:
     Attributes:
         consumed: ``events`` as the ``Advance`` refers to them.
         last_turn: see ``Interpreter.activate``.
+        level: that of the group, for the messages that a keyed actor begins.
     """
 
     now_ns: int
     consumed: tuple[Consumed, ...]
     events: tuple[RunEvent, ...]
     last_turn: int | None = None
+    level: int = 1
 
 
 @frozen

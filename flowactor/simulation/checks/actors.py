@@ -15,6 +15,7 @@ from flowactor.errors import FlowactorError
 from flowactor.limits import REMINDER_PAUSE_NS
 from flowactor.machine import Machine
 from flowactor.machine.actor_rows import PAST_ALL, REMINDER, StatePage, subject_of
+from flowactor.machine.advance import level_of
 from flowactor.machine.commands import AnswerUpdate, BeginMessage, EndMessage
 from flowactor.machine.events import SignalReceived, is_actor_message
 from flowactor.machine.history import Arrived, HistoryRecord
@@ -121,7 +122,9 @@ def _repeat(book: ActorBook, fact: Advanced) -> None:
     problem: object = None
     try:
         interpreter.replay(book.current)
-        slices = interpreter.activate_in_slices(advance.now_ns, advance.consumed, fact.events)
+        slices = interpreter.activate_in_slices(
+            advance.now_ns, advance.consumed, fact.events, level_of(advance)
+        )
         while True:
             next(slices)
     except StopIteration as end:

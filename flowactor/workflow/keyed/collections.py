@@ -9,6 +9,9 @@ from attrs import frozen
 
 from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
+from flowactor.machine.level import TYPED_MAP_KEYS
+from flowactor.workflow.context import ACTIVE
+from flowactor.workflow.keyed.key_types import KeyType
 from flowactor.workflow.keyed.map_keys import key_mismatch, pack_key, unpack_key
 from flowactor.workflow.keyed.rows import StateRows
 
@@ -25,7 +28,7 @@ _SHOWN_MAX: Final = 10
 
 
 class UnreadableState(InvalidInput):
-    """The stored state of an actor does not fit its class."""
+    """The object of an actor cannot be constructed, or its stored state does not fit its class."""
 
 
 def read_value(rows: StateRows, key: bytes, hint: Any, where: str) -> Any:
@@ -42,18 +45,25 @@ def _lose(rows: StateRows, why: object) -> UnreadableState:
     return rows.lost
 
 
+def _keeps_key_types() -> bool:
+    return ACTIVE.scheduler is None or ACTIVE.scheduler.level >= TYPED_MAP_KEYS
+
+
 class Map(MutableMapping[K, V], Generic[K, V]):
     """A dict that is sorted by its keys. As an attribute of an actor it has a row for each entry,
     and a message reads and writes only the entries that it uses. Anywhere else it is in memory.
 
-    Keys are ``str``, ``int``, ``bytes``, ``UUID`` or tuples of these. Values may be changed in
-    place, and entries may be deleted during an iteration.
+    Keys are ``str``, ``int``, ``bytes``, ``UUID`` or tuples of these. Subclasses such as
+    ``StrEnum`` and ``NamedTuple`` work too: stored keys come back as the declared type. Values may
+    be changed in place, and entries may be deleted during an iteration.
     """
 
     def __init__(self, entries: Mapping[K, V] | Iterable[tuple[K, V]] = (), /) -> None:
         self._stored: Entries | None = None
         self._used: dict[bytes, Any] = {}
         self._length = 0
+        self._key_type: KeyType | None = None
+        self._given: dict[bytes, K] = {}  # the keys as they were added, if no type is declared
         if entries:
             self.update(entries)
 
@@ -76,7 +86,10 @@ class Map(MutableMapping[K, V], Generic[K, V]):
 
     def __setitem__(self, key: K, value: V, /) -> None:
         packed = pack_key(key)
-        self._length += not self._has(packed)
+        if not self._has(packed):
+            self._length += 1
+            if self._key_type is None:
+                self._given[packed] = key
         self._used[packed] = value
 
     def __delitem__(self, key: K, /) -> None:
@@ -84,6 +97,7 @@ class Map(MutableMapping[K, V], Generic[K, V]):
         if not self._has(packed):
             raise KeyError(key)
         self._length -= 1
+        self._given.pop(packed, None)
         if self._stored is None:
             del self._used[packed]
         else:
@@ -99,9 +113,15 @@ class Map(MutableMapping[K, V], Generic[K, V]):
     def _keys(self, first: bytes) -> Iterator[K]:
         stored = () if self._stored is None else self._stored.keys(first)
         used = [key for key, value in self._used.items() if key >= first and value is not _DELETED]
+        key_of = self._typed_key if _keeps_key_types() else unpack_key
         for packed, _ in groupby(merge(sorted(used), stored)):
             if self._has(packed):
-                yield unpack_key(packed)
+                yield key_of(packed)
+
+    def _typed_key(self, packed: bytes) -> Any:
+        if self._key_type is not None:
+            return self._key_type.restore(unpack_key(packed))
+        return self._given[packed] if packed in self._given else unpack_key(packed)
 
     def __len__(self) -> int:
         return self._length
@@ -115,7 +135,7 @@ class Map(MutableMapping[K, V], Generic[K, V]):
 
     def clear(self) -> None:
         """Remove all entries, without reading them."""
-        self._stored, self._used, self._length = None, {}, 0
+        self._stored, self._used, self._given, self._length = None, {}, {}, 0
 
 
 class Log(Sequence[T], Generic[T]):
@@ -182,6 +202,7 @@ class Entries:
         prefix: the beginning of their keys.
         key_hint, hint: the types of the keys and of the values.
         where: the attribute, for error messages.
+        key_type: what the keys are converted to, if a type is declared.
     """
 
     rows: StateRows
@@ -189,6 +210,7 @@ class Entries:
     key_hint: Any
     hint: Any
     where: str
+    key_type: KeyType | None
 
     def has(self, packed: bytes) -> bool:
         return bool(self.rows.get(self.prefix + packed))
@@ -202,15 +224,26 @@ class Entries:
     def read_all(self) -> None:
         """Check every stored key and value. Raises ``UnreadableState``."""
         for packed in self.keys(b""):
-            if mismatch := key_mismatch(packed, self.key_hint):
+            if mismatch := self._key_mismatch(packed):
                 raise _lose(self.rows, f"{self._place(packed)}: {mismatch}")
             self.value(packed)
+
+    def _key_mismatch(self, packed: bytes) -> str:
+        mismatch, declared = key_mismatch(packed, self.key_hint), self.key_type
+        if mismatch or declared is None or declared.is_plain or not _keeps_key_types():
+            return mismatch
+        return declared.mismatch(unpack_key(packed))
+
+    def declare_keys(self, entries: Map[Any, Any]) -> None:
+        """Let a ``Map`` that is not stored yet return its keys as it will once it is stored."""
+        entries._key_type = self.key_type
 
     def load(self, head: Mapping[str, int]) -> Map[Any, Any] | Log[Any]:
         """The stored collection. Reads no entry."""
         entries: Map[Any, Any] = Map()
         entries._stored, entries._length = self, head["entries"]
         if "first" not in head:
+            entries._key_type = self.key_type
             return entries
         log: Log[Any] = Log()
         log._map, log._first = entries, head["first"]
@@ -229,7 +262,7 @@ class Entries:
         for packed, value in (Map(collection) if replaces else collection)._used.items():
             data = b""
             if value is not _DELETED:
-                if (mismatch := key_mismatch(packed, self.key_hint)) and not self.has(packed):
+                if (mismatch := self._key_mismatch(packed)) and not self.has(packed):
                     raise InvalidInput(f"{self._place(packed)}: {mismatch}")
                 data = payloads.encode_payload(value, self.hint, self._place(packed))
             if replaces or data != self.rows.get(self.prefix + packed):

@@ -19,6 +19,7 @@ from flowactor.workflow.definition import (
     handlers_of,
 )
 from flowactor.workflow.keyed.collections import Log, Map
+from flowactor.workflow.keyed.key_types import annotations_in_init
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.signatures import Signature
@@ -45,11 +46,14 @@ class ActorDefinition(WorkflowDefinition):
     Attributes:
         takes_key: ``__init__`` is called with the key.
         hints: the types of the annotated attributes, once they are resolved.
+        init_hints: the annotations inside ``__init__``. They only give the keys of a ``Map`` their
+            type.
     """
 
     idle_ns: int
     takes_key: bool
     hints: dict[str, Any] = field(factory=dict, repr=False)
+    init_hints: dict[str, Any] = field(factory=dict, repr=False)
 
     def resolve(self) -> None:
         """See ``WorkflowDefinition``. Also resolves the types of the attributes."""
@@ -65,6 +69,7 @@ class ActorDefinition(WorkflowDefinition):
         for name, hint in hints.items():
             if ClassVar not in (hint, typing.get_origin(hint)) and not isinstance(hint, InitVar):
                 self.hints[name] = hint
+        self.init_hints.update(annotations_in_init(self.cls))
         for name, value in vars(self.cls).items():
             is_empty = isinstance(value, list | dict | set | Map | Log) and not value
             if is_empty and name not in hints and not name.startswith("__"):

@@ -5,12 +5,14 @@ from typing import Any, Final, Generic, TypeVar, TypeVarTuple, overload
 
 from flowactor.errors import WorkflowMisuse
 from flowactor.identity import actor_of
-from flowactor.workflow.context import inside
+from flowactor.machine.level import SELF_DELETION
+from flowactor.workflow.context import current, inside
 from flowactor.workflow.definition import HandlerKind
 from flowactor.workflow.forgotten_awaits import must_await
 from flowactor.workflow.handles import call_handler, get_handle
 from flowactor.workflow.keyed.definition import actor_id, delete
 from flowactor.workflow.needless_awaits import refuse_await
+from flowactor.workflow.reminders import HANDLING, delete_actor
 
 __all__ = ["ActorRef", "get_actor"]
 
@@ -77,7 +79,14 @@ class ActorRef(Generic[A]):
 
     @must_await
     async def delete(self) -> bool:
-        """Remove its attributes and reminders. Returns False if it had none."""
+        """Remove its attributes and reminders. Returns False if it had none.
+
+        In a handler of this very actor, it works like ``fa.delete_actor()``.
+        """
+        scheduler, handling = current("delete"), HANDLING.get(None)
+        if handling and scheduler.info.workflow_id == self.id and scheduler.level >= SELF_DELETION:
+            delete_actor()  # a message would wait for the handler that awaits it
+            return handling.has_state()
         return await self.update(delete)
 
 

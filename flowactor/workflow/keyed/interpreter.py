@@ -15,9 +15,11 @@ from flowactor.limits import (
 from flowactor.machine.commands import BeginMessage, Command
 from flowactor.machine.events import RunEvent, is_actor_message
 from flowactor.machine.history import Arrived, HistoryRecord
+from flowactor.machine.level import ACTOR_MESSAGE_LEVELS, KEYED_ACTORS
 from flowactor.machine.operations import Advance, Consumed, InboxRef
 from flowactor.workflow.command_matching import compare
 from flowactor.workflow.context import CallUserCode, call_directly
+from flowactor.workflow.keyed.collections import UnreadableState
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.message import MessageInterpreter
 from flowactor.workflow.keyed.rows import StateRows
@@ -63,14 +65,18 @@ class ActorInterpreter:
         return self._message is not None and self._message.unfinished
 
     def activate_in_slices(
-        self, now_ns: int, offered: Sequence[Consumed], events: Sequence[RunEvent]
+        self, now_ns: int, offered: Sequence[Consumed], events: Sequence[RunEvent], level: int
     ) -> Generator[None, None, tuple[tuple[Consumed, ...], tuple[Command, ...]]]:
         """Go on with the current message. Then handle the messages among ``events``, until one
         waits or the activation is full. Returns the consumed part of ``offered``, and the commands.
+        ``level`` is that of the group.
 
         Raises:
-            UnreadableState: a stored value does not fit its type.
+            UnreadableState: the object cannot be constructed, or a stored value does not fit.
         """
+        if self._rows.lost is not None:
+            raise self._rows.lost
+        level = level if level >= ACTOR_MESSAGE_LEVELS else KEYED_ACTORS
         is_queue = self._definition.name == QUEUE_TYPE
         self._rows.shrink(QUEUE_CACHE_BYTES_MAX if is_queue else ACTOR_CACHE_BYTES_MAX)
         pairs = list(zip(offered, events, strict=True))
@@ -87,10 +93,17 @@ class ActorInterpreter:
             if self._message or size >= ACTIVATION_BYTES_MAX or counted >= ACTIVATION_COMMANDS_MAX:
                 break
             assert isinstance(item, InboxRef), "messages come through the inbox"
-            consumed.append(item)
-            begin = BeginMessage(item.number, event)
+            begin = BeginMessage(item.number, event, level=level)
             message = self._begin(begin, validates=True)
-            issued = yield from self._go_on(message, now_ns, ())
+            try:
+                issued = yield from self._go_on(message, now_ns, ())
+            except UnreadableState:
+                if not commands:
+                    raise
+                # Record the earlier messages first, so that the actor is parked at this one.
+                self.close()
+                break
+            consumed.append(item)
             commands += issued if message.closed else (begin, *issued)
         return tuple(consumed), tuple(commands)
 

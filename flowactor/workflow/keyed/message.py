@@ -6,6 +6,7 @@ from typing import Any, get_args
 from flowactor.codec import payloads, records
 from flowactor.errors import InvalidInput, ReadOnlyViolation
 from flowactor.identity import actor_of
+from flowactor.limits import LEVEL
 from flowactor.machine.actor_rows import ENTRY, reminder_key
 from flowactor.machine.commands import AnswerUpdate, BeginMessage, Command, EndMessage
 from flowactor.machine.events import (
@@ -17,7 +18,7 @@ from flowactor.machine.events import (
     UpdateReceived,
     handler_name,
 )
-from flowactor.machine.level import KEYED_ACTORS
+from flowactor.machine.level import FAILED_MESSAGES
 from flowactor.machine.replies import Done
 from flowactor.workflow import call_sites
 from flowactor.workflow.context import CallUserCode
@@ -62,6 +63,7 @@ class MessageInterpreter(Interpreter):
         self.name = handler_name(message.event)
         self._actor = definition
         self._number, self._event = message.number, message.event
+        self._level = message.level
         self._rows = rows
         self._validates = validates
         self._refusal: Failure | None = None
@@ -70,7 +72,7 @@ class MessageInterpreter(Interpreter):
         self._used: dict[bytes, bytes] = {}  # the row of its reminder goes, whatever the outcome
         self._writes: dict[bytes, bytes] = {}
         self._cleared: list[bytes] = []
-        self._events.append(RunStarted(b"", KEYED_ACTORS))
+        self._events.append(RunStarted(b"", message.level))
 
     def _start(self, event: RunStarted) -> None:
         # The number is in all keys of steps and in the seed, so that no two messages share them.
@@ -79,18 +81,18 @@ class MessageInterpreter(Interpreter):
 
     async def _run(self) -> None:
         event, rows = self._event, self._rows
-        if isinstance(event, Reminder):
+        if isinstance(event, Reminder) and not event.redelivered:
             key = reminder_key(event.name, event.key)
             if rows.get(key) != records.encode(event):
                 return  # it was replaced or removed while it waited
             self._used[key] = b""
         if self.name == DELETE:
-            self._result = payloads.encode_payload(any(rows.keys(b"")), bool, DELETE)
+            self._result = payloads.encode_payload(rows.has_any(), bool, DELETE)
             self._cleared = [b""]
             return
         if self.name in self._actor.queries and isinstance(event, UpdateReceived):
             query = (self._scheduler.now_ns, self.name, event.arguments)
-            self._result = query_actor(self._actor, self.info, rows, *query)
+            self._result = query_actor(self._actor, self.info, rows, *query, level=self._level)
             return
         handler = self._actor.signals.get(self.name) or self._actor.update_named(self.name)
         self._root.site = call_sites.of_function(handler.function)
@@ -112,7 +114,7 @@ class MessageInterpreter(Interpreter):
 
     def _validate(self, handler: HandlerDefinition, arguments: bytes) -> Failure | None:
         # With an object and a scheduler of its own, it leaves no trace that a replay would lack.
-        scheduler = _observer(self.info, self._scheduler.now_ns)
+        scheduler = _observer(self.info, self._scheduler.now_ns, self._level)
         with ActiveRun(scheduler):
             instance = _object_of(self._actor, self.info, self._rows).instance
             return refusal_of(scheduler, instance, handler, arguments, copies=False)
@@ -121,7 +123,7 @@ class MessageInterpreter(Interpreter):
         self, handler: HandlerDefinition, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> None:
         actor = _object_of(self._actor, self.info, self._rows)
-        HANDLING.set(handling := Handling(self._actor, self._number))
+        HANDLING.set(handling := Handling(self._actor, self._number, self._rows.has_any))
         result = handler.function(actor.instance, *args, **kwargs)
         if handler.is_async:
             result = await result
@@ -130,13 +132,16 @@ class MessageInterpreter(Interpreter):
         if isinstance(self._event, UpdateReceived):
             where = f"result of update {self.name}"
             self._result = payloads.encode_payload(result, handler.signature.returns, where)
-        self._writes, self._cleared = actor.changes()
-        self._writes |= handling.reminders
+        if handling.deletes:
+            self._cleared = [b""]
+        else:
+            self._writes, self._cleared = actor.changes()
+            self._writes |= handling.reminders
 
     def _last_command(self) -> Command:
         error, failure, site = self._root.error, self._refusal, self._root.site
         if error is not None:
-            failure = encode_failure(error, level=KEYED_ACTORS)
+            failure = encode_failure(error, level=self._level)
             self._result, self._writes, self._cleared = b"", {}, []
         if isinstance(self._event, UpdateReceived):
             refused = failure is not None and not self._is_accepted
@@ -145,18 +150,21 @@ class MessageInterpreter(Interpreter):
             )
             failure = None  # the answer has it
         elif error is not None and self._rows.lost is None:
-            with ActiveRun(self._scheduler):
-                logger.error(
-                    "%s of %s failed and changed nothing",
-                    self.name,
-                    self.info.workflow_id,
-                    exc_info=error,
-                )
+            self._log(error)
         writes = tuple(sorted((self._used | self._writes).items()))
         idle_ns, cleared = self._actor.idle_ns, tuple(self._cleared)
-        end = EndMessage(self._number, self.name, idle_ns, cleared, writes, failure, site)
+        end = EndMessage(
+            self._number, self.name, idle_ns, cleared, writes, failure, site, self._level
+        )
         self._rows.apply(end)
         return end
+
+    def _log(self, error: BaseException) -> None:
+        actor, text = self.info.workflow_id, "%s of %s failed and changed nothing"
+        if self._level >= FAILED_MESSAGES:
+            text += f"; it is kept as failed message {self._number} for `flowactor redeliver`"
+        with ActiveRun(self._scheduler):
+            logger.error(text, self.name, actor, exc_info=error)
 
 
 def query_actor(
@@ -166,11 +174,13 @@ def query_actor(
     now_ns: int,
     name: str,
     arguments: bytes,
+    *,
+    level: int = LEVEL,
 ) -> bytes:
     """Answer a query from an actor's rows. Raises like ``Interpreter.query``."""
     handler, caller = definition.query_named(name), f"query {name}"
     args, kwargs = handler.signature.decode(arguments)
-    scheduler = _observer(info, now_ns)
+    scheduler = _observer(info, now_ns, level)
     with ActiveRun(scheduler):
         actor = _object_of(definition, info, rows)
         before = _attributes(actor)
@@ -207,8 +217,8 @@ def _object_of(definition: ActorDefinition, info: RunInfo, rows: StateRows) -> A
     return ActorObject(definition, actor_of(info.workflow_id)[1], rows)
 
 
-def _observer(info: RunInfo, now_ns: int) -> Scheduler:
+def _observer(info: RunInfo, now_ns: int, level: int = LEVEL) -> Scheduler:
     """A scheduler for code that only looks."""
     scheduler = Scheduler(info)
-    scheduler.level, scheduler.now_ns = KEYED_ACTORS, now_ns
+    scheduler.level, scheduler.now_ns = level, now_ns
     return scheduler

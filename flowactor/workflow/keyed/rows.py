@@ -70,6 +70,10 @@ class StateRows:
             else:
                 start = end
 
+    def has_any(self) -> bool:
+        """True if the actor has an attribute or a reminder."""
+        return any(self.keys(b""))
+
     def apply(self, end: EndMessage) -> None:
         """Make the changes of a message."""
         for prefix in end.cleared:

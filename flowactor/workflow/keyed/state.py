@@ -16,8 +16,18 @@ from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
 from flowactor.limits import PAYLOAD_BYTES_MAX
 from flowactor.machine.actor_rows import ATTRIBUTE, ENTRY, HEAD
-from flowactor.workflow.keyed.collections import Entries, Log, Map, is_unused, read_value
+from flowactor.machine.level import TRACEBACKS
+from flowactor.workflow.failures import encode_failure, error_texts
+from flowactor.workflow.keyed.collections import (
+    Entries,
+    Log,
+    Map,
+    UnreadableState,
+    is_unused,
+    read_value,
+)
 from flowactor.workflow.keyed.definition import ActorDefinition
+from flowactor.workflow.keyed.key_types import KeyType, key_type_of
 from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.read_only import fields_of
 from flowactor.workflow.starting.queues import Queue
@@ -33,6 +43,7 @@ class _Attribute:
     """How an attribute is stored.
 
     Attributes:
+        where, loading: for error messages.
         declared: the class of its hint, or else of its initial value.
         plain: ``dict`` for a ``Map``, ``list`` for a ``Log``, otherwise None.
         row, head, prefix: the keys of its value, or of the head and entries of a collection.
@@ -40,8 +51,10 @@ class _Attribute:
 
     name: str
     where: str
+    loading: str
     hint: Any
     key_hint: Any
+    key_type: KeyType | None
     entry_hint: Any
     declared: Any
     plain: Any
@@ -50,7 +63,7 @@ class _Attribute:
     prefix: bytes
 
     def entries(self, rows: StateRows) -> Entries:
-        return Entries(rows, self.prefix, self.key_hint, self.entry_hint, self.where)
+        return Entries(rows, self.prefix, self.key_hint, self.entry_hint, self.where, self.key_type)
 
 
 def _attribute(definition: ActorDefinition, name: str, initial: object = None) -> _Attribute:
@@ -63,8 +76,10 @@ def _attribute(definition: ActorDefinition, name: str, initial: object = None) -
     return _Attribute(
         name=name,
         where=f"{definition.name}.{name}",
+        loading=f"loading {definition.name}.{name}",
         hint=hint,
         key_hint=types[0] if len(types) == 2 else Any,
+        key_type=key_type_of(hint) or key_type_of(definition.init_hints.get(name)),
         entry_hint=types[-1] if types else Any,
         declared=declared,
         plain=dict if declared is Map else list if declared is Log else None,
@@ -82,27 +97,41 @@ class ActorObject:
     ``__init__`` has set them.
 
     Raises:
-        UnreadableState: a stored value does not fit the type of its attribute.
-        Exception: any error of ``__init__``.
+        UnreadableState: ``__init__`` raised, or a stored value does not fit its attribute. No
+            message is to blame for that, so the rows count as lost, which parks the actor.
     """
 
     def __init__(self, definition: ActorDefinition, key: str, rows: StateRows) -> None:
-        self.instance: Final = definition.cls(key) if definition.takes_key else definition.cls()
         self._definition: Final = definition
         self._rows: Final = rows
+        self._as_stored: Final[dict[str, Any]] = {}  # loaded values that cannot change unnoticed
+        self._doing = f"{definition.name}.__init__"
+        try:
+            self._construct(key)
+        except (Exception, SystemExit) as error:
+            if rows.lost is not None:
+                raise
+            line, more = error_texts(encode_failure(error, level=TRACEBACKS))
+            text = f"this code cannot construct the actor: {self._doing} raises {line}\n{more}"
+            rows.lost = UnreadableState(text.rstrip())
+            raise rows.lost from error
+
+    def _construct(self, key: str) -> None:
+        definition = self._definition
+        self.instance = definition.cls(key) if definition.takes_key else definition.cls()
         initial = fields_of(self.instance)
         for name in sorted(definition.hints.keys() - initial.keys()):
             if hasattr(self.instance, name):  # all keys would share the default of the class
                 object.__setattr__(self.instance, name, deepcopy(getattr(self.instance, name)))
         # Rows of other attributes stay as they are: newer code may have written them.
-        self._attributes: Final = {
+        self._attributes = {
             name: _annotated(definition, name)
             if name in definition.hints
             else _attribute(definition, name, initial[name])
             for name in sorted({*initial, *definition.hints})
         }
-        self._as_stored: Final[dict[str, Any]] = {}  # loaded values that cannot change unnoticed
         for attribute in self._attributes.values():
+            self._doing = attribute.loading
             self._load(attribute)
 
     def _load(self, attribute: _Attribute) -> None:
@@ -117,16 +146,23 @@ class ActorObject:
             else:
                 self._as_stored[attribute.name] = value
         elif not rows.get(key):
+            if attribute.key_type:
+                self._declare_keys(attribute, getattr(self.instance, attribute.name, None))
             return
         elif plain := attribute.plain:  # earlier code had a dict or list here
             arguments = typing.get_args(attribute.hint)
             hint = plain[arguments] if arguments else plain
             value = attribute.declared(read_value(rows, key, hint, where))
+            self._declare_keys(attribute, value)
         else:
             value = read_value(rows, key, attribute.hint, where)
             if type(value) in _IMMUTABLE:
                 self._as_stored[attribute.name] = rows.decoded[key] = value
         object.__setattr__(self.instance, attribute.name, value)
+
+    def _declare_keys(self, attribute: _Attribute, value: object) -> None:
+        if isinstance(value, Map):
+            attribute.entries(self._rows).declare_keys(value)
 
     def read_entries(self) -> None:
         """Decode every stored entry of its collections. Raises ``UnreadableState``."""

@@ -1,0 +1,166 @@
+"""Gives the keys of a ``Map`` their declared type.
+
+A key is stored as a plain ``str``, ``int``, ``bytes``, ``UUID`` or tuple, so that equal keys share
+a row. The declared type turns it back into an enum member, a named tuple, a ``bool`` or an object
+of another subclass.
+"""
+
+import ast
+import inspect
+import textwrap
+import types
+import typing
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from enum import Enum
+from functools import lru_cache
+from typing import Annotated, Any, Final, Literal, get_args, get_origin
+from uuid import UUID
+
+from attrs import frozen
+
+__all__ = ["KeyType", "annotations_in_init", "key_type_of"]
+
+_PLAIN: Final = (str, int, bytes, UUID, tuple)
+_UNIONS: Final = (typing.Union, types.UnionType)
+
+
+@frozen
+class KeyType:
+    """The declared type of the keys of a ``Map``. ``is_plain`` means that there is nothing to
+    convert.
+    """
+
+    hint: Any
+    is_plain: bool
+
+    def restore(self, key: Any) -> Any:
+        """Convert a plain key. A stored key that does not fit the type stays as it is."""
+        if not self.is_plain:
+            with suppress(ValueError):
+                return _typed(key, self.hint)
+        return key
+
+    def mismatch(self, key: Any) -> str:
+        """Why a plain key cannot be converted; empty if it can."""
+        try:
+            if not self.is_plain:
+                _typed(key, self.hint)
+        except ValueError as error:
+            return str(error)
+        return ""
+
+
+def key_type_of(hint: Any) -> KeyType | None:
+    """The key type in an attribute's annotation, such as ``Map[Color, int] | None``, if any."""
+    hint = _unwrapped(hint)
+    origin, arguments = get_origin(hint), get_args(hint)
+    if origin in _UNIONS:
+        return next(filter(None, map(key_type_of, arguments)), None)
+    if isinstance(origin, type) and issubclass(origin, Mapping) and len(arguments) == 2:
+        return None if arguments[0] is Any else KeyType(arguments[0], _is_plain(arguments[0]))
+    return None
+
+
+def _unwrapped(hint: Any) -> Any:
+    """The type behind ``Annotated``, ``Final``, a ``NewType`` or a ``type`` statement."""
+    if get_origin(hint) in (Annotated, Final):
+        return _unwrapped(get_args(hint)[0])
+    if isinstance(hint, typing.NewType):
+        return _unwrapped(hint.__supertype__)
+    return _unwrapped(hint.__value__) if _is_alias(hint) else hint
+
+
+def _is_alias(hint: Any) -> bool:
+    return type(hint).__name__ == "TypeAliasType"
+
+
+def _is_plain(hint: Any) -> bool:
+    if _is_alias(hint):
+        return False  # it may refer to itself
+    hint = _unwrapped(hint)
+    origin = get_origin(hint)
+    if origin is Literal:
+        return all(_is_plain(type(value)) for value in get_args(hint))
+    if origin is tuple or origin in _UNIONS:
+        return all(map(_is_plain, get_args(hint)))
+    cls = origin or hint
+    return cls in _PLAIN or not (isinstance(cls, type) and issubclass(cls, _PLAIN))
+
+
+def _typed(key: Any, hint: Any) -> Any:
+    """The key as an object of the type. Raises ``ValueError`` if there is no equal one."""
+    hint = _unwrapped(hint)
+    origin, arguments = get_origin(hint), get_args(hint)
+    if origin in _UNIONS:
+        # An enum member also passes for a str or an int, so enums are tried first.
+        for option in sorted(arguments, key=lambda each: not isinstance(each, type(Enum))):
+            with suppress(ValueError):
+                return _typed(key, option)
+    elif origin is Literal:
+        if key in arguments:
+            return arguments[arguments.index(key)]
+    elif origin is tuple and arguments:
+        hints = arguments[:1] * len(key) if _is_tuple(key) and ... in arguments else arguments
+        if _is_tuple(key) and len(key) == len(hints):
+            return tuple(map(_typed, key, hints))
+    else:
+        return _instance(key, origin or hint)
+    raise ValueError(f"{key!r:.80} is not a valid {hint}")
+
+
+def _is_tuple(key: Any) -> bool:
+    return type(key) is tuple
+
+
+def _instance(key: Any, cls: Any) -> Any:
+    if cls is Any or not isinstance(cls, type) or isinstance(key, cls):
+        return key
+    message = f"{key!r:.80} is not a valid {cls.__name__}"
+    if type(key) not in cls.__mro__:
+        raise ValueError(message)
+    try:
+        if _is_tuple(key) and hasattr(cls, "_fields"):
+            typed = cls(*(_typed(*each) for each in zip(key, _field_hints(cls), strict=True)))
+        else:
+            typed = cls(int=key.int) if isinstance(key, UUID) else cls(key)
+    except Exception as error:  # the constructor is user code
+        raise ValueError(message) from error
+    if typed != key:
+        raise ValueError(message)
+    return typed
+
+
+@lru_cache(256)
+def _field_hints(cls: Any) -> tuple[Any, ...]:
+    try:
+        hints = typing.get_type_hints(cls)
+    except NameError:
+        hints = {}
+    return tuple(hints.get(name, Any) for name in cls._fields)
+
+
+def annotations_in_init(cls: type) -> dict[str, Any]:
+    """The types in lines such as ``self.stock: fa.Map[Color, int] = fa.Map()``. Python does not
+    keep these annotations, so they are read from the source code, if that is available.
+    """
+    found: dict[str, Any] = {}
+    for base in reversed(cls.__mro__):
+        init = inspect.unwrap(vars(base).get("__init__", object.__init__))
+        for name, text in _annotated_attributes(init):
+            holder = types.SimpleNamespace(__annotations__={name: text})
+            with suppress(Exception):  # Python never evaluates it, so it may name anything
+                found |= typing.get_type_hints(holder, init.__globals__)
+    return found
+
+
+def _annotated_attributes(init: Any) -> Iterator[tuple[str, str]]:
+    try:
+        tree = ast.parse(textwrap.dedent(inspect.getsource(init)))
+    except (OSError, TypeError, SyntaxError):
+        return
+    for node in ast.walk(tree):
+        match node:
+            case ast.AnnAssign(ast.Attribute(ast.Name(owner), name), annotation):
+                if (owner,) == init.__code__.co_varnames[:1]:
+                    yield name, ast.unparse(annotation)
