@@ -28,6 +28,7 @@ __all__ = [
     "EDGE_DURATIONS",
     "ENDLESS_LOOPS_FAIL",
     "EVENTS_REACH_BUSY_CODE",
+    "EVERY_AWAIT_IS_CHECKED",
     "EXACT_VALUES",
     "FAILED_MESSAGES",
     "FILINGS",
@@ -41,6 +42,7 @@ __all__ = [
     "REPAIR",
     "SELF_DELETION",
     "SETS_IN_ORDER",
+    "SETS_IN_WHOLE_PROGRAM",
     "SIGNALS_BEFORE_THE_END",
     "SUSPECTS",
     "TRACEBACKS",
@@ -90,6 +92,12 @@ False, and the second raises ``OverflowError``.
 MISUSE_IS_EXPLAINED: Final = 3
 """In runs that start at this level or a later one, a step that is called without ``await`` fails
 the run, and errors about foreign functions name the flowactor function to use.
+"""
+
+EVERY_AWAIT_IS_CHECKED: Final = 6
+"""In runs that start at this level or a later one, any call of an async function without ``await``
+fails the run, even if the code catches the error. Older runs check only steps, children, handles,
+promises, sagas and supervisors, and only if the calling line discards or tests the value.
 """
 
 MOVES_AFTER_A_SPLIT: Final = 3
@@ -148,6 +156,12 @@ name actor types as such. In runs that start from then on, the result of a child
 SETS_IN_ORDER: Final = 3
 """In runs that start at this level or a later one, workflow code iterates over sets in a fixed
 order. Older runs keep the order of the process.
+"""
+
+SETS_IN_WHOLE_PROGRAM: Final = 6
+"""In runs that start at this level or a later one, sets also have a fixed order in a program that
+was installed as a package, and in the methods of stored values and of module-level objects. Older
+runs keep the order of the process there.
 """
 
 AT_MOST_ONCE: Final = 6
