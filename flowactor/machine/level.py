@@ -25,6 +25,7 @@ __all__ = [
     "AT_MOST_ONCE",
     "CHECKED_CALLS",
     "CONDITIONS_ONE_BY_ONE",
+    "DUE_TIMES_STAY",
     "EDGE_DURATIONS",
     "ENDLESS_LOOPS_FAIL",
     "EVENTS_REACH_BUSY_CODE",
@@ -32,13 +33,17 @@ __all__ = [
     "EXACT_VALUES",
     "FAILED_MESSAGES",
     "FILINGS",
+    "FIRST_INPUTS",
     "IMPORTS",
+    "ISOLATED_NODES",
     "KEYED_ACTORS",
     "LONG_LIVES",
     "MESSAGES",
     "MISUSE_IS_EXPLAINED",
     "MOVES_AFTER_A_SPLIT",
+    "ONE_CRON",
     "ONLY_FAILURES_COUNT",
+    "QUEUE_APART",
     "REPAIR",
     "SELF_DELETION",
     "SETS_IN_ORDER",
@@ -48,6 +53,7 @@ __all__ = [
     "TRACEBACKS",
     "TYPED_MAP_KEYS",
     "UPDATES",
+    "WAITING_PARENTS",
     "Level",
     "RaiseLevel",
     "awaits_level",
@@ -173,6 +179,32 @@ ONLY_FAILURES_COUNT: Final = 6
 """From this level on, an attempt that was cut off by a change of its run's owner, or by the
 shutdown of an asyncio loop, does not count towards ``maximum_attempts``. Before, a change of the
 owner never ended a step but left fewer retries, and the shutdown of a loop was a failure.
+"""
+
+ISOLATED_NODES: Final = 6
+"""In runs that start at this level or a later one, each node of a graph or flow gets a deep copy of
+its input and of the context. Older runs copy only plain lists, sets and dictionaries in flows.
+"""
+
+ONE_CRON: Final = 6
+"""In runs and messages that begin at this level or a later one, schedules and the timers of flows
+follow the same rule for daylight saving time, with five fields or six.
+"""
+
+DUE_TIMES_STAY: Final = 6
+"""From this level on, a schedule that is changed or paused keeps the times that are already due."""
+
+QUEUE_APART: Final = 6
+"""From this level on, the queue of a run is indexed separately if the run's attribute ``queue``
+says something else, and a selection can ask for the queue itself.
+"""
+
+WAITING_PARENTS: Final = 6
+"""From this level on, a queued run tells its queue when it waits for a child in the same queue."""
+
+FIRST_INPUTS: Final = 6
+"""From this level on, a run keeps its first input when it continues as new, so that a repeated
+start can be compared with it.
 """
 
 
