@@ -29,6 +29,7 @@ from flowactor.machine.commands import (
     EndMessage,
     FailRun,
     MarkPatch,
+    MarkUndo,
     RunEndedCancelled,
     ScheduleStep,
     Send,
@@ -225,6 +226,8 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
             live.promises.create(run.run_id, command, live.clock_ns)
         case MarkPatch(name):
             live.records.tally["patches", run.workflow_type, name] += 1
+        case MarkUndo():
+            pass
         case BeginMessage() | EndMessage():
             live.drop_waits(run)  # ``KeyedActors`` does the rest
         case ContinueAsNew():

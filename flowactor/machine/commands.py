@@ -26,6 +26,7 @@ __all__ = [
     "EndMessage",
     "FailRun",
     "MarkPatch",
+    "MarkUndo",
     "RetryRule",
     "RunEndedCancelled",
     "ScheduleStep",
@@ -144,14 +145,17 @@ class CreatePromise:
 class Send:
     """Send a message to the workflow id ``target``. With a ``run_id`` it is for that run only."""
 
-    level = 4
-
     key: StepKey
     target: str
     run_id: str
     message: Message
     wanted: Wanted = Wanted.ANY
     site: str = field(default="", eq=False)
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group whose log may contain it."""
+        return getattr(self.message, "level", 4)
 
 
 @record(540)
@@ -162,6 +166,33 @@ class MarkPatch:
     level = 4
 
     name: str
+    site: str = field(default="", eq=False)
+
+
+@record(930)
+@frozen
+class MarkUndo:
+    """A saga has begun or finished its compensations. Only the planning of a fork reads it.
+
+    Commands are counted from the beginning of the history, without marks.
+
+    Attributes:
+        scope: the path of the task that has the saga's block.
+        spawned: how many branches that task had started before the block.
+        first: the number of commands before the first one that may be compensated.
+        unexplained: set if ``on_failure`` may refer to a step before the block. It is the number
+            of commands before that call.
+        error: the type and the message of the exception that left the block.
+    """
+
+    level = 6
+
+    scope: tuple[int, ...]
+    spawned: int
+    first: int
+    unexplained: int | None
+    error: tuple[str, str]
+    is_finished: bool
     site: str = field(default="", eq=False)
 
 
@@ -267,6 +298,7 @@ Command = (
     | CancelStep
     | Send
     | MarkPatch
+    | MarkUndo
     | ArmTimer
     | CancelTimer
     | SetVariable

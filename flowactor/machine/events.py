@@ -60,13 +60,15 @@ class RunStarted:
 
     ``level`` is that of the group when the run started. Its rules apply to everything that the code
     can observe, until the run ends and in every replay. After continue-as-new, ``position`` is the
-    number of earlier activations.
+    number of earlier activations. ``scheduled`` is the time for which a schedule started the run,
+    in ISO 8601.
     """
 
     arguments: bytes
     level: int = since(2, default=1)
     position: int = since(4, default=0)
     origin: Origin | None = since(4, default=None)  # a field
+    scheduled: str = since(6, default="")
 
 
 @record(11)

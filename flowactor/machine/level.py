@@ -24,6 +24,7 @@ __all__ = [
     "ACTOR_MESSAGE_LEVELS",
     "AT_MOST_ONCE",
     "CHECKED_CALLS",
+    "CHILD_IDS_REUSED",
     "CONDITIONS_ONE_BY_ONE",
     "DUE_TIMES_STAY",
     "EDGE_DURATIONS",
@@ -32,6 +33,7 @@ __all__ = [
     "EVERY_AWAIT_IS_CHECKED",
     "EXACT_VALUES",
     "FAILED_MESSAGES",
+    "FAITHFUL_FORKS",
     "FILINGS",
     "FIRST_INPUTS",
     "IMPORTS",
@@ -45,6 +47,7 @@ __all__ = [
     "ONLY_FAILURES_COUNT",
     "QUEUE_APART",
     "REPAIR",
+    "SCHEDULED_TIMES",
     "SELF_DELETION",
     "SETS_IN_ORDER",
     "SETS_IN_WHOLE_PROGRAM",
@@ -205,6 +208,20 @@ WAITING_PARENTS: Final = 6
 FIRST_INPUTS: Final = 6
 """From this level on, a run keeps its first input when it continues as new, so that a repeated
 start can be compared with it.
+"""
+
+FAITHFUL_FORKS: Final = 6
+"""From this level on, a fork reruns the named children after its fork point, and inherits the delay
+of its origin and the update ids from before a continue-as-new. Runs that start at this level or a
+later one record when a saga compensates, so that a fork can start before the compensated steps.
+"""
+
+CHILD_IDS_REUSED: Final = 6
+"""From this level on, the start of a child can have ``if_closed``."""
+
+SCHEDULED_TIMES: Final = 6
+"""In runs that start at this level or a later one, ``scheduled_time`` returns what was recorded
+with the start. Older runs parse their workflow id.
 """
 
 

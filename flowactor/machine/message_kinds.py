@@ -13,7 +13,7 @@ from flowactor.codec.records import encode_plain, record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.events import Outcome
 from flowactor.machine.filing import Filing
-from flowactor.machine.start_policy import QueuePlace
+from flowactor.machine.start_policy import IfTaken, QueuePlace
 
 __all__ = [
     "Address",
@@ -22,6 +22,7 @@ __all__ = [
     "Message",
     "ParentClose",
     "Postpone",
+    "Rerun",
     "SendCancel",
     "SendReply",
     "SendSignal",
@@ -65,11 +66,29 @@ class Wanted(enum.Enum):
     ANY = 2
 
 
+@record(931)
+@frozen
+class Rerun:
+    """What a run repeats, if it is a fork or was started by one, directly or not. Since level 6.
+
+    Attributes:
+        original: the run that first did this work. All runs that repeat it name the same one.
+        era: the position at which the repeated history begins. Children of earlier ones stay.
+        has_ended: the earlier run has ended, so its open children will follow their policies.
+        kept: in a message, the keys of the starts of its target that lie before the fork point.
+    """
+
+    original: RunId
+    era: int
+    has_ended: bool
+    kept: tuple[StepKey, ...] = ()
+
+
 @record(505)
 @frozen
 class StartChild:
-    """Start a run, as ``StartRun`` does. Its outcome is the reply. The machine adds ``trace`` and
-    ``of_fork``.
+    """Start a run, as ``StartRun`` does. Its outcome is the reply. The machine adds ``trace``,
+    ``of_fork`` and ``rerun``.
     """
 
     workflow_type: str
@@ -83,6 +102,13 @@ class StartChild:
     of_fork: bool = False
     place: QueuePlace | None = None
     delay_ns: int = 0
+    if_closed: IfTaken = since(6, default=IfTaken.BY_INPUT)  # a field
+    rerun: Rerun | None = since(6, default=None)  # a field
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group whose log may contain it."""
+        return 4 if self.if_closed is IfTaken.BY_INPUT and self.rerun is None else 6
 
 
 @record(506)

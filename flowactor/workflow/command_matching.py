@@ -25,6 +25,7 @@ from flowactor.machine.commands import (
     EndMessage,
     FailRun,
     MarkPatch,
+    MarkUndo,
     RunEndedCancelled,
     ScheduleStep,
     Send,
@@ -89,12 +90,13 @@ def compare(
     Compares everything that determines the course of the run: kinds, keys, arguments, values, due
     times and outcomes. The retry policy and time-outs of a step, and line numbers, may change. So
     may the classes of values: ``reread`` returns a recorded command as the classes of today write
-    it (``Interpreter.reread``). Marks of patches are left out, so that a patch can be deleted.
+    it (``Interpreter.reread``). Marks are left out, so that a patch can be deleted or a saga added.
     """
     if recorded == produced:
         return None
     recorded, produced = (
-        [each for each in side if not isinstance(each, MarkPatch)] for side in (recorded, produced)
+        [each for each in side if not isinstance(each, MarkPatch | MarkUndo)]
+        for side in (recorded, produced)
     )
     for index in range(max(len(recorded), len(produced))):
         left = recorded[index] if index < len(recorded) else None
@@ -173,6 +175,8 @@ def _text(command: Command) -> str:
             return f"{describe_key(command.key)} for {command.target!r}{arguments}{waits}"
         case MarkPatch():
             return f"patch {command.name!r}"
+        case MarkUndo():
+            return "compensate a saga"
         case CancelStep():
             return f"cancel step {describe_key(command.step)}"
         case ArmTimer():

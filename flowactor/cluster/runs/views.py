@@ -258,6 +258,8 @@ def _command(command: commands.Command) -> _Fact:
             return message_fact(command)
         case commands.MarkPatch():
             return "patched", command.name, b""
+        case commands.MarkUndo():
+            return _NO_EVENT
         case commands.CancelStep():
             return "step_cancelled", describe_key(command.step), b""
         case commands.ArmTimer():
