@@ -10,6 +10,7 @@ end of the node does not wait for it. It keeps its slots until it really ends.
 """
 
 from flowactor.steps.executor import IsolatedSteps, open_steps
+from flowactor.steps.loop_threads import early_asyncio_loop
 from flowactor.steps.outcomes import InlineSteps, Outcome, StepExecutor
 from flowactor.steps.processes import WORKER_SETUP
 from flowactor.steps.slots import Slots, TakenSlots
@@ -22,5 +23,6 @@ __all__ = [
     "Slots",
     "StepExecutor",
     "TakenSlots",
+    "early_asyncio_loop",
     "open_steps",
 ]

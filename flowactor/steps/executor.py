@@ -15,7 +15,7 @@ from flowactor.steps.block_watch import BlockWatch
 from flowactor.steps.host_loop import host_loop
 from flowactor.steps.jobs import BegunJob, Job, Place, attend
 from flowactor.steps.loop_threads import AsyncioThread, LoopThread, TrioThread
-from flowactor.steps.loops import OwnLoops
+from flowactor.steps.loops import OneLoop, OwnLoops
 from flowactor.steps.outcomes import BeginBody, Body, InlineSteps, Outcome, StepExecutor
 from flowactor.steps.processes import WorkerProcesses
 from flowactor.steps.slots import Slots
@@ -112,9 +112,9 @@ def open_steps(
     with ExitStack() as closing:
         closing.callback(watch.close)
 
-        def own_loops(kind: type[LoopThread]) -> OwnLoops:
+        def own_loops(place: type[OwnLoops], kind: type[LoopThread]) -> OwnLoops:
             pass_end = PassEnd()
-            loops = OwnLoops(kind, pass_end, back, watch)
+            loops = place(kind, pass_end, back, watch)
             trio.lowlevel.add_instrument(pass_end)
             closing.callback(loops.close)
             closing.callback(trio.lowlevel.remove_instrument, pass_end)
@@ -122,8 +122,8 @@ def open_steps(
             return loops
 
         own: dict[LoopKind, Callable[[], OwnLoops]] = {
-            "trio": cache(partial(own_loops, TrioThread)),
-            "asyncio": cache(partial(own_loops, AsyncioThread)),
+            "trio": cache(partial(own_loops, OwnLoops, TrioThread)),
+            "asyncio": cache(partial(own_loops, OneLoop, AsyncioThread)),
         }
         loops: dict[LoopKind, Callable[[], Place]] = {**own}
         if host is not None:

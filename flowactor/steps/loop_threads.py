@@ -3,8 +3,8 @@
 import asyncio
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
 from contextvars import Context, copy_context
 from itertools import count
 from selectors import DefaultSelector, SelectorKey
@@ -22,7 +22,14 @@ from flowactor.wakeups import waker
 from flowactor.workflow import Lifespan, Resources, encode_failure, step_context
 from flowactor.workflow.tracebacks import stopped_at
 
-__all__ = ["AsyncioThread", "LoopOwner", "LoopThread", "TrioThread", "scope_of"]
+__all__ = [
+    "AsyncioThread",
+    "LoopOwner",
+    "LoopThread",
+    "TrioThread",
+    "early_asyncio_loop",
+    "scope_of",
+]
 
 _NUMBERS: Final = count(1)
 """For the names of threads."""
@@ -65,7 +72,7 @@ class LoopThread(ABC):
         self.opened: Final[Promise[None]] = Promise()
         self._jobs: Final[set[Job]] = set()  # have begun here
         self._watched: WatchedLoop | None = None
-        self._must_answer = False
+        self._must_answer = self._was_open = False
         name = f"flowactor steps {next(_NUMBERS)}"
         self._thread: Final = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
@@ -100,6 +107,7 @@ class LoopThread(ABC):
 
     def _take_jobs(self, wake: Callable[[Callable[[], None]], object]) -> None:
         """The loop is ready, and ``wake`` makes it call a function."""
+        self._was_open = True
         self.inbox.open(wake)
         self._back.put(self.opened.set, None)
 
@@ -197,15 +205,48 @@ class TrioThread(LoopThread):
 class _Selector(DefaultSelector):
     """Does what ``PassEnd`` does: asyncio calls this at the end of each pass."""
 
-    def __init__(self, back: Crossing, watched: WatchedAsyncio) -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self._back: Final = back
-        self._watched: Final = watched
+        self.back = Crossing()  # replaced by the thread that runs the loop
+        self.watched: Final = WatchedAsyncio()
+        self.watched.loop = asyncio.SelectorEventLoop(self)
 
     def select(self, timeout: float | None = None) -> list[tuple[SelectorKey, int]]:
-        self._watched.passes += 1
-        self._back.flush()
+        self.watched.passes += 1
+        self.back.flush()
         return super().select(timeout)
+
+
+_EARLY: Final[list[_Selector]] = []
+"""The selector of the loop that ``early_asyncio_loop`` has created, until a thread takes it."""
+
+
+@contextmanager
+def early_asyncio_loop() -> Iterator[None]:
+    """Create the event loop for asyncio steps now, and make it this thread's current loop.
+
+    Import the app and run its node inside the block. Clients that call ``asyncio.get_event_loop()``
+    when they are created at module level then belong to the loop that runs the steps.
+    """
+    selector = _Selector()
+    loop = selector.watched.loop
+    _EARLY.append(selector)
+    asyncio.set_event_loop(loop)
+    try:
+        yield
+    finally:
+        asyncio.set_event_loop(None)
+        if selector in _EARLY:
+            _EARLY.remove(selector)
+            if not loop.is_running():
+                loop.close()
+
+
+def _take_selector() -> _Selector:
+    """Return the selector of the early loop, unless the app has closed that loop or runs it."""
+    if _EARLY and not ((loop := _EARLY[-1].watched.loop).is_closed() or loop.is_running()):
+        return _EARLY.pop()
+    return _Selector()
 
 
 class AsyncioThread(LoopThread):
@@ -213,32 +254,50 @@ class AsyncioThread(LoopThread):
 
     _loop: asyncio.AbstractEventLoop
     _ending: asyncio.Event
+    _has_resources: asyncio.Event
     _tasks: set[asyncio.Task[None]]
     _cancelled: set[Job]  # by the node
 
     def _serve(self) -> None:
-        watched = WatchedAsyncio()
-        loop = self._loop = watched.loop = asyncio.SelectorEventLoop(_Selector(self._back, watched))
-        self._watch(watched)
+        selector = _take_selector()
+        selector.back, selector.watched.thread = self._back, threading.get_ident()
+        loop = self._loop = selector.watched.loop
+        self._watch(selector.watched)
         loop.set_task_factory(_make_task)  # type: ignore[arg-type]  # typeshed wants generic ones
         self._tasks, self._cancelled = set(), set()
-        main = loop.create_task(self._main())
-        main.add_done_callback(lambda _: loop.stop())
+        self._ending, self._has_resources = asyncio.Event(), asyncio.Event()
+        try:
+            # A body that cancels all tasks closes the resources, too. They are opened again in the
+            # same loop, because the app's other clients belong to it.
+            while (main := self._run_main()).cancelled():
+                if self._ending.is_set() or not self._was_open:
+                    break
+            main.result()
+        finally:
+            loop.run_until_complete(loop.shutdown_asyncgens())
+            loop.close()
+
+    def _run_main(self) -> asyncio.Task[None]:
+        """Run the event loop until ``_main`` has ended, and return its task."""
+        main = self._loop.create_task(self._main())
+        main.add_done_callback(lambda _: self._loop.stop())
         while not main.done():
             try:
-                loop.run_forever()
+                self._loop.run_forever()
             except (SystemExit, KeyboardInterrupt):
                 # A task that a body started has raised it. The loop can go on, and the body gets
                 # the error where it awaits the task.
                 continue
-        loop.run_until_complete(loop.shutdown_asyncgens())
-        loop.close()
+        return main
 
     async def _main(self) -> None:
-        self._ending = asyncio.Event()
         async with self._open_resources() as self._resources.value:
+            self._has_resources.set()
             self._take_jobs(self._loop.call_soon_threadsafe)
-            await self._ending.wait()
+            try:
+                await self._ending.wait()
+            finally:
+                self._has_resources.clear()
             while self._tasks:
                 await asyncio.wait(self._tasks)
 
@@ -272,6 +331,8 @@ class AsyncioThread(LoopThread):
         task.add_done_callback(self._tasks.discard)
 
     async def _live(self, job: Job) -> None:
+        if not self._has_resources.is_set():
+            await self._has_resources.wait()
         if job.take(self):
             self._jobs.add(job)
             self._resources.share()

@@ -1,6 +1,7 @@
 """Event loops for async bodies, in threads of the node."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -12,11 +13,11 @@ from flowactor.steps.jobs import Job
 from flowactor.steps.loop_threads import LoopOwner, LoopThread
 from flowactor.workflow import Lifespan, Resources
 
-__all__ = ["OwnLoops"]
+__all__ = ["OneLoop", "OwnLoops"]
 
 
 class OwnLoops:
-    """Event loops in threads of the node.
+    """Event loops in threads of the node, for the bodies that are written for Trio.
 
     One loop gets all bodies. If one of them blocks it, so that it does not begin the next ones in
     time, four other loops are offered one body each, then sixteen, as these may block, too. The
@@ -150,3 +151,31 @@ class OwnLoops:
     def found_blocking(self, step: str) -> None:
         """See ``LoopOwner``."""
         self._blocking.add(step)
+
+
+class OneLoop(OwnLoops):
+    """A single event loop for all asyncio bodies, because their clients, connections and locks
+    only work in the loop that first used them. While a body blocks the loop, the others wait.
+    """
+
+    _reminded: LoopThread | None = None
+    """The loop that was offered the waiting jobs again, until it has seen them."""
+
+    def _try_others(self, waiting: list[Job]) -> None:
+        """Offer the jobs to the same loop again: other code may have cancelled their tasks before
+        they began. The loop is replaced only if it has ended because its lifespan failed.
+        """
+        if self._loop is None:
+            with suppress(RuntimeError):  # no more threads: the next look tries again
+                self._loop = self._free()
+        if self._loop is not None and self._loop is not self._reminded:
+            self._reminded = self._loop
+            for job in waiting:
+                self._loop.inbox.put(self._loop.begin, job)
+            self._loop.inbox.put(self._back.put, self._reminder_seen)
+
+    def _reminder_seen(self) -> None:
+        self._reminded = None
+
+    def found_blocking(self, step: str) -> None:
+        """See ``LoopOwner``. The step stays in this loop."""

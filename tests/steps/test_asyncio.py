@@ -4,6 +4,7 @@ import asyncio
 import os
 import sys
 import time
+from contextlib import asynccontextmanager
 
 import pytest
 import sniffio
@@ -13,6 +14,7 @@ from click.testing import CliRunner
 import flowactor as fa
 from flowactor.cli import main
 from flowactor.observability.events import StepAbandoned, StepBlocked
+from flowactor.steps import early_asyncio_loop
 from tests.cluster.harness import cluster
 
 pytestmark = pytest.mark.processes
@@ -89,6 +91,32 @@ async def cancelled_by_a_library() -> int:
     return fa.step_info().attempt
 
 
+LOOPS: list[asyncio.AbstractEventLoop] = []
+"""The running loop of each step body and lifespan that has noted it."""
+
+
+@fa.step(retry=ONCE)
+async def notes_its_loop() -> bool:
+    LOOPS.append(asyncio.get_running_loop())
+    return fa.resources(list) == ["open"]
+
+
+@fa.step(retry=ONCE)
+async def cancels_other_tasks() -> None:
+    for task in asyncio.all_tasks() - {asyncio.current_task()}:
+        task.cancel()
+
+
+@asynccontextmanager
+async def lifespan():
+    LOOPS.append(asyncio.get_running_loop())
+    state = ["open"]
+    try:
+        yield state
+    finally:
+        state.clear()
+
+
 STEPS = {step.name: step for step in (blocks, exits, gathers, in_trio, library, refuses, sleeps)}
 
 
@@ -157,19 +185,57 @@ async def test_time_limits_hold_in_asyncio(node_of, events):
 
 
 @pytest.mark.long
-async def test_a_blocked_loop_of_asyncio_is_left(node_of, events):
-    """Other steps go on, and the line that blocks is named."""
-    async with node_of(APP, embedded=True) as node:
-        await node.client.execute(Calls.run, "blocks")  # from now on it is known to block
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(node.client.execute, Calls.run, "blocks")
-            await trio.sleep(0.2)
-            begun = time.monotonic()
-            await node.client.execute(Calls.run, "library")
-            assert time.monotonic() - begun < LONG_SECONDS
+async def test_a_blocking_step_delays_only_asyncio_steps(node_of, events):
+    """Asyncio steps wait for the one loop, Trio steps do not, and the blocking line is named."""
+    LOOPS.clear()
+    app = fa.App([Calls, notes_its_loop], loop="asyncio", lifespan=lifespan)
+    async with node_of(app, embedded=False) as node:
+        blocking = await node.client.start(Calls.run, "blocks")
+        await trio.sleep(0.2)
+        waiting = await node.client.start(notes_its_loop.run)
+        assert await node.client.execute(Calls.run, "in_trio") == "trio"
+        assert len(LOOPS) == 1
+        await blocking.result()
+        assert await waiting.result()
+        assert await node.client.execute(notes_its_loop.run)
         await trio.sleep(0.5)  # the watch looks again
+    assert LOOPS == [LOOPS[0]] * 3
     [blocked] = [event for event in events if isinstance(event, StepBlocked)]
     assert blocked.place == f"{__file__}:{blocks.function.__code__.co_firstlineno + 2}"
+
+
+async def test_the_loop_survives_a_step_that_cancels_all_tasks(node_of):
+    """The lifespan is entered again in the same loop, before the next step begins."""
+    LOOPS.clear()
+    app = fa.App([cancels_other_tasks, notes_its_loop], loop="asyncio", lifespan=lifespan)
+    async with node_of(app, embedded=False) as node:
+        await node.client.execute(cancels_other_tasks.run)
+        assert await node.client.execute(notes_its_loop.run)
+    assert LOOPS == [LOOPS[0]] * 3
+
+
+async def test_steps_run_in_the_loop_that_was_current_at_import(node_of):
+    """A client that keeps the result of ``get_event_loop()`` at module level works in steps."""
+    LOOPS.clear()
+    with early_asyncio_loop():
+        at_import = asyncio.get_event_loop()
+        app = fa.App([notes_its_loop], loop="asyncio", lifespan=lifespan)
+        async with node_of(app, embedded=False) as node:
+            await node.client.execute(notes_its_loop.run)
+    assert LOOPS == [at_import] * 2  # noqa: SIM300  # the list is what is tested
+
+
+async def test_an_asyncio_lifespan_that_fails_ends_the_start(node_of):
+    """The node raises the error instead of waiting for its resources."""
+
+    @asynccontextmanager
+    async def fails():
+        raise LookupError("no database")
+        yield
+
+    with pytest.raises(LookupError, match="no database"), trio.fail_after(20):
+        async with node_of(fa.App([Calls], loop="asyncio", lifespan=fails), embedded=False):
+            pass
 
 
 @pytest.mark.parametrize("name", ANSWERS)
