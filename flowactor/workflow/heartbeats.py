@@ -3,11 +3,11 @@
 from typing import TypeVar
 
 from flowactor.codec import payloads
-from flowactor.errors import InvalidInput, WorkflowMisuse
+from flowactor.errors import InvalidInput
 from flowactor.limits import HEARTBEAT_BYTES_MAX
 from flowactor.workflow.context import inside
 from flowactor.workflow.needless_awaits import refuse_await
-from flowactor.workflow.step_calls import ONLY_IN_STEPS, Reporter, current_step
+from flowactor.workflow.step_calls import Reporter, current_step, outside_a_step
 
 __all__ = ["heartbeat", "last_heartbeat", "reporter_for"]
 
@@ -18,6 +18,9 @@ _WHERE = "details of the heartbeat"
 def heartbeat(details: object = None) -> None:
     """Say that this attempt of a step is alive. The next attempt can read ``details``; None keeps
     the earlier ones. It does not wait, and may be called as often as you like.
+
+    A thread that the step starts needs the step's context: take ``contextvars.copy_context()`` in
+    the step, and call ``context.copy().run(fa.heartbeat)`` in the thread.
 
     Raises:
         Cancelled: in a plain step, if the attempt was cancelled or has timed out.
@@ -48,5 +51,5 @@ def reporter_for(rule: str) -> Reporter:
     """The reporter of the calling step body. ``rule`` begins the error for other callers."""
     info = current_step()
     if info is None or info.reporter is None or inside():
-        raise WorkflowMisuse(f"{rule} {ONLY_IN_STEPS}")
+        raise outside_a_step(rule)
     return info.reporter

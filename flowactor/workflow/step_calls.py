@@ -18,13 +18,13 @@ from flowactor.workflow.failures import encode_failure
 from flowactor.workflow.signatures import Signature
 
 __all__ = [
-    "ONLY_IN_STEPS",
     "LoopKind",
     "Reporter",
     "StepCall",
     "StepInfo",
     "current_step",
     "outcome_at_level",
+    "outside_a_step",
     "step_context",
     "step_info",
     "step_info_of",
@@ -174,9 +174,14 @@ class StepInfo:
         return describe_key(self.step)
 
 
-ONLY_IN_STEPS: Final = (
+_ONLY_IN_STEPS: Final = (
     "in the body of a step that a workflow started. In a unit test, call the step inside of"
     " flowactor.testing.step_attempt()"
+)
+_IN_THREADS: Final = (
+    ". A thread that a step starts does not inherit the step's context: take `context ="
+    " contextvars.copy_context()` in the step, and call `context.copy().run(function, *args)` in"
+    " the thread"
 )
 _STEP_INFO: Final[contextvars.ContextVar[StepInfo]] = contextvars.ContextVar("flowactor_step_info")
 
@@ -189,8 +194,14 @@ def step_info() -> StepInfo:
     """
     info = _STEP_INFO.get(None)
     if info is None or ACTIVE.scheduler is not None:
-        raise WorkflowMisuse(f"step_info() works only {ONLY_IN_STEPS}")
+        raise outside_a_step("step_info() works only")
     return info
+
+
+def outside_a_step(rule: str) -> WorkflowMisuse:
+    """Return the error for a caller that is not a step body. Its message begins with ``rule``."""
+    advice = _IN_THREADS if ACTIVE.scheduler is None else ""
+    return WorkflowMisuse(f"{rule} {_ONLY_IN_STEPS}{advice}")
 
 
 def current_step() -> StepInfo | None:
