@@ -1,7 +1,7 @@
-"""What users of 9954ed2 have in their programs and scripts works with the code of today.
+"""Programs and scripts that were written for a release still work.
 
-``surface/*.json`` is what that commit offered, ``programs/`` what can be written on it. Neither is
-ever edited: whatever breaks here is mended in the code. ``README.md`` says how both were made.
+``surface/COMMIT/`` has what each release offered, and ``programs/`` has programs for the first one.
+Neither is ever edited: fix the code if a test fails here. ``README.md`` says how both were made.
 """
 
 import hashlib
@@ -11,16 +11,18 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 from flowactor.cli import main
-from tests.released.surface import command_line, compare, describe, plugin, session
+from tests.released.surface import command_line, compare, describe, plugin, session, web
 
 pytestmark = pytest.mark.processes
 
 HERE = Path(__file__).parent
+FIRST, SECOND = RELEASES = ("9954ed2", "2c508785")
 PROGRAMS = session.PROGRAMS
 MODULES = {"desk", "shop"}
 """Imported by others."""
@@ -36,13 +38,13 @@ PLAIN = [
 ]
 
 
-def released(name):
-    return json.loads((HERE / f"surface/{name}.json").read_text())
+def released(release, name):
+    return json.loads((HERE / f"surface/{release}/{name}.json").read_text())
 
 
 def assert_works(breaks):
     found = list(breaks)
-    assert not found, "\n".join(["users of 9954ed2 would stumble:", *found])
+    assert not found, "\n".join(["this would break for users of the release:", *found])
 
 
 @pytest.fixture
@@ -57,22 +59,36 @@ def folder(tmp_path, monkeypatch):
         sys.modules.pop(name, None)
 
 
+@pytest.fixture(scope="module")
+def plugin_surface():
+    return plugin.describe()
+
+
 # -- names, signatures, options -------------------------------------------------------------------
 
 
-def test_python_names_and_signatures():
+@pytest.mark.parametrize("release", RELEASES)
+def test_python_names_and_signatures(release, plugin_surface):
     """Each public name is there and can be called as before; so can all that it returns."""
-    old = released("python")
+    old = released(release, "python")
     new = describe.describe(old["modules"])
-    new["modules"]["pytest"] = plugin.describe()
+    new["modules"]["pytest"] = plugin_surface
     found = list(compare.breaks(old, new))
-    found.remove(WARM_BY_DEFAULT)
+    if release == FIRST:
+        found.remove(WARM_BY_DEFAULT)
     assert_works(found)
 
 
-def test_command_lines():
+@pytest.mark.parametrize("release", RELEASES)
+def test_command_lines(release):
     """Each command takes the arguments, options and variables that it took, with their defaults."""
-    assert_works(command_line.breaks(released("command_line"), command_line.describe(main)))
+    old = released(release, "command_line")
+    assert_works(command_line.breaks(old, command_line.describe(main)))
+
+
+def test_routes_and_metrics():
+    """Each route still exists for the same role, and each metric keeps its kind and its labels."""
+    assert_works(web.breaks(released(SECOND, "web"), web.describe()))
 
 
 # -- what commands print --------------------------------------------------------------------------
@@ -82,12 +98,21 @@ def broken(records, address=""):
     """Run the commands of these records in order. Returns what has become worse."""
     found = []
     for old in records:
-        tries = 10 if old["command"].startswith(session.BUSY) else 1
+        tries = 50 if old["command"].startswith(session.BUSY + session.READING) else 1
         for _ in range(tries):
             if not (worse := list(session.breaks(old, session.play(old["command"], address)))):
                 break
+            time.sleep(0.1)
         found += worse
     return found
+
+
+def broken_in_any_release(part):
+    """Run each command of a part of the session once, and compare it with all releases."""
+    for olds in zip(*(released(release, "outputs")[part] for release in RELEASES), strict=True):
+        new = session.play(olds[0]["command"])
+        for old in olds:
+            yield from session.breaks(old, new)
 
 
 def interrupted(*arguments):
@@ -100,11 +125,12 @@ def interrupted(*arguments):
 
 
 @pytest.mark.long
-def test_outputs_and_exit_codes_of_a_cluster(folder):
+@pytest.mark.parametrize("release", RELEASES)
+def test_outputs_and_exit_codes_of_a_cluster(release, folder):
     """Commands about runs, nodes and groups end with the same codes, and their JSON has all that it
     had; a node says as before that it is ready.
     """
-    *records, node = released("outputs")["cluster"]
+    *records, node = released(release, "outputs")["cluster"]
     with session.two_nodes(folder) as (first, _):
         assert_works(broken(records, first.address))
         assert interrupted("events", "--connect", first.address) == 130
@@ -112,15 +138,26 @@ def test_outputs_and_exit_codes_of_a_cluster(folder):
 
 
 @pytest.mark.long
+def test_outputs_of_queues_schedules_repairs_and_probes(folder):
+    """So do the commands that the second release added, and the probes of a node."""
+    *records, health, ready, end = released(SECOND, "outputs")["office"]
+    with session.office_node(folder) as node:
+        assert_works(broken(records, node.address))
+        now = [*web.probes(node), session.end_of(node)]
+        for old, new in zip((health, ready, end), now, strict=True):
+            assert_works(session.breaks(old, new))
+
+
+@pytest.mark.long
 def test_outputs_and_exit_codes_without_a_cluster(folder):
     """So do the simulator, and a node that cannot start."""
-    assert_works(broken(released("outputs")["alone"]))
+    assert_works(broken_in_any_release("alone"))
 
 
 @pytest.mark.long
 def test_output_of_the_demo(folder):
     """So does the demo."""
-    assert_works(broken(released("outputs")["demo"]))
+    assert_works(broken_in_any_release("demo"))
 
 
 # -- programs -------------------------------------------------------------------------------------

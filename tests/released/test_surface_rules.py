@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.released.surface import command_line, compare, session
+from tests.released.surface import command_line, compare, session, web
 
 
 def python(entry, **classes):
@@ -115,3 +115,13 @@ def test_outputs(broken, what):
     assert list(session.breaks(old, more)) == []
     (found,) = session.breaks(old, broken)
     assert what in found
+
+
+def test_routes_and_metrics():
+    """New routes and metrics are fine. A missing one, a new label or a higher role is a break."""
+    old = {"route": {"GET /": "reader"}, "metric": {"runs": ["gauge", "type"]}}
+    more = {"route": {"GET /": "reader", "GET /new": None}, "metric": {"runs": ["gauge", "type"]}}
+    assert list(web.breaks(old, more)) == []
+    worse = {"route": {"GET /": "admin"}, "metric": {"runs": ["gauge", "type", "status"]}}
+    assert len(list(web.breaks(old, worse))) == 2
+    assert len(list(web.breaks(old, {"route": {}, "metric": {}}))) == 2

@@ -21,19 +21,47 @@ Document = dict[str, Any]
 
 MADE_BY_FLOWACTOR = frozenset(
     {
+        "ActorHandle",
+        "ActorRef",
+        "BulkOperation",
+        "BulkReport",
+        "Call",
         "Client",
         "Cluster",
         "ClusterVariable",
+        "Connection",
+        "DeploymentReport",
+        "Edge",
         "ExportedHistory",
+        "FlowWorkflow",
+        "GraphWorkflow",
         "Ledger",
+        "NodeFunction",
         "Nursery",
+        "PlainStep",
+        "Promise",
+        "QueueView",
         "Replayed",
         "Report",
+        "RunHandle",
+        "ScheduleView",
+        "Selection",
         "SimulatedCluster",
         "Step",
+        "StepAttempt",
         "StepInfo",
+        "StreamReader",
         "Variable",
+        "VersionUse",
         "WorkflowHandle",
+        "actor_handle.ActorHandle",
+        "bulk.BulkOperation",
+        "client.Client",
+        "cluster.Cluster",
+        "cluster_variable.ClusterVariable",
+        "handle.WorkflowHandle",
+        "selection.Selection",
+        "streams.StreamReader",
         "world.World",
     }
 )
@@ -41,12 +69,21 @@ MADE_BY_FLOWACTOR = frozenset(
 
 INNER = frozenset(
     {
+        "App.declarations",
         "App.definitions",
         "App.find",
         "App.get",
+        "App.keep",
         "App.registered",
+        "Call.as_child",
+        "Call.filing",
+        "Call.place",
+        "Call.timeout_ns",
+        "Call.with_options",
         "CancelScope.leave",
         "Client.manage",
+        "Connection.after_fork",
+        "Connection.manage",
         "ExportedHistory.activations",
         "ExportedHistory.rows",
         "Node.gone",
@@ -54,25 +91,54 @@ INNER = frozenset(
         "Node.groups",
         "Node.instances",
         "Node.membership",
+        "Node.open_resources",
+        "Node.serve",
+        "Node.steps",
         "Node.steward",
         "NodeConfig.check",
+        "NodeConfig.code_limits",
+        "NodeFunction.form",
+        "NodeFunction.gives",
+        "NodeFunction.inner",
+        "NodeFunction.takes",
         "Nursery.child_finished",
         "Nursery.fail",
+        "PlainStep.signature",
         "RetryPolicy.rule",
+        "Selection.reached_by",
         "SimulatedCluster.begin",
         "SimulatedCluster.close",
         "SimulatedCluster.mend",
         "Step.signature",
+        "StepInfo.around",
+        "StepInfo.level",
+        "StepInfo.non_retryable",
+        "StepInfo.reporter",
+        "StepInfo.stopped_at",
+        "WorkflowHandle.control",
+        "World.code",
         "World.compaction",
+        "World.level",
         "World.pace",
         "World.raft",
         "World.watch",
+        "client.Client.manage",
+        "handle.WorkflowHandle.control",
+        "selection.Selection.reached_by",
         "world.World.ended",
     }
 )
 """Public by their spelling alone: parts of flowactor call them, and no page tells users of them."""
 
-OPEN_MODULES = ("flowactor", "flowactor.errors", "flowactor.testing", "flowactor.testing.replay")
+OPEN_MODULES = (
+    "flowactor",
+    "flowactor.errors",
+    "flowactor.testing",
+    "flowactor.testing.replay",
+    "flowactor.flows",
+    "flowactor.sync",
+    "flowactor.testing.strategies",
+)
 
 SPOKEN_TO = frozenset(
     f"__{name}__"
@@ -82,19 +148,22 @@ SPOKEN_TO = frozenset(
 
 RESULTS = (
     "flowactor.client",
-    "flowactor.cluster.protocol.requests",
-    "flowactor.cluster.protocol.views",
+    "flowactor.cluster.protocol",
+    "flowactor.library",
     "flowactor.machine.events",
+    "flowactor.machine.filing",
     "flowactor.machine.replies",
     "flowactor.observability",
     "flowactor.simulation",
+    "flowactor.sync",
     "flowactor.testing",
     "flowactor.workflow.command_matching",
     "flowactor.workflow.logs",
     "flowactor.workflow.scheduler",
+    "flowactor.workflow.starting",
 )
-"""Where 9954ed2 has the classes that users meet as results; others pass through their hands without
-being looked into.
+"""The modules whose classes users get as results, at the latest release. Other classes pass through
+their hands without being looked into.
 """
 
 
@@ -113,6 +182,8 @@ def wanted() -> dict[str, tuple[str, ...]]:
     simulation = ("changes", "faults", "orders", "scenario", "strike")
     return {
         **{module: names_of(module) for module in OPEN_MODULES},
+        "flowactor.metrics": ("asgi",),
+        "flowactor.web": ("asgi",),
         "flowactor.simulation.run": ("simulate",),
         **{
             module: names_of(module, only_classes=True)

@@ -5,9 +5,11 @@ stands for keys that are data.
 """
 
 import json
+import re
 import shlex
 import socket
-from collections.abc import Callable, Iterator, Mapping
+import time
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -21,6 +23,7 @@ Form = dict[str, str]
 Record = dict[str, Any]
 
 PROGRAMS = Path(__file__).parents[1] / "programs"
+OFFICE_APP = Path(__file__).parent / "2c508785/office.py.txt"
 KINDS = {bool: "truth", int: "whole", float: "number", str: "text", type(None): "null"}
 DATA = ("marks", "waiting_at", "failed_with")
 """Objects whose keys are data, though they are words."""
@@ -107,7 +110,85 @@ BUSY = ("status", "members list", "groups list")
 """Ask all nodes and wait for a second: of one that is late they tell less."""
 
 
-Play = Callable[[str], Record]
+OFFICE = """
+cert authority ca --json
+cert node node-1 --host localhost --json
+cert client alice --role operator --type Approval --json
+cert show node-1 alice --json
+cert renew alice --json
+cert browser alice --json
+cert revoke alice --json
+cert token bob --role reader --json
+health --connect $FLOWACTOR_CONNECT --ready --json
+start Approval '"tea"' --id asks --attribute tenant=acme --retention 7d --json
+show asks --json
+resolve {promises.0.token} true --json
+result asks --json
+start Approval '"jam"' --id denied --json
+show denied --json
+reject {promises.0.token} never --json
+result denied --json
+stream asks progress --json
+list 'type=Approval tenant=acme' --json
+list type=Approval --limit 1 --json
+list --count --json
+start Parent --id parent --json
+show parent --json
+update parent add 2 --id first --json
+update parent add '[-1]' --json
+pause parent --reason lunch --json
+show parent --json
+resume parent --json
+signal-all type=Parent poke --yes --json
+bulk {operation} --json
+versions --json
+check office:app --json
+check office:changed --json
+start Flaky --id flaky --json
+list --failing --json
+retry-now flaky --json
+terminate --where type=Flaky --yes --json
+start Flaky --id later --delay 9000 --json
+show later --json
+fork denied --id again --json
+show again --json
+export asks -o asks.history.jsonl --json
+delete asks --json
+delete parent --json
+import asks.history.jsonl --json
+start Diamond 1 --id diamond --wait --json
+show diamond --graph --json
+update Counter/a add 1 --json
+signal Counter/a wait --json
+show Counter/a --json
+skip Counter/a --reason stuck --json
+query Counter/a value --json
+queues pause line --note closed --json
+start Flaky --id queued --queue line --key a --priority 1 --json
+show queued --json
+queues list --json
+queues change line --concurrency 2 --rate 5/1m --json
+queues resume line --json
+debounce Report --id typing --quiet 9000 --json
+schedules put yearly Report --cron '0 0 1 1 *' --timezone Europe/Paris --json
+schedules trigger yearly --json
+schedules backfill yearly 2024-06-01 2025-06-01 --json
+schedules pause yearly --note holiday --json
+schedules show yearly --json
+schedules list --json
+schedules resume yearly --json
+schedules delete yearly --json
+schedules show yearly --json
+""".strip().splitlines()
+"""The commands that are new in 2c508785, asked of one node. ``{path}`` is a value from the JSON
+that the previous command printed.
+"""
+
+READING = ("health", "list", "show", "queues list", "schedules show", "schedules list", "versions")
+"""Commands that change nothing, so they can be repeated until the runs have got far enough."""
+
+_last_output = [""]
+"""What the previous command printed."""
 
 
 def unpack(folder: Path) -> None:
@@ -126,13 +207,43 @@ def play(command: str, address: str = "") -> Record:
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
         environment = {"FLOWACTOR_CONNECT": address or f"127.0.0.1:{reserved.getsockname()[1]}"}
-        ended = CliRunner().invoke(main, shlex.split(command), env=environment)
+        line = command.replace("$FLOWACTOR_CONNECT", environment["FLOWACTOR_CONNECT"])
+        words = shlex.split(re.sub(r"\{([\w.]+)\}", _printed_before, line))
+        ended = CliRunner().invoke(main, words, env=environment)
+    _last_output[0] = ended.stdout
     return {
         "command": command,
         "code": ended.exit_code,
         "stdout": form_of_lines(ended.stdout),
         "stderr": form_of_lines(ended.stderr),
     }
+
+
+def play_later(command: str, address: str) -> Record:
+    """Play a command when the runs have done everything that the previous command caused."""
+    time.sleep(1)
+    return play(command, address)
+
+
+def _printed_before(path: re.Match[str]) -> str:
+    value = json.loads(_last_output[0])
+    for key in path[1].split("."):
+        value = value[int(key) if key.isdecimal() else key]
+    return shlex.quote(value)
+
+
+@contextmanager
+def office_node(folder: Path) -> Iterator[NodeProcess]:
+    """One node process with a dashboard, and with the app that ``OFFICE`` uses."""
+    (folder / "office.py").write_bytes(OFFICE_APP.read_bytes())
+    options = ["--listen", "127.0.0.1:0", "--data", "office", "--app", "office:app", "--bootstrap"]
+    options += ["--web", "127.0.0.1:0", "--metrics", "127.0.0.1:0"]
+    node = NodeProcess(options, folder / "office.log", cwd=folder)
+    try:
+        node.start()
+        yield node
+    finally:
+        node.close()
 
 
 @contextmanager

@@ -1,20 +1,21 @@
-"""Writes the surface of this flowactor beside this file: ``python -m tests.released.surface.take``.
+"""Pins the surface of the latest release: ``python -m tests.released.surface.take``.
 
-It was run once, with the code of 9954ed2. It refuses any other code, as what it wrote is a promise.
+It refuses to run with any other code, because what it writes is a promise.
 """
 
 import json
 import os
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any
 
 from flowactor.cli import main
-from tests.released.surface import command_line, describe, plugin, session
+from tests.released.surface import command_line, describe, plugin, session, web
 
-RELEASED = "9954ed2"
-HERE = Path(__file__).parent
+RELEASED = "2c508785"
+HERE = Path(__file__).parent / RELEASED
 WIDTH = 100
 
 
@@ -45,17 +46,22 @@ def take() -> None:
     surface["modules"]["pytest"] = plugin.describe()
     write("python", surface)
     write("command_line", command_line.describe(main))
+    write("web", web.describe())
     os.environ["PYTHONHASHSEED"] = "0"
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         session.unpack(folder)
         os.chdir(folder)
+        sys.path.insert(0, name)
         with session.two_nodes(folder) as (first, _):
             cluster = [session.play(command, first.address) for command in session.CLUSTER]
             cluster.append(session.end_of(first))
+        with session.office_node(folder) as node:
+            office = [session.play_later(command, node.address) for command in session.OFFICE]
+            office += [*web.probes(node), session.end_of(node)]
         alone = [session.play(command) for command in session.ALONE]
         demo = [session.play(command) for command in session.DEMO]
-    write("outputs", {"cluster": cluster, "alone": alone, "demo": demo})
+    write("outputs", {"cluster": cluster, "office": office, "alone": alone, "demo": demo})
 
 
 if __name__ == "__main__":
