@@ -13,7 +13,7 @@ from flowactor.testing import step_attempt
 def test_a_helper_thread_is_told_how_to_get_the_context(call):
     """The error names the remedy, and the remedy works."""
     with step_attempt(), ThreadPoolExecutor(1) as pool:
-        with pytest.raises(fa.WorkflowMisuse, match=r"A thread .* context\.copy\(\)\.run"):
+        with pytest.raises(fa.WorkflowMisuse, match=r"A thread .*context\.copy\(\)\.run"):
             pool.submit(call).result()
         context = contextvars.copy_context()
         assert pool.submit(lambda: context.copy().run(call)).exception() is None
