@@ -7,6 +7,7 @@ from typing import Final, ParamSpec, TypeVar
 from attrs import frozen
 
 from flowactor.errors import ConfigurationError
+from flowactor.library.copies import isolated
 from flowactor.workflow import random, sleep
 
 __all__ = ["BackOff", "exponential", "linear", "retry"]
@@ -80,6 +81,8 @@ def retry(
     attempt is a step of its own here, with an idempotency key of its own. Give the step
     ``RetryPolicy(maximum_attempts=1)``, or each of them is retried, too.
 
+    Each attempt gets its own copy of the arguments, so it does not see what an earlier one changed.
+
     Args:
         function: a step, workflow code, or a node of a flow.
         back_off: the waits between the attempts.
@@ -94,7 +97,7 @@ def retry(
         failed = 0
         while True:
             try:
-                return await function(*args, **kwargs)
+                return await function(*isolated(args), **isolated(kwargs))
             except Exception as error:
                 failed += 1
                 if failed >= attempts or (when is not None and not when(error)):

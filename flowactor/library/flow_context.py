@@ -12,8 +12,10 @@ from attrs import frozen
 
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.library.annotations import shown
+from flowactor.library.copies import isolated
+from flowactor.workflow import ISOLATED_NODES, has_level
 
-__all__ = ["Places", "Position", "SharedContext", "copied", "in_log_order", "merge"]
+__all__ = ["Places", "Position", "SharedContext", "in_log_order", "merge", "partly_copied"]
 
 Position = tuple[int, ...]
 """The place of a piece of work if everything ran one after another: ``(step, branch, step, ...)``.
@@ -121,7 +123,7 @@ class _Ordered:
 
     def __init__(self, value: Any, rule: Rule) -> None:
         self._rule: Final = rule
-        self._base = copied(value)  # a rule may change its first argument in place
+        self._base = _copied(value)  # a rule may change its first argument in place
         self._value = value
         self._merged = 0
         """How many of the updates are in the value."""
@@ -136,7 +138,7 @@ class _Ordered:
         index = bisect(updates, update.place, key=lambda each: each.place)
         updates.insert(index, update)
         if index < self._merged:
-            self._value, self._merged = copied(self._base), 0
+            self._value, self._merged = _copied(self._base), 0
 
     @property
     def value(self) -> Any:
@@ -154,19 +156,19 @@ class _Ordered:
         count = sum(first is None or update.position < first for update in self._updates)
         self._base = _merge(self._base, self._updates[:count], self._rule)
         del self._updates[:count]
-        self._value, self._merged = copied(self._base), 0
+        self._value, self._merged = _copied(self._base), 0
         self._settles_at = max(_SETTLE_MIN, 2 * len(self._updates))
 
 
 def _merge(value: Any, updates: list[_Update], rule: Rule) -> Any:
     if value is _NOTHING and updates:
-        value, updates = copied(updates[0].value), updates[1:]
+        value, updates = _copied(updates[0].value), updates[1:]
     lists = [update.value for update in updates]
     if rule is operator.add and type(value) is list and all(type(each) is list for each in lists):
         return list(chain(value, *lists))  # adding one after another would copy all each time
     for update in updates:
         try:
-            value = rule(value, copied(update.value))  # it may keep or change what it gets
+            value = rule(value, _copied(update.value))  # it may keep or change what it gets
         except Exception as error:
             raise InvalidInput(
                 f"{update.node}: its update {update.value!r:.80} cannot be merged: "
@@ -196,8 +198,8 @@ class SharedContext:
         }
 
     def values(self) -> dict[str, Any]:
-        """The values now, in a new dictionary. Its lists, sets and dictionaries are new, too."""
-        return {name: copied(field.value) for name, field in self._fields.items()}
+        """A copy of the current values."""
+        return {name: _copied(field.value) for name, field in self._fields.items()}
 
     def merge(self, node: str, position: Position, update: Mapping[str, Any]) -> None:
         """Merge the update of a node.
@@ -213,7 +215,7 @@ class SharedContext:
                     known = ", ".join((*self._fields, *self._optional)) or "none"
                     raise InvalidInput(f"{node} updates {name!r}; the context has: {known}")
                 field = self._fields[name] = _field(self._optional[name], _NOTHING)
-            field.add(_Update(node, position, self._count, value))
+            field.add(_Update(node, position, self._count, isolated(value)))
 
     def settle(self, places: Callable[[], Iterable[Position]]) -> None:
         """Free updates whose order is final. ``places`` returns what is still being worked on."""
@@ -234,13 +236,17 @@ def _field(rule: Any, value: Any) -> _Latest | _Ordered:
     return _Ordered(value, rule)
 
 
-def copied(value: Any) -> Any:
-    """The value with new lists, sets and dictionaries, also those inside of it."""
+def _copied(value: Any) -> Any:
+    return isolated(value) if has_level(ISOLATED_NODES) else partly_copied(value)
+
+
+def partly_copied(value: Any) -> Any:
+    """What runs below ``ISOLATED_NODES`` copy: only plain lists, sets and dictionaries."""
     kind = type(value)
     if kind is list and not _CONTAINERS.isdisjoint(map(type, value)):
-        return [copied(item) for item in value]
+        return [partly_copied(item) for item in value]
     if kind is dict and not _CONTAINERS.isdisjoint(map(type, value.values())):
-        return {key: copied(item) for key, item in value.items()}
+        return {key: partly_copied(item) for key, item in value.items()}
     return value.copy() if kind in _CONTAINERS else value
 
 

@@ -11,6 +11,7 @@ from flowactor.library.annotations import (
     parameter_type,
     result_type,
 )
+from flowactor.library.copies import isolated
 from flowactor.library.flow_edges import Hold, Next, NextAll, Transition
 from flowactor.library.flow_emit import pass_on
 from flowactor.library.graph_nodes import call_each
@@ -215,7 +216,7 @@ def react(
         while times is None or changes < times:
             found = await function(value)
             if [found] != seen:
-                seen, changes = [found], changes + 1
+                seen, changes = [isolated(found)], changes + 1
                 pass_on(Next(found))
             if changes != times:
                 due = timetable.next_after(now())

@@ -8,6 +8,7 @@ from attrs import define, field
 
 from flowactor.errors import FlowStalled, InvalidInput
 from flowactor.library.branches import Branches
+from flowactor.library.copies import isolated
 from flowactor.library.facts import (
     NodeError,
     NodeEvent,
@@ -17,11 +18,11 @@ from flowactor.library.facts import (
     described,
     tell,
 )
-from flowactor.library.flow_context import Places, Position, SharedContext, copied
+from flowactor.library.flow_context import Places, Position, SharedContext, partly_copied
 from flowactor.library.flow_edges import Transition
 from flowactor.library.flow_emit import EMIT
 from flowactor.library.flow_plan import FlowNode, FlowPlan, Way
-from flowactor.workflow import Nursery
+from flowactor.workflow import ISOLATED_NODES, Nursery, has_level
 
 __all__ = ["FlowRun"]
 
@@ -75,7 +76,7 @@ class FlowRun:
             Exception: that of a node without a fallback. All other work is cancelled.
             FlowStalled: no edge takes a value.
         """
-        first = self._begin(self._plan.start, value, (0,))
+        first = self._begin(self._plan.start, isolated(value), (0,))
         try:
             async with Branches() as self._nursery:
                 self._nursery.start_soon(self._follow, first)
@@ -140,8 +141,11 @@ class FlowRun:
         traceback: those have references to the error, which would become garbage.
         """
         EMIT.set(lambda transition: self._spawn(self._take(work, transition)))
+        # The fallback and the callback get the input as it was before the node changed it.
+        is_needed_later = work.node.fallback is not None or self._plan.on_node is not None
+        value = isolated(work.value) if is_needed_later else work.value
         try:
-            return _checked(work.node.name, await work.node.function(context, work.value))
+            return _checked(work.node.name, await work.node.function(context, value))
         except Exception as error:  # noqa: BLE001  # the fallback gets it, or it is raised again
             return error
 
@@ -171,7 +175,7 @@ class FlowRun:
         if transition.update:
             self._shared.merge(node.name, work.position, transition.update)
         deliveries = [
-            (copied(value) if number else value, edge)  # one node may change what it gets
+            (_for_edge(value, number), edge)
             for value in transition.passed_on
             for number, edge in enumerate(self._edges(node, value))
         ]
@@ -204,7 +208,7 @@ class FlowRun:
 
     async def _tell(self, work: _Work, kind: Any, **more: Any) -> None:
         if self._plan.on_node is not None:
-            event = NodeEvent(work.node.name, kind, work.value, **more)
+            event = NodeEvent(work.node.name, kind, isolated(work.value), **more)
             await tell(self._plan.on_node, event)
 
     # -- what is under way ----------------------------------------------------------------------
@@ -305,6 +309,13 @@ class FlowRun:
         for counts in self._counts.values():
             total.update(counts)
         return {name: total[name] for name in ("started", "done", "failed")}
+
+
+def _for_edge(value: Any, number: int) -> Any:
+    """What the ``number``-th edge that takes a value delivers. Its target may change it."""
+    if has_level(ISOLATED_NODES):
+        return isolated(value)
+    return partly_copied(value) if number else value
 
 
 def _checked(name: str, returned: object) -> Transition[Any]:

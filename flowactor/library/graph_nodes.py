@@ -10,6 +10,7 @@ from attrs import field, fields, frozen, has
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.library.annotations import name_of
 from flowactor.library.branches import Branches
+from flowactor.library.copies import isolated
 from flowactor.library.pictures import Form
 
 __all__ = [
@@ -236,7 +237,7 @@ def recover(
 
     async def call(tell: Tell, *args: Any) -> Any:
         try:
-            return await function(*args)
+            return await function(*map(isolated, args))
         except Exception as error:  # noqa: BLE001  # the fallback gets whatever it is
             failed = error
         try:
@@ -263,7 +264,7 @@ def call_each(
         async def work() -> None:
             nonlocal done
             for index, item in numbered:
-                results[index] = await function(item)
+                results[index] = await function(isolated(item))
                 done += 1
                 tell(f"{done} of {len(waiting)}")
 

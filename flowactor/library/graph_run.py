@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from flowactor.library.branches import Branches
+from flowactor.library.copies import isolated
 from flowactor.library.facts import (
     NodeError,
     NodeEvent,
@@ -17,7 +18,7 @@ from flowactor.library.facts import (
 from flowactor.library.graph_nodes import Node, Tell, fill
 from flowactor.library.graph_picture import draw
 from flowactor.library.pictures import Picture
-from flowactor.workflow import Nursery
+from flowactor.workflow import Nursery, Step
 
 __all__ = ["GraphPlan", "GraphRun", "State"]
 
@@ -130,6 +131,8 @@ class GraphRun:
             if direct is None
             else [values[each] for each in direct]
         )
+        if not isinstance(node.call, Step):  # a step decodes its own copy
+            arguments = [isolated(argument) for argument in arguments]
         if node.tells:
             arguments.insert(0, self._teller(number))
         assert node.call is not None
@@ -147,7 +150,7 @@ class GraphRun:
     async def _watched(self, node: Node, arguments: list[Any], on_node: OnNode) -> Any:
         """Like the end of ``_perform``, and tells the callback of the graph."""
         assert node.call is not None
-        given = arguments[node.tells :]
+        given = isolated(arguments[node.tells :])
         await tell(on_node, NodeEvent(node.name, "started", given))
         try:
             value = await node.call(*arguments)

@@ -3,40 +3,15 @@
 import datetime as dt
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
 from typing import Final
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from attrs import frozen
 
-from flowactor.errors import ConfigurationError
+from flowactor.errors import ConfigurationError, InvalidInput
+from flowactor.workflow import ONE_CRON, Cron, checked_cron, has_level
 
 __all__ = ["Timetable", "cron", "daily", "every", "monthly", "once", "weekly"]
 
-DAYS: Final = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
-MONTHS: Final = (
-    "jan",
-    "feb",
-    "mar",
-    "apr",
-    "may",
-    "jun",
-    "jul",
-    "aug",
-    "sep",
-    "oct",
-    "nov",
-    "dec",
-)
-YEARS_MAX: Final = 8
-"""A date that comes only in leap years is at most so far away."""
-_FIELDS: Final = (
-    ("minute", 0, 59, ()),
-    ("hour", 0, 23, ()),
-    ("day", 1, 31, ()),
-    ("month", 1, 12, MONTHS),
-    ("weekday", 0, 7, DAYS),
-)
 _TIME: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)")
 
 
@@ -66,39 +41,12 @@ class _Every(Timetable):
 
 @frozen
 class _Calendar(Timetable):
-    """Times of a cron expression. A local time that a change of the clocks skips comes as much
-    later as the clocks were put forward; one that occurs twice counts once.
-    """
-
-    zone: ZoneInfo
-    minutes: frozenset[int]
-    hours: frozenset[int]
-    days: frozenset[int]
-    months: frozenset[int]
-    weekdays: frozenset[int]
-    either_day: bool
-    """The day of the month or the day of the week is enough, as both are given."""
+    cron: Cron
 
     def next_after(self, moment: dt.datetime) -> dt.datetime | None:
-        day = moment.astimezone(self.zone).date()
-        for _ in range(YEARS_MAX * 366):
-            if self._has(day):
-                found = [time for time in self._times(day) if time > moment]
-                if found:
-                    return min(found)
-            day += dt.timedelta(days=1)
-        return None
-
-    def _has(self, day: dt.date) -> bool:
-        in_month, in_week = day.day in self.days, day.isoweekday() % 7 in self.weekdays
-        fits = in_month or in_week if self.either_day else in_month and in_week
-        return fits and day.month in self.months
-
-    def _times(self, day: dt.date) -> Iterator[dt.datetime]:
-        for hour in self.hours:
-            for minute in self.minutes:
-                local = dt.datetime(day.year, day.month, day.day, hour, minute, tzinfo=self.zone)
-                yield local.astimezone(dt.UTC)
+        if len(self.cron.fields) == 5 and not has_level(ONE_CRON):
+            return self.cron.old_timer_time(moment)
+        return next(self.cron.times_after(moment), None)
 
 
 def once(at: dt.datetime) -> Timetable:
@@ -123,12 +71,12 @@ def daily(time: str, timezone: str = "UTC") -> Timetable:
 
 def weekly(day: str, time: str, timezone: str = "UTC") -> Timetable:
     """Each week, on ``"mon"`` to ``"sun"``."""
-    return cron(f"{_clock(time)} * * {day}", timezone)
+    return cron(f"{_clock(time)} * * {_one_field(day)}", timezone)
 
 
 def monthly(day: int, time: str, timezone: str = "UTC") -> Timetable:
     """Each month that has this day."""
-    return cron(f"{_clock(time)} {day} * *", timezone)
+    return cron(f"{_clock(time)} {_one_field(day)} * *", timezone)
 
 
 def _clock(time: str) -> str:
@@ -138,51 +86,20 @@ def _clock(time: str) -> str:
     return f"{int(match[2])} {int(match[1])}"
 
 
-def cron(expression: str, timezone: str = "UTC") -> Timetable:
-    """The times of a cron expression: minute, hour, day of the month, month, day of the week.
+def _one_field(day: object) -> str:
+    """A space would begin another field of the expression, and shift all others."""
+    if len(str(day).split()) != 1:
+        raise ConfigurationError(f"{day!r} is not a valid day: separate days with commas only")
+    return str(day)
 
-    Each field is ``*``, a number, a name such as ``mon``, a range ``1-5``, a step ``*/15``, or
-    several of them with commas. If both days are given, either is enough.
+
+def cron(expression: str, timezone: str = "UTC") -> Timetable:
+    """The times of a cron expression. Its syntax and its times are the same as in ``fa.Schedule``.
 
     Raises:
-        ConfigurationError: a field or the time zone is invalid.
+        ConfigurationError: the expression or the time zone is invalid.
     """
-    parts = expression.split()
-    if len(parts) != len(_FIELDS):
-        raise ConfigurationError(f"cron {expression!r} has {len(parts)} fields, it needs 5")
-    minutes, hours, days, months, weekdays = (
-        _numbers(part, *field) for part, field in zip(parts, _FIELDS, strict=True)
-    )
     try:
-        zone = ZoneInfo(timezone)
-    except (ZoneInfoNotFoundError, ValueError):
-        raise ConfigurationError(f"there is no time zone {timezone!r}") from None
-    weekdays = frozenset(day % 7 for day in weekdays)
-    either = not parts[2].startswith("*") and not parts[4].startswith("*")
-    made = _Calendar(zone, minutes, hours, days, months, weekdays, either)
-    if made.next_after(dt.datetime(2000, 1, 1, tzinfo=dt.UTC)) is None:
-        raise ConfigurationError(f"cron {expression!r} never comes: no month has such a day")
-    return made
-
-
-def _numbers(text: str, name: str, low: int, high: int, names: tuple[str, ...]) -> frozenset[int]:
-    found: set[int] = set()
-    for part in text.lower().split(","):
-        span, _, step = part.partition("/")
-        first, _, last = span.partition("-")
-        if first == "*":
-            first, last = str(low), str(high)
-        try:
-            begin = _number(first, low, names)
-            end = _number(last, low, names) if last else high if step else begin
-            width = int(step) if step else 1
-        except ValueError:
-            begin, end, width = 1, 0, 1
-        if not (low <= begin <= end <= high and width > 0):
-            raise ConfigurationError(f"cron: {part!r} is no {name}: {low} to {high}")
-        found.update(range(begin, end + 1, width))
-    return frozenset(found)
-
-
-def _number(text: str, low: int, names: tuple[str, ...]) -> int:
-    return names.index(text) + low if text in names else int(text)
+        return _Calendar(Cron(checked_cron(expression, "cron"), timezone))
+    except InvalidInput as error:
+        raise ConfigurationError(str(error)) from None

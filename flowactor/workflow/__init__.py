@@ -18,6 +18,7 @@ Duties of the driver (a run actor, a test):
 7. In an event loop, pass the interpreter a ``CallUserCode`` that hides the loop.
 """
 
+from flowactor.machine.level import DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
 from flowactor.workflow.app import App, built_in
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.children import execute_child, start_child
@@ -72,6 +73,7 @@ from flowactor.workflow.promises import Promise, promise
 from flowactor.workflow.reminders import remind
 from flowactor.workflow.replay import Activated, Divergence, activations, find_divergence, replay
 from flowactor.workflow.resources import Lifespan, Resources, resources
+from flowactor.workflow.run_level import has_level
 from flowactor.workflow.scheduler import RunInfo
 from flowactor.workflow.scopes import (
     CancelScope,
@@ -84,6 +86,7 @@ from flowactor.workflow.scopes import (
 )
 from flowactor.workflow.signatures import Signature
 from flowactor.workflow.starting.calls import Call, RunOptions
+from flowactor.workflow.starting.cron import Cron, checked_cron
 from flowactor.workflow.starting.held_runs import admit, postpone
 from flowactor.workflow.starting.queues import Queue, QueueView, Rate
 from flowactor.workflow.starting.schedules import Schedule, ScheduleEvent, ScheduleView
@@ -104,6 +107,9 @@ from flowactor.workflow.updates import Update, result_of, update
 from flowactor.workflow.variables import Variable, variable
 
 __all__ = [
+    "DUE_TIMES_STAY",
+    "ISOLATED_NODES",
+    "ONE_CRON",
     "Activated",
     "Activation",
     "ActorRef",
@@ -112,6 +118,7 @@ __all__ = [
     "CallUserCode",
     "CancelScope",
     "Cancelled",
+    "Cron",
     "Divergence",
     "HandlerDefinition",
     "HandlerKind",
@@ -153,6 +160,7 @@ __all__ = [
     "actor_id",
     "admit",
     "built_in",
+    "checked_cron",
     "checkpoint",
     "compare",
     "compute",
@@ -171,6 +179,7 @@ __all__ = [
     "get_actor",
     "get_handle",
     "handler_of",
+    "has_level",
     "heartbeat",
     "is_repeated",
     "last_heartbeat",

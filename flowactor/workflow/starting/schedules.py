@@ -2,18 +2,19 @@
 
 import datetime as dt
 from collections.abc import Iterator, Sequence
-from functools import cache
 from heapq import merge
 from itertools import count, groupby
 from typing import Final, Literal, get_args
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from attrs import field, frozen
 
 from flowactor.errors import InvalidInput
+from flowactor.machine.level import ONE_CRON
+from flowactor.workflow.run_level import has_level
 from flowactor.workflow.scopes import Span
 from flowactor.workflow.starting.calls import Call
 from flowactor.workflow.starting.checks import checked_label, checked_seconds
+from flowactor.workflow.starting.cron import Cron, checked_cron
 
 __all__ = ["Overlap", "Schedule", "ScheduleEvent", "ScheduleView", "schedule_name"]
 
@@ -22,13 +23,6 @@ Overlap = Literal[
 ]
 
 _EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
-_SHORT_FORMS: Final = {
-    "@hourly": "0 * * * *",
-    "@daily": "0 0 * * *",
-    "@weekly": "0 0 * * 0",
-    "@monthly": "0 0 1 * *",
-    "@yearly": "0 0 1 1 *",
-}
 
 
 def _start(start: Call | bytes) -> bytes:
@@ -60,7 +54,8 @@ class Schedule:
 
     Attributes:
         start: given as ``fa.call(Report.run, "eu")``. ``call`` returns it in that form.
-        cron: one expression or several, in the local time of ``timezone``.
+        cron: one expression or several, in the local time of ``timezone``. A spelling from
+            another tool is stored in its standard form: ``SAT-SUN`` becomes ``SAT,SUN``.
         every: instead of ``cron``: the multiples of this interval since 1970, in UTC.
         overlap: what happens at a time at which an earlier run is still open.
         catch_up: a time that could not be kept is made up for within so many seconds. After that
@@ -90,9 +85,9 @@ class Schedule:
         if self.overlap not in get_args(Overlap):
             known = ", ".join(get_args(Overlap))
             raise InvalidInput(f"{where}: overlap is {self.overlap!r}, it must be one of {known}")
-        for expression in self.cron:
-            if next(self._cron_times(expression, _EPOCH), None) is None:
-                raise InvalidInput(f"{where}: cron {expression!r} never comes")
+        standard = (checked_cron(expression, f"{where}: cron") for expression in self.cron)
+        crons = [Cron(expression, self.timezone) for expression in standard]
+        object.__setattr__(self, "cron", tuple(cron.expression for cron in crons))
 
     @property
     def call(self) -> Call:
@@ -113,29 +108,9 @@ class Schedule:
         if self.every:
             step = dt.timedelta(seconds=self.every)
             return (_EPOCH + step * number for number in count((moment - _EPOCH) // step + 1))
-        times = merge(*(self._cron_times(expression, moment) for expression in self.cron))
+        rule = Cron.times_after if has_level(ONE_CRON) else Cron.old_schedule_times
+        times = merge(*(rule(Cron(each, self.timezone), moment) for each in self.cron))
         return (time for time, _ in groupby(times) if time > moment)
-
-    def _cron_times(self, expression: str, after: dt.datetime) -> Iterator[dt.datetime]:
-        from cronsim import CronSim, CronSimError
-
-        local = after.astimezone(_zone(self.timezone))
-        try:
-            times = CronSim(_SHORT_FORMS.get(expression, expression), local)
-        except CronSimError as error:
-            raise InvalidInput(
-                f"schedule {self.name}: cron {expression!r}: {str(error).lower()}; the fields are"
-                " minute, hour, day of the month, month and day of the week"
-            ) from None
-        return (time.astimezone(dt.UTC) for time in times)
-
-
-@cache
-def _zone(name: str) -> dt.tzinfo:
-    try:
-        return dt.UTC if name == "UTC" else ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, TypeError, OSError):
-        raise InvalidInput(f"there is no time zone {name!r}: write it as 'Europe/Paris'") from None
 
 
 @frozen

@@ -1,0 +1,137 @@
+"""Gives each node of a graph or flow its own copy of a value, as if the node were a step."""
+
+import copy
+import dataclasses
+import datetime as dt
+import enum
+import gc
+import types
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any, Final, TypeVar
+from uuid import UUID
+
+import attrs
+
+from flowactor.workflow import ISOLATED_NODES, Log, Map, has_level
+
+__all__ = ["isolated"]
+
+T = TypeVar("T")
+
+_ATOMS: Final = frozenset(
+    {str, int, float, bool, bytes, type(None), Decimal, UUID, dt.datetime, dt.date, dt.timedelta}
+)
+_NOT_DATA: Final = (
+    BaseException,
+    enum.Enum,
+    dt.tzinfo,
+    type,
+    types.ModuleType,
+    types.FunctionType,
+    types.BuiltinFunctionType,
+    types.MethodType,
+    types.GeneratorType,
+    types.CoroutineType,
+    types.AsyncGeneratorType,
+)
+
+
+def isolated(value: T) -> T:
+    """A deep copy of the value. Runs that started below ``ISOLATED_NODES`` get the value itself.
+
+    Parts whose identity matters stay the same objects: handles, locks and other objects of the
+    workflow API, exceptions, functions, sentinels, and whatever Python cannot copy.
+    """
+    if type(value) in _ATOMS or not has_level(ISOLATED_NODES):
+        return value
+    made: T = _copy(value, {})
+    return made
+
+
+def _copy(value: Any, memo: dict[int, Any]) -> Any:
+    """Like ``copy.deepcopy``, which is several times slower for lists and dictionaries."""
+    kind = type(value)
+    if kind in _ATOMS:
+        return value
+    if id(value) in memo:
+        return memo[id(value)]
+    if kind is list:
+        items = memo[id(value)] = value.copy()
+        if not _ATOMS.issuperset(map(type, value)):
+            items[:] = [_copy(item, memo) for item in value]
+        return items
+    if kind is dict and _ATOMS.issuperset(map(type, value)):
+        entries = memo[id(value)] = value.copy()
+        if not _ATOMS.issuperset(map(type, value.values())):
+            entries.update({key: _copy(item, memo) for key, item in value.items()})
+        return entries
+    if kind is Map:
+        return Map({key: _copy(item, memo) for key, item in value.items()})
+    if kind is Log:
+        return Log([_copy(item, memo) for item in value])
+    if _is_shared(value):
+        return value
+    parts = _mark_shared(value, memo)
+    known = len(memo)
+    try:
+        return copy.deepcopy(value, memo)
+    except (TypeError, copy.Error):
+        while len(memo) > known:  # these copies are incomplete
+            memo.popitem()
+        memo.update((id(part), part) for part in parts if not _can_be_copied(part))
+        return copy.deepcopy(value, memo)
+
+
+def _mark_shared(value: Any, memo: dict[int, Any]) -> list[Any]:
+    """Enter the shared parts of a value in ``memo`` as their own copies. Returns the others."""
+    others, seen = [value], {id(value)}
+    for whole in others:
+        for part in gc.get_referents(whole):
+            if type(part) in _ATOMS or id(part) in seen or id(part) in memo:
+                continue
+            seen.add(id(part))
+            if _is_shared(part):
+                memo[id(part)] = _copy(part, memo)  # the part itself, unless it is a Map or a Log
+            else:
+                others.append(part)
+    return others
+
+
+def _is_shared(value: Any) -> bool:
+    kind: Any = type(value)
+    if _is_never_copied(kind):
+        return True
+    if (names := _frozen_fields(kind)) is not None:
+        return all(type(getattr(value, name, None)) in _ATOMS for name in names)
+    is_plain_object = kind.__eq__ is object.__eq__ and kind.__new__ is object.__new__
+    return is_plain_object and object.__getstate__(value) is None  # a sentinel
+
+
+@lru_cache(1024)
+def _is_never_copied(kind: type) -> bool:
+    return issubclass(kind, _NOT_DATA) or kind.__module__.startswith("flowactor.workflow.")
+
+
+@lru_cache(1024)
+def _frozen_fields(kind: Any) -> tuple[str, ...] | None:
+    """The fields of a frozen dataclass or attrs class. None for any other class."""
+    if dataclasses.is_dataclass(kind) and vars(kind).get("__dataclass_params__"):
+        is_frozen = vars(kind)["__dataclass_params__"].frozen
+        return tuple(field.name for field in dataclasses.fields(kind)) if is_frozen else None
+    if attrs.has(kind) and kind.__setattr__ is _Frozen.__setattr__:
+        return tuple(field.name for field in attrs.fields(kind))
+    return None
+
+
+@attrs.frozen
+class _Frozen:
+    """All frozen attrs classes have the same ``__setattr__``."""
+
+
+def _can_be_copied(value: Any) -> bool:
+    try:
+        copy.copy(value)
+    except (TypeError, copy.Error):
+        return False
+    return True

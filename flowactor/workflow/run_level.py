@@ -1,0 +1,13 @@
+"""Tells code that may run inside a workflow whether the rules of a level apply to it."""
+
+from flowactor.workflow.context import ACTIVE
+
+__all__ = ["has_level"]
+
+
+def has_level(level: int) -> bool:
+    """False if the calling workflow code belongs to a run, or to an actor's message, that began
+    below ``level``. Code outside a workflow always follows the newest rules.
+    """
+    scheduler = ACTIVE.scheduler
+    return scheduler is None or scheduler.level >= level

@@ -1,0 +1,153 @@
+"""The times of a cron expression in a time zone, for schedules and for the timers of flows.
+
+``cronsim`` finds the matching wall-clock times. This module converts them to UTC, so the rule for
+daylight saving time is the same for five and six fields, and for clock changes of any size.
+"""
+
+import datetime as dt
+import warnings
+from collections import deque
+from collections.abc import Iterator
+from functools import cache
+from itertools import groupby, takewhile
+from typing import Final
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from attrs import frozen
+
+from flowactor.errors import InvalidInput
+from flowactor.workflow.starting.cron_spelling import (
+    FIELDS,
+    SHORT_FORMS,
+    oversized_step,
+    standard_spelling,
+)
+
+__all__ = ["Cron", "checked_cron"]
+
+_EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
+_OLD_TIMER_HORIZON: Final = dt.timedelta(days=8 * 366)
+
+
+def checked_cron(expression: str, where: str) -> str:
+    """The standard spelling of an expression. Nodes of earlier releases can read it, too.
+
+    Raises:
+        InvalidInput: it is invalid, ambiguous, or never matches. The message begins with ``where``.
+    """
+    try:
+        standard = standard_spelling(expression)
+        first = next(Cron(standard, "UTC").times_after(_EPOCH), None)
+    except InvalidInput as error:
+        raise InvalidInput(f"{where} {expression!r}: {error}") from None
+    if first is None:
+        raise InvalidInput(f"{where} {expression!r} never comes: no month has such a day")
+    if term := oversized_step(standard):  # not refused, because earlier releases accept it
+        warnings.warn(
+            f"{where} {expression!r}: the step of {term} is larger than its field, so only the"
+            " first value matches. For an interval, use every=SECONDS in a schedule, or"
+            " every(SECONDS) in a flow",
+            stacklevel=2,
+        )
+    return standard
+
+
+@frozen
+class Cron:
+    """An expression that ``checked_cron`` has returned, in the local time of ``timezone``.
+
+    Raises:
+        InvalidInput: there is no such time zone.
+    """
+
+    expression: str
+    timezone: str
+
+    def __attrs_post_init__(self) -> None:
+        _zone(self.timezone)
+
+    @property
+    def fields(self) -> list[str]:
+        """Its five or six fields."""
+        return SHORT_FORMS.get(self.expression, self.expression).split()
+
+    def times_after(self, moment: dt.datetime) -> Iterator[dt.datetime]:
+        """Its times after a moment, in UTC.
+
+        A fixed time of day runs once when the clocks change: at the end of the gap if it is
+        skipped, and at its first occurrence if it is repeated. If the minute or the hour begins
+        with ``*``, the expression matches whenever the clock shows one of its times.
+        """
+        moment, zone = moment.astimezone(dt.UTC), _zone(self.timezone)
+        minute, hour = self.fields[-5:-3]
+        is_fixed = not minute.startswith("*") and not hour.startswith("*")
+        times = self._fixed(moment, zone) if is_fixed else self._on_the_clock(moment, zone)
+        return (time for time, _ in groupby(times) if time > moment)
+
+    def _fixed(self, moment: dt.datetime, zone: dt.tzinfo) -> Iterator[dt.datetime]:
+        for wall in self._matches(moment.astimezone(zone).replace(tzinfo=None)):
+            first, second = _in_utc(wall, zone)
+            minute = wall.replace(second=0)
+            while first > second:
+                minute += dt.timedelta(minutes=1)
+                first, second = _in_utc(minute, zone)
+            yield first
+
+    def _on_the_clock(self, moment: dt.datetime, zone: dt.tzinfo) -> Iterator[dt.datetime]:
+        start = moment.astimezone(zone).replace(tzinfo=None, fold=0)
+        first, second = _in_utc(start, zone)
+        if moment < second:  # the clocks are about to go back, so earlier times come again
+            start -= second - first
+        repeated: deque[dt.datetime] = deque()
+        for wall in self._matches(start):
+            first, second = _in_utc(wall, zone)
+            if first > second:
+                continue
+            while repeated and repeated[0] < first:
+                yield repeated.popleft()
+            yield first
+            if first < second:
+                repeated.append(second)
+        yield from repeated
+
+    def _matches(self, after: dt.datetime) -> Iterator[dt.datetime]:
+        from cronsim import CronSim, CronSimError
+
+        try:
+            return CronSim(" ".join(self.fields), after)
+        except CronSimError as error:
+            raise InvalidInput(f"{str(error).lower()}; {FIELDS}") from None
+
+    # -- the daylight saving rules before level 6, for replays ------------------------------------
+
+    def old_schedule_times(self, moment: dt.datetime) -> Iterator[dt.datetime]:
+        """With six fields, a fixed time was dropped when it was skipped, and could run twice."""
+        local = moment.astimezone(_zone(self.timezone))
+        return (time.astimezone(dt.UTC) for time in self._matches(local))
+
+    def old_timer_time(self, moment: dt.datetime) -> dt.datetime | None:
+        """A skipped time moved by the length of the gap, and a repeated one always ran once."""
+        zone = _zone(self.timezone)
+        midnight = dt.datetime.combine(moment.astimezone(zone).date(), dt.time())
+        walls = self._matches(midnight - dt.timedelta(seconds=1))
+        walls = takewhile(lambda wall: wall - midnight < _OLD_TIMER_HORIZON, walls)
+        for _, day in groupby(walls, dt.datetime.date):
+            if times := [time for wall in day if (time := _in_utc(wall, zone)[0]) > moment]:
+                return min(times)
+        return None
+
+
+def _in_utc(wall: dt.datetime, zone: dt.tzinfo) -> tuple[dt.datetime, dt.datetime]:
+    """The first and second occurrence of a wall-clock time. They are equal unless the clocks change
+    there, and in reverse order if the change skips the time (PEP 495).
+    """
+    first, second = (wall.replace(tzinfo=zone, fold=fold).astimezone(dt.UTC) for fold in (0, 1))
+    return first, second
+
+
+@cache
+def _zone(name: str) -> dt.tzinfo:
+    try:
+        return dt.UTC if name == "UTC" else ZoneInfo(name)
+    except (ZoneInfoNotFoundError, ValueError, TypeError, OSError):
+        raise InvalidInput(f"there is no time zone {name!r}: write it as 'Europe/Paris'") from None
