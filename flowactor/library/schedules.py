@@ -10,6 +10,7 @@ from typing import Any, Final
 from flowactor.errors import AlreadyExists, FlowactorError, InvalidInput, NotFound
 from flowactor.identity import SCHEDULE_TYPE
 from flowactor.workflow import (
+    DUE_TIMES_STAY,
     Log,
     Map,
     RunHandle,
@@ -19,6 +20,7 @@ from flowactor.workflow import (
     actor,
     built_in,
     get_handle,
+    has_level,
     logger,
     now,
     query,
@@ -48,6 +50,17 @@ def scheduled_time() -> dt.datetime | None:
     return None
 
 
+@dataclass
+class DueTimes:
+    """The times of ``schedule`` from ``next`` to ``until``. They were due when the schedule was
+    changed or paused.
+    """
+
+    schedule: Schedule
+    next: dt.datetime
+    until: dt.datetime
+
+
 @actor(name=SCHEDULE_TYPE)
 @dataclass
 class ScheduleActor:
@@ -56,6 +69,7 @@ class ScheduleActor:
     Attributes:
         schedule: None once it is deleted. ``release`` stays, so a restart does not bring it back.
         next: the first time that has not been dealt with.
+        overdue: times before ``next`` that were due at a change or a pause, oldest first.
         running: the workflow ids of its open runs, by run id.
         buffer, backlog: times that wait: those that have come, and those of backfills.
     """
@@ -66,6 +80,7 @@ class ScheduleActor:
     paused: bool = False
     note: str = ""
     next: dt.datetime | None = None
+    overdue: list[DueTimes] = field(default_factory=list)
     triggers: int = 0
     counts: dict[str, int] = field(default_factory=dict)
     running: Map[str, str] = field(default_factory=Map)
@@ -84,6 +99,8 @@ class ScheduleActor:
 
     @update
     def put(self, schedule: Schedule, paused: bool) -> None:
+        if self.schedule is not None and (paused or _timing(self.schedule) != _timing(schedule)):
+            self._save_due_times()
         if self.schedule is None or self.schedule.when != schedule.when:
             self.next = None
         self.schedule, self.release = schedule, max(self.release, 0)
@@ -92,6 +109,8 @@ class ScheduleActor:
 
     @update
     def pause(self, paused: bool, note: str) -> bool:
+        if paused:
+            self._save_due_times()
         before, self.paused, self.note = self.paused, paused, note
         self._plan()
         return before != paused
@@ -117,7 +136,7 @@ class ScheduleActor:
     @update
     def remove(self) -> bool:
         before, self.schedule, self.next = self.schedule, None, None
-        self.paused, self.note, self.counts = False, "", {}
+        self.paused, self.note, self.counts, self.overdue = False, "", {}, []
         self.buffer, self.backlog, self.recent = Log(), Log(), Log()
         remind(self.go_on, after=None)
         return before is not None
@@ -153,7 +172,7 @@ class ScheduleActor:
         if (ready := self._ready()) is not None:
             await self._try_to_start(ready[0])
             ready.drop(1)
-        elif time := self._take_due():
+        elif time := (self._take_overdue() if self._has_overdue else self._take_due()):
             await self._keep(time)
         self._plan()
 
@@ -168,8 +187,19 @@ class ScheduleActor:
 
     def _plan(self) -> None:
         self.next = None if self.paused else self.next or self._after(now())
-        wait = None if self.next is None else self._due(self.next) - now()
-        remind(self.go_on, after=wait if self._ready() is None else 0)
+        wait = None if self.next is None else self._due(self.next, self._schedule) - now()
+        is_busy = self._has_overdue or self._ready() is not None
+        remind(self.go_on, after=0 if is_busy else wait)
+
+    def _save_due_times(self) -> None:
+        """Set aside the times that wait for their jitter, or to be made up for after an outage."""
+        if has_level(DUE_TIMES_STAY) and self.next is not None and self.next <= now():
+            self.overdue.append(DueTimes(self._schedule, self.next, now()))
+            self.next = None
+
+    @property
+    def _has_overdue(self) -> bool:
+        return bool(self.overdue) and not self.paused
 
     def _ready(self) -> Log[dt.datetime] | None:
         """The waiting times whose first one may start now."""
@@ -177,10 +207,10 @@ class ScheduleActor:
             return None
         return self.buffer if self.buffer and not self.paused else self.backlog or None
 
-    def _due(self, time: dt.datetime) -> dt.datetime:
+    def _due(self, time: dt.datetime, schedule: Schedule) -> dt.datetime:
         """The time with its jitter, which is the same whenever it is computed."""
-        most = dt.timedelta(seconds=self._schedule.jitter)
-        if most and (following := self._after(time)):
+        most = dt.timedelta(seconds=schedule.jitter)
+        if most and (following := next(schedule.times_after(time), None)):
             most = min(most, following - time)
         digest = blake2b(self._id(time).encode(), digest_size=4).digest()
         return time + most * (int.from_bytes(digest) / 2**32)
@@ -189,13 +219,40 @@ class ScheduleActor:
         """The first time that has come and is not missed."""
         for _ in range(MISSED_AT_ONCE_MAX):
             time = self.next
-            if time is None or (late := (now() - self._due(time)).total_seconds()) < 0:
+            if time is None or now() < (due := self._due(time, self._schedule)):
                 break
             self.next = self._after(time)
-            if late <= max(self._schedule.catch_up, ON_TIME_SECONDS):
+            if self._is_in_time(time, due, self._schedule.catch_up):
                 return time
-            self._note(ScheduleEvent(time, "missed", f"{late:.0f} s late"))
         return None
+
+    def _take_overdue(self) -> dt.datetime | None:
+        """Like ``_take_due``. These times do not wait for the rest of their jitter, which could
+        reach past the first time of the new schedule.
+        """
+        times = self.overdue[0]
+        catch_up = max(times.schedule.catch_up, self._schedule.catch_up)
+        for _ in range(MISSED_AT_ONCE_MAX):
+            time = times.next
+            following = next(times.schedule.times_after(time), None)
+            if following is None or following > times.until:
+                del self.overdue[0]
+                following = None
+            else:
+                times.next = following
+            if self._is_in_time(time, self._due(time, times.schedule), catch_up):
+                return time
+            if following is None:
+                break
+        return None
+
+    def _is_in_time(self, time: dt.datetime, due: dt.datetime, catch_up: float) -> bool:
+        """If it is too late for this time, note it as missed."""
+        late = (now() - due).total_seconds()
+        if late <= max(catch_up, ON_TIME_SECONDS):
+            return True
+        self._note(ScheduleEvent(time, "missed", f"{late:.0f} s late"))
+        return False
 
     # -- runs -------------------------------------------------------------------------------------
 
@@ -248,6 +305,10 @@ class ScheduleActor:
         self.counts[event.what] = self.counts.get(event.what, 0) + 1
         self.recent.append(event)
         self.recent.drop(len(self.recent) - RECENT_MAX)
+
+
+def _timing(schedule: Schedule) -> tuple[str, float, float]:
+    return schedule.when, schedule.jitter, schedule.catch_up
 
 
 built_in(ScheduleActor)

@@ -194,3 +194,45 @@ def test_mistakes_are_refused_where_they_are_written(change, text):
     """Before any node has seen them."""
     with pytest.raises(fa.InvalidInput, match=text):
         evolve(minutely(), **change)
+
+
+async def outcomes(client, name="s"):
+    return [(event.time, event.what) for event in (await client.schedules.describe(name)).recent]
+
+
+async def test_a_change_keeps_a_time_that_waits_for_its_jitter(autojump_clock, nodes):
+    """Whatever changes, and also across a pause, the time gets exactly one run."""
+    changes = {
+        "wider": {"cron": ["* * * * *", "30 4 1 7 *"]},
+        "other": {"cron": "0 0 1 1 *"},
+        "interval": {"cron": (), "every": 86_400},
+        "exact": {"jitter": 0, "catch_up": 0},
+        "paused": {},
+    }
+    async with nodes(*(minutely(name, jitter=59, catch_up=0) for name in changes)) as c:
+        schedules = c.client(1).schedules
+        time = await until_next(c, "wider", later=1.5)
+        for name, change in changes.items():
+            assert await outcomes(c.client(1), name) == [], "the jitter has not passed yet"
+            changed = evolve(minutely(name, jitter=59, catch_up=0), **change)
+            await (schedules.put(changed) if change else schedules.pause(name))
+        assert await outcomes(c.client(1), "paused") == []
+        await schedules.resume("paused")
+        await until(c, time, 59.9)
+        for name in changes:
+            assert await outcomes(c.client(1), name) == [(time, "started")], name
+
+
+async def test_a_change_keeps_the_times_of_an_outage(autojump_clock, nodes):
+    """The nodes come back with a new calendar. Each old time is started or counted as missed."""
+    options = {"overlap": "allow_all", "catch_up": 200}
+    async with nodes(minutely(**options)) as c:
+        zero = await until_next(c, later=-1)
+        await c.stop(1)
+        await trio.sleep(330)
+        await c.start(1, app=app_with(evolve(minutely(**options), cron="@yearly"), release=1))
+        await trio.sleep(120)
+        expected = ["missed"] * 3 + ["started"] * 3
+        assert await outcomes(c.client(1)) == [
+            (zero + dt.timedelta(minutes=minute), what) for minute, what in enumerate(expected)
+        ]
