@@ -16,7 +16,7 @@ from flowactor.security.certificates import Credentials
 from flowactor.transport.network import format_address
 from flowactor.transport.tls import Tls
 
-__all__ = ["BareSocket", "TcpNetwork", "open_tls"]
+__all__ = ["BareSocket", "TcpNetwork", "open_tls", "random_mask"]
 
 SILENCE_SECONDS: Final = int(CONNECT_TIMEOUT_SECONDS)
 """A connection ends if sent bytes are not acknowledged for this long. Without this limit, TCP
@@ -125,6 +125,11 @@ def _limit_silence(sock: trio.socket.SocketType) -> None:
             sock.setsockopt(socket.IPPROTO_TCP, option, value)
     if sys.platform == "darwin":
         sock.setsockopt(socket.IPPROTO_TCP, _DROP_TIME_OF_MACOS, SILENCE_SECONDS)
+
+
+def random_mask() -> bytes:
+    """An unpredictable masking key for one WebSocket frame."""
+    return os.urandom(4)
 
 
 def open_tls(directory: Path, *, accepts_plain: bool = False, is_node: bool = False) -> Tls:

@@ -37,7 +37,7 @@ from flowactor.ports import Connection
 from flowactor.transport import websocket_frames as framing
 from flowactor.transport.handshake import NothingSaid, accept_handshake, offer_handshake
 from flowactor.transport.network import StreamNetwork, format_address, parse_address
-from flowactor.transport.system import BareSocket, TcpNetwork
+from flowactor.transport.system import BareSocket, TcpNetwork, random_mask
 from flowactor.transport.tls import Tls, TlsStream
 from flowactor.transport.websocket_frames import Close, FrameReader, Ping, ProtocolViolation
 
@@ -61,12 +61,21 @@ class WebSocketConnection:
     nothing. Cancelling a ``send`` that has started ends the connection, because part of a frame was
     sent.
 
+    Args:
+        random_masks: see ``WebSocketTransport``.
+
     Attributes:
         account: whom the other side's certificate names; None without TLS.
     """
 
     def __init__(
-        self, stream: trio.abc.Stream, leftover: bytes, remote: str, *, is_client: bool
+        self,
+        stream: trio.abc.Stream,
+        leftover: bytes,
+        remote: str,
+        *,
+        is_client: bool,
+        random_masks: bool = True,
     ) -> None:
         tls = stream if isinstance(stream, TlsStream) else None
         wire = stream if tls is None else tls.wire
@@ -79,6 +88,7 @@ class WebSocketConnection:
         self._unsent = b""  # the rest of a frame from ``send_now``, as it goes on the wire
         self._remote: Final = remote
         self._masked: Final = is_client
+        self._random_masks: Final = is_client and random_masks
         self._reader: Final = FrameReader(masked=not is_client, payload_bytes_max=FRAME_BYTES_MAX)
         self._reader.feed(leftover)
         self._read_bytes = RECEIVE_BYTES_MIN
@@ -115,7 +125,7 @@ class WebSocketConnection:
         """
         if len(frame) > FRAME_BYTES_MAX:
             raise InvalidInput(f"a frame of {len(frame)} bytes, the limit is {FRAME_BYTES_MAX}")
-        await self._write(framing.binary(frame, masked=self._masked))
+        await self._write(framing.binary(frame, masked=self._masked, mask=self._new_mask()))
 
     @property
     def can_send_now(self) -> bool:
@@ -127,7 +137,7 @@ class WebSocketConnection:
     def send_now(self, frame: bytes) -> bool:
         """See ``link.SendsAtOnce``."""
         assert self._bare is not None, "only TCP can send at once"
-        data = framing.binary(frame, masked=self._masked)
+        data = framing.binary(frame, masked=self._masked, mask=self._new_mask())
         if self._tls is not None:
             try:
                 data = self._tls.encrypt(data)
@@ -164,8 +174,9 @@ class WebSocketConnection:
                     await self._read_more()
                 case Ping(payload):
                     if not self._writing:  # otherwise the pong would be too late to be useful
+                        pong = framing.pong(payload, masked=self._masked, mask=self._new_mask())
                         with suppress(Unavailable):  # frames received before the end are still read
-                            await self._write(framing.pong(payload, masked=self._masked))
+                            await self._write(pong)
                 case Close(_, reason):
                     self._receive_end = f"closed by the other side: {reason or 'no reason given'}"
         raise self._gone(self._receive_end)
@@ -194,8 +205,9 @@ class WebSocketConnection:
         """Send the close frame, then read until the other side has received it. If a socket is
         closed with unread bytes, the kernel discards the reason in transit.
         """
+        frame = framing.close(code, reason, masked=self._masked, mask=self._new_mask())
         try:
-            await self._transmit(framing.close(code, reason, masked=self._masked))
+            await self._transmit(frame)
         except Unavailable:
             return
         self._send_end = CLOSED_HERE
@@ -261,6 +273,9 @@ class WebSocketConnection:
             elif self._turns:
                 self._turns.unpark()
 
+    def _new_mask(self) -> bytes:
+        return random_mask() if self._random_masks else framing.ZERO_MASK
+
     def _end_sending(self, why: str) -> None:
         if self._send_end is None:
             self._send_end = why
@@ -281,6 +296,9 @@ class WebSocketTransport:
         connections_max: maximum number of inbound connections; further ones are rejected with a
             reason.
         tls: encrypts all connections, and requires certificates; None: neither.
+        random_masks: mask each frame of an outgoing connection with a random key, as RFC 6455
+            requires. If False, the key is zero: nodes replicate faster that way, and the bytes of a
+            simulation are reproducible.
     """
 
     def __init__(
@@ -290,7 +308,9 @@ class WebSocketTransport:
         observe: Observer = ignore,
         connections_max: int = LINK_CONNECTIONS_MAX,
         tls: Tls | None = None,
+        random_masks: bool = True,
     ) -> None:
+        self._random_masks: Final = random_masks
         self._tls: Final = tls
         self._network: Final = network or TcpNetwork()
         self._observe: Final = observe
@@ -348,7 +368,9 @@ class WebSocketTransport:
                     f"{remote} refuses this side's certificate: {stream.alert}"
                 ) from error
             raise
-        return WebSocketConnection(stream, leftover, remote, is_client=True)
+        return WebSocketConnection(
+            stream, leftover, remote, is_client=True, random_masks=self._random_masks
+        )
 
     async def serve(
         self,

@@ -1,15 +1,15 @@
 """WebSocket frames (RFC 6455, section 5), without I/O.
 
 Optimised for what two flowactor processes exchange: unfragmented binary messages. All other parts
-of the protocol (fragments, pings, real masks) are supported too, so that programs in other
+of the protocol (fragments, pings, masks) are supported too, so that programs in other
 languages can use any WebSocket library.
 
-This side sends a mask of zero. A client must mask its frames (5.1), so that scripts in a browser
-cannot choose the bytes that proxies see (10.3). A node is not a browser, and masking costs more
-than the rest of a large frame. A zero mask is well-formed and needs neither computation nor
-randomness. Use TLS if you do not trust intermediaries.
+A client must mask each frame with an unpredictable key (5.3), so that the author of a payload
+cannot choose the bytes that a proxy sees (10.3). The caller supplies that key. A key of zero leaves
+the payload unchanged, and costs neither side any time.
 """
 
+from functools import cache
 from typing import Final
 
 import attrs
@@ -29,6 +29,8 @@ FINAL: Final = 0x80
 MASKED: Final = 0x80
 ZERO_MASK: Final = bytes(4)
 CONTROL_BYTES_MAX: Final = 125
+_TABLES_FROM_BYTES: Final = 400
+"""From this size on, masking with translation tables is faster than with long integers."""
 REASON_BYTES_MAX: Final = 120
 """123 bytes fit; ``ports.Connection`` promises this many."""
 
@@ -64,23 +66,23 @@ class ProtocolViolation(MalformedDataError):
         self.code = code
 
 
-def binary(payload: bytes, *, masked: bool) -> bytes:
-    """An unfragmented binary message."""
-    return _frame(BINARY, payload, masked)
+def binary(payload: bytes, *, masked: bool, mask: bytes = ZERO_MASK) -> bytes:
+    """An unfragmented binary message. If it is ``masked``, ``mask`` is its four-byte key."""
+    return _frame(BINARY, payload, masked, mask)
 
 
-def pong(payload: bytes, *, masked: bool) -> bytes:
+def pong(payload: bytes, *, masked: bool, mask: bytes = ZERO_MASK) -> bytes:
     """The answer to a ping."""
-    return _frame(PONG, payload, masked)
+    return _frame(PONG, payload, masked, mask)
 
 
-def close(code: int, reason: str, *, masked: bool) -> bytes:
+def close(code: int, reason: str, *, masked: bool, mask: bytes = ZERO_MASK) -> bytes:
     """A close frame. The reason is truncated to what fits."""
     text = reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore").encode()
-    return _frame(CLOSE, code.to_bytes(2) + text, masked)
+    return _frame(CLOSE, code.to_bytes(2) + text, masked, mask)
 
 
-def _frame(opcode: int, payload: bytes, masked: bool) -> bytes:
+def _frame(opcode: int, payload: bytes, masked: bool, mask: bytes) -> bytes:
     length = len(payload)
     bit = MASKED if masked else 0
     if length < 126:
@@ -89,7 +91,9 @@ def _frame(opcode: int, payload: bytes, masked: bool) -> bytes:
         head = bytes((FINAL | opcode, bit | 126)) + length.to_bytes(2)
     else:
         head = bytes((FINAL | opcode, bit | 127)) + length.to_bytes(8)
-    return b"".join((head, ZERO_MASK, payload)) if masked else head + payload
+    if not masked:
+        return head + payload
+    return b"".join((head, mask, payload if mask == ZERO_MASK else _apply_mask(payload, mask)))
 
 
 class FrameReader:
@@ -173,7 +177,7 @@ class FrameReader:
             payload = buffer[begin:end]
         else:
             payload = bytes(memoryview(buffer)[begin:end])
-        return first, payload if mask == ZERO_MASK else _unmask(payload, mask)
+        return first, payload if mask == ZERO_MASK else bytes(_apply_mask(payload, mask))
 
     def _check(self, first: int, second: int, length: int) -> None:
         """Reject frames that are invalid according to their header."""
@@ -233,8 +237,20 @@ def _parse_close(payload: bytes) -> Close:
     return Close(int.from_bytes(payload[:2]), reason)
 
 
-def _unmask(payload: bytes, mask: bytes) -> bytes:
-    """XOR with the repeated mask, as two long integers: 50 times as fast as byte by byte."""
+def _apply_mask(payload: bytes, mask: bytes) -> bytes | bytearray:
+    """XOR the payload with the repeated mask, without a Python loop over its bytes. This both masks
+    and unmasks.
+    """
     length = len(payload)
-    stream = (mask * (length // 4 + 1))[:length]
-    return (int.from_bytes(payload) ^ int.from_bytes(stream)).to_bytes(length)
+    if length < _TABLES_FROM_BYTES:
+        stream = (mask * (length // 4 + 1))[:length]
+        return (int.from_bytes(payload) ^ int.from_bytes(stream)).to_bytes(length)
+    data = bytearray(payload)
+    for offset, key in enumerate(mask):
+        data[offset::4] = data[offset::4].translate(_xor_table(key))
+    return data
+
+
+@cache
+def _xor_table(key: int) -> bytes:
+    return bytes(byte ^ key for byte in range(256))

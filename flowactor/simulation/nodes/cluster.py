@@ -581,4 +581,4 @@ def _was_told(node: Node | None) -> bool:
 
 def transport_of(host: Host, *, sockets: bool) -> Transport:
     """Transport of a process: WebSockets byte by byte, or whole frames."""
-    return WebSocketTransport(host) if sockets else FrameTransport(host)
+    return WebSocketTransport(host, random_masks=False) if sockets else FrameTransport(host)
