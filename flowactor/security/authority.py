@@ -49,6 +49,12 @@ BROWSER_FILE: Final = "browser.p12"
 LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 CLOCK_SKEW: Final = timedelta(minutes=5)
 """Certificates are valid from a little before now, for machines whose clock is behind."""
+_KINDS: Final[dict[type, str]] = {
+    x509.UniformResourceIdentifier: "URI",
+    x509.DNSName: "DNS",
+    x509.RFC822Name: "email",
+}
+"""How ``ssl`` calls the kinds of subject alternative names."""
 
 
 def read_certificate(directory: Path) -> tuple[Certificate, tuple[str, ...]]:
@@ -56,7 +62,7 @@ def read_certificate(directory: Path) -> tuple[Certificate, tuple[str, ...]]:
 
     Raises:
         ConfigurationError: there is none.
-        Refused: it states no role.
+        Refused: it states no role, or has an unknown restriction.
     """
     found = _load(directory / CERTIFICATE_FILE, x509.load_pem_x509_certificate)
     names = found.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
@@ -64,10 +70,9 @@ def read_certificate(directory: Path) -> tuple[Certificate, tuple[str, ...]]:
         others = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         others = x509.SubjectAlternativeName([])
-    uris = others.get_values_for_type(x509.UniformResourceIdentifier)
     facts = {
         "subject": tuple((("commonName", name.value),) for name in names),
-        "subjectAltName": [("URI", uri) for uri in uris],
+        "subjectAltName": [(_KINDS.get(type(each), ""), each.value) for each in others],
         "serialNumber": f"{found.serial_number:X}",
         "notAfter": found.not_valid_after_utc.strftime("%b %d %H:%M:%S %Y GMT"),
     }
@@ -77,12 +82,12 @@ def read_certificate(directory: Path) -> tuple[Certificate, tuple[str, ...]]:
 
 
 def write_for_browser(directory: Path, password: str) -> Path:
-    """Write the certificate and key of a directory as PKCS #12, and return the path."""
+    """Write the certificate chain and key of a directory as PKCS #12, and return the path."""
     name = read_certificate(directory)[0].account.name
-    certificate = _load(directory / CERTIFICATE_FILE, x509.load_pem_x509_certificate)
+    certificate, *chain = _load(directory / CERTIFICATE_FILE, x509.load_pem_x509_certificates)
     key: Any = _load(directory / KEY_FILE, _parse_key)
     sealed = serialization.BestAvailableEncryption(password.encode())
-    data = pkcs12.serialize_key_and_certificates(name.encode(), key, certificate, None, sealed)
+    data = pkcs12.serialize_key_and_certificates(name.encode(), key, certificate, chain, sealed)
     write_file(directory / BROWSER_FILE, data, is_secret=True)
     return directory / BROWSER_FILE
 
@@ -197,7 +202,6 @@ class Authority:
             purposes.append(ExtendedKeyUsageOID.SERVER_AUTH)
         names = [x509.UniformResourceIdentifier(uri) for uri in uris_of(account)]
         others = [_host(host) for host in dict.fromkeys((*hosts, *LOCAL_HOSTS)) if is_node]
-        signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
         certificate = (
             _builder(_name_of(account.name), key.public_key(), days, now_ns, self.certificate)
             .issuer_name(self.certificate.subject)
@@ -205,7 +209,7 @@ class Authority:
             .add_extension(_usage(signs_certificates=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
             .add_extension(x509.SubjectAlternativeName([*names, *others]), critical=False)
-            .add_extension(signer, critical=False)
+            .add_extension(self._key_identifier(), critical=False)
             .sign(self.key, hashes.SHA256())
         )
         self._note_issued(f"{certificate.serial_number:x}", renews, account.name)
@@ -213,6 +217,14 @@ class Authority:
         write_file(directory / KEY_FILE, _pem_of(key), is_secret=True)
         write_file(directory / CERTIFICATE_FILE, _encode(certificate))
         return read_certificate(directory)[0]
+
+    def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
+        """The issuer of an intermediate authority may have derived it in another way than we do."""
+        try:
+            own = self.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
+        except x509.ExtensionNotFound:
+            return x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
+        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own.value)
 
     def _pass_on_trust(self, directory: Path) -> None:
         """Add this authority and its revocations to a directory. Those of others stay."""

@@ -3,18 +3,20 @@
 The names are those of a Kubernetes secret of type ``kubernetes.io/tls``, so one can be mounted:
 
 ``ca.crt``
-    the certificates of the authorities that are trusted; usually one
+    the certificates of the authorities that are trusted; usually one. It may be an intermediate
 ``tls.crt``, ``tls.key``
     the certificate of this node or client, and its private key
 ``revoked``
     optional: the serial numbers of certificates that are refused, one in a line
 
 A certificate states its role and workflow types as URIs, ``flowactor:role:operator`` and
-``flowactor:type:ProcessOrder``, and its name as its common name.
+``flowactor:type:ProcessOrder``, and its name as its common name. Any other name that begins with
+``flowactor:`` may be a mistyped restriction, or one of a later version, so it is refused.
 """
 
 import re
 import ssl
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -45,6 +47,7 @@ REVOKED_FILE: Final = "revoked"
 _FILES: Final = (AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, REVOKED_FILE)
 _ROLE: Final = "flowactor:role:"
 _TYPE: Final = "flowactor:type:"
+_RESERVED: Final = re.compile(r"\s*(uri:)?flowactor:", re.IGNORECASE)
 
 
 def uris_of(account: Account) -> list[str]:
@@ -71,11 +74,11 @@ class Certificate:
         """Read what ``ssl.SSLObject.getpeercert`` returns.
 
         Raises:
-            Refused: it states no role, or an impossible one.
+            Refused: it states no role or an impossible one, or has an unknown restriction.
         """
         subject = {name: value for part in facts["subject"] for name, value in part}
         name = str(subject.get("commonName", facts["serialNumber"]))
-        uris = [value for kind, value in facts.get("subjectAltName", ()) if kind == "URI"]
+        uris = _restrictions(name, facts.get("subjectAltName", ()))
         roles = [uri.removeprefix(_ROLE) for uri in uris if uri.startswith(_ROLE)]
         types = tuple(unquote(uri.removeprefix(_TYPE)) for uri in uris if uri.startswith(_TYPE))
         if len(roles) != 1:
@@ -101,6 +104,25 @@ class Certificate:
         return (
             f"the certificate of {self.account.name} {when}: renew it with `flowactor cert renew`"
         )
+
+
+def _restrictions(name: str, alternative_names: Iterable[tuple[str, Any]]) -> list[str]:
+    """The URIs of roles and types among the subject alternative names of a certificate.
+
+    Raises:
+        Refused: another name begins with ``flowactor:``. Ignoring it could grant too much.
+    """
+    uris = []
+    for kind, value in alternative_names:
+        if not (isinstance(value, str) and _RESERVED.match(value)):
+            continue
+        if kind != "URI" or not value.startswith((_ROLE, _TYPE)) or value == _TYPE:
+            raise Refused(
+                f"the certificate of {name} has the unknown restriction {kind}:{value!r:.100}:"
+                f" issue it again, with only the URIs {_ROLE}ROLE and {_TYPE}TYPE"
+            )
+        uris.append(value)
+    return uris
 
 
 class Credentials:
@@ -201,6 +223,8 @@ class Credentials:
         # Any certificate of a node is good for any address: nodes move, and only nodes have one.
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED if verifies else ssl.CERT_NONE
+        # An intermediate authority in the file is trusted by itself, without its root.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.load_verify_locations(self._find(AUTHORITY_FILE))
         context.load_cert_chain(self._find(CERTIFICATE_FILE), self._find(KEY_FILE), password="")
         if protocol == ssl.PROTOCOL_TLS_SERVER:
