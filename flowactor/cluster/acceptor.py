@@ -17,7 +17,7 @@ from flowactor.cluster.peers.disk_marks import OLD_COPY, DiskMarks
 from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.protocol.validation import Serve, readable_at
 from flowactor.cluster.runs.group_service import rejection_of
-from flowactor.errors import Refused
+from flowactor.errors import FlowactorError, Refused, Unavailable
 from flowactor.identity import NodeId
 from flowactor.observability.events import AccountRefused, ForeignCluster, Observer
 from flowactor.placement import Topology
@@ -115,13 +115,24 @@ class ConnectionAcceptor:
     async def _serve_token(
         self, remote: str, theirs: Hello, serve: Serve, request: Request
     ) -> Answer:
-        """Answer with the rights that the token has now."""
-        account = self._token_of(theirs)
+        """Answer with the rights that the token has when the answer is ready. A request may wait
+        for a long time, and the token may be revoked or changed meanwhile.
+        """
+        account, may_be_applied = self._token_of(theirs), False
+        if account is not None:
+            answer = await Access(account, serve, self._observer, remote).request(request)
+            before, account = account, self._token_of(theirs)
+            if account == before:
+                return answer
+            may_be_applied = request.body.needs is not Role.READER
+        error: FlowactorError
         if account is None:
-            reason = "this node does not know the token any more"
-            self._observer(AccountRefused(EVERYTHING.name, "", remote, "use token", "", reason))
-            return rejection_of(Refused(reason))
-        return await Access(account, serve, self._observer, remote).request(request)
+            error = Refused("this node does not know the token any more")
+            self._observer(AccountRefused(EVERYTHING.name, "", remote, "use token", "", str(error)))
+        else:  # the client retries, and the new rights decide
+            error = Unavailable("the rights of the token changed while the request was waiting")
+        error.outcome_unknown = may_be_applied
+        return rejection_of(error)
 
     def _token_of(self, theirs: Hello) -> Account | None:
         """The account of the token in a hello. It replaces that of the certificate."""
