@@ -473,6 +473,12 @@ WEB_LOGINS_MAX: Final = 64
 """Logins with one token on one node. A new one ends the oldest."""
 WEB_FORM_BYTES_MAX: Final = 1024 * 1024
 """The largest form that a page of the dashboard accepts. It may have the arguments of a signal."""
+WEB_LOGIN_FORM_BYTES_MAX: Final = 16 * 1024
+"""The largest form that is accepted without a login. It has a token and the address of a page."""
+WEB_HEAD_BYTES_MAX: Final = 32 * 1024
+"""The address and headers of an HTTP request. Login proxies add several KiB of cookies."""
+WEB_HEADERS_MAX: Final = 128
+"""The number of headers of an HTTP request. Each takes far more memory than its bytes."""
 
 PROTOCOL_VERSION: Final = 1
 STORAGE_VERSION: Final = 1

@@ -74,6 +74,8 @@ class NodeConfig:
         code_cpu_seconds: the same in processor time.
         web: ``HOST:PORT`` of the dashboard; None serves none. Port 0 picks a free port. With
             ``tls`` browsers need a certificate, and with ``tokens`` there is a login.
+        web_prefix: the path at which a reverse proxy publishes the dashboard, such as ``/flows``.
+            Not needed if the proxy sends ``X-Forwarded-Prefix``.
         metrics: ``HOST:PORT`` of ``/metrics``, ``/health`` and ``/ready`` alone, without TLS or a
             login. The dashboard has them, too.
         on_event: called with each event of the node, in order (see
@@ -100,6 +102,7 @@ class NodeConfig:
     code_seconds: float = CODE_SECONDS
     code_cpu_seconds: float = CODE_CPU_SECONDS
     web: str | None = None
+    web_prefix: str = ""
     metrics: str | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -132,6 +135,8 @@ class NodeConfig:
                 " use a loopback address, such as 127.0.0.1:7480, or certificates (--tls), or"
                 " behind a proxy that encrypts, --tokens with --insecure"
             )
+        if self.web_prefix and self.web is None:
+            raise ConfigurationError("web_prefix needs a dashboard: set web (--web)")
         if self.metrics and not (is_encrypted or self.insecure or is_loopback(self.metrics)):
             raise ConfigurationError(
                 f"without TLS a node listens on loopback only, so its metrics cannot be at"
@@ -225,8 +230,9 @@ def open_world(config: NodeConfig, world: World | None, observe: Observer) -> Wo
     """
     if config.tls is not None:
         tls = open_tls(Path(config.tls), accepts_plain=config.tls_optional, is_node=True)
-        return evolve(world or World(), transport=WebSocketTransport(observe=observe, tls=tls))
-    return world or World(transport=WebSocketTransport(observe=observe))
+        transport = WebSocketTransport(observe=observe, tls=tls, random_masks=False)
+        return evolve(world or World(), transport=transport)
+    return world or World(transport=WebSocketTransport(observe=observe, random_masks=False))
 
 
 def open_inspector(

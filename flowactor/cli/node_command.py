@@ -154,6 +154,12 @@ Example:
 )
 @click.option("--web", metavar="HOST:PORT", help="Serve the dashboard at this address.")
 @click.option(
+    "--web-prefix",
+    default="",
+    metavar="PATH",
+    help="Path at which a reverse proxy publishes the dashboard, such as /flows.",
+)
+@click.option(
     "--metrics",
     metavar="HOST:PORT",
     help="Serve /metrics, /health and /ready at this address, without a login.",
@@ -180,6 +186,7 @@ def node(
     idle_runs: int,
     insecure: bool,
     web: str | None,
+    web_prefix: str,
     metrics: str | None,
     log_level: str,
     as_json: bool,
@@ -216,6 +223,7 @@ def node(
                 slots=slots,
                 idle_runs=idle_runs,
                 web=web,
+                web_prefix=web_prefix,
                 metrics=metrics,
                 **security,
             )

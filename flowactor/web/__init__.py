@@ -67,10 +67,12 @@ def bind_dashboard(
         return lambda *_: nullcontext()
     from flowactor.metrics.routes import routes
     from flowactor.web.logins import Logins
+    from flowactor.web.proxies import checked_prefix
     from flowactor.web.server import bind, serving
     from flowactor.web.site import build_site
     from flowactor.web.visitors import NodeVisitors
 
+    prefix = checked_prefix(config.web_prefix, "web_prefix (--web-prefix)")
     listener = closing.enter_context(bind(config.web, "the dashboard"))
     # The thread of the dashboard shares no objects with that of the node.
     tls = None if config.tls is None else open_tls(config.tls, accepts_plain=config.tls_optional)
@@ -82,7 +84,8 @@ def bind_dashboard(
     ) -> AbstractAsyncContextManager[str]:
         if home is None:
             raise ConfigurationError("a node in virtual time cannot serve a dashboard: unset web")
-        build = partial(build_site, NodeVisitors(serve, home, observe, logins), routes(node))
+        visitors = NodeVisitors(serve, home, observe, logins)
+        build = partial(build_site, visitors, routes(node), prefix)
         return in_own_thread(partial(serving, build, listener, tls), "flowactor web")
 
     return serve_pages

@@ -1,4 +1,4 @@
-"""The connections of a web server. Hypercorn only speaks HTTP on each.
+"""The connections of a web server. Hypercorn only speaks HTTP/1.1 on each.
 
 Its own server ends at the first exception of any connection, which a malformed header can cause,
 and has no limit of connections. Its TLS neither tells an application who connected, nor reloads or
@@ -15,10 +15,11 @@ from hypercorn import Config
 from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
+from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from flowactor.errors import FlowactorError
-from flowactor.limits import LOOK_SECONDS, WEB_CONNECTIONS_MAX
+from flowactor.limits import LOOK_SECONDS, WEB_CONNECTIONS_MAX, WEB_HEAD_BYTES_MAX, WEB_HEADERS_MAX
 from flowactor.transport.tls import Tls, TlsStream
 from flowactor.web.visitors import CERTIFIED
 
@@ -36,7 +37,7 @@ class Connections:
     """Serves an application on each connection that it is given."""
 
     def __init__(self, site: ASGIApp, config: Config, tls: Tls | None) -> None:
-        self._site: Final = site
+        self._site: Final = _with_small_heads(site)
         self._config: Final = config
         self._tls: Final = tls
         self._context: Final = WorkerContext(None)
@@ -62,7 +63,8 @@ class Connections:
             self._end(next(iter(self._open)))
         try:
             with trio.CancelScope() as self._open[plain]:
-                await TCPServer(ASGIWrapper(app), self._config, self._context, {}, connection).run()
+                server = _Http1Server(ASGIWrapper(app), self._config, self._context, {}, connection)
+                await server.run()
         finally:
             self._open.pop(plain, None)
 
@@ -80,6 +82,35 @@ class Connections:
     def _end(self, plain: trio.SocketStream) -> None:
         self._open.pop(plain).cancel()
         plain.socket.close()  # Hypercorn shields its writes
+
+
+class _Http1Server(TCPServer):
+    """Never switches to HTTP/2, for which Hypercorn has no setting. An HTTP/2 connection carries
+    many requests at once, so the limit of connections would not limit memory.
+    """
+
+    async def _read_data(self) -> None:
+        http1: Any = self.protocol.protocol
+        http1._check_protocol = _ignore_upgrade  # noqa: SLF001  # pyproject.toml pins the version
+        await super()._read_data()
+
+
+async def _ignore_upgrade(_request: object) -> None:
+    await trio.lowlevel.checkpoint()
+
+
+def _with_small_heads(site: ASGIApp) -> ASGIApp:
+    """Refuse large request heads. Hypercorn checks only those that arrive in several pieces."""
+
+    async def app(scope: Scope, receive: Receive, send: Send) -> None:
+        headers, answer = scope["headers"], site
+        size = len(scope["raw_path"]) + len(scope["query_string"])
+        size += sum(len(name) + len(value) for name, value in headers)
+        if size > WEB_HEAD_BYTES_MAX or len(headers) > WEB_HEADERS_MAX:
+            answer = PlainTextResponse("The address and headers are too large.\n", 431)
+        await answer(scope, receive, send)
+
+    return app
 
 
 def _certified(site: ASGIApp, stream: TlsStream) -> ASGIApp:

@@ -4,6 +4,7 @@ from typing import Final
 
 from starlette.responses import Response
 
+from flowactor.web.proxies import is_encrypted
 from flowactor.web.visit import Visit
 
 __all__ = ["FORM_COOKIE", "set_cookie"]
@@ -21,7 +22,7 @@ def set_cookie(visit: Visit, response: Response, name: str, value: str) -> None:
         value,
         max_age=None if value else 0,
         path=visit.url("/"),
-        secure=visit.request.url.scheme == "https",
+        secure=is_encrypted(visit.request),
         httponly=True,
         samesite="strict",
     )

@@ -15,6 +15,8 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from flowactor.web.proxies import public_hosts
+
 __all__ = ["FORM_FIELD", "Guard", "is_from_this_site", "is_this_machine"]
 
 FORM_FIELD: Final = "form_token"
@@ -81,7 +83,6 @@ def is_from_this_site(request: Request, cookie: str, field: str) -> bool:
     if site := headers.get("sec-fetch-site"):  # also right behind a proxy that changes the host
         is_own = site == "same-origin"
     else:
-        is_own = "origin" not in headers or headers["origin"].partition("//")[2] == headers.get(
-            "host"
-        )
+        origin = headers.get("origin")
+        is_own = origin is None or origin.partition("//")[2] in public_hosts(request)
     return is_own and bool(cookie) and compare_digest(cookie.encode(), field.encode())

@@ -11,6 +11,7 @@ from hypercorn import Config
 from starlette.types import ASGIApp
 
 from flowactor.errors import ConfigurationError
+from flowactor.limits import WEB_HEAD_BYTES_MAX
 from flowactor.observability import ignore
 from flowactor.transport.network import format_address, parse_address
 from flowactor.transport.tls import Tls
@@ -31,6 +32,7 @@ async def serving(
     config = Config()
     config.errorlog = logging.getLogger("flowactor.web.server")
     config.include_server_header = False
+    config.h11_max_incomplete_size = WEB_HEAD_BYTES_MAX
     connections = Connections(build(), config, tls)
     accepting = trio.SocketListener(trio.socket.from_stdlib_socket(listener))
     async with trio.open_nursery() as nursery:

@@ -7,13 +7,15 @@ from typing import Final
 from attrs import evolve
 from starlette.applications import Starlette
 from starlette.requests import ClientDisconnect, Request
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp
 
 from flowactor.errors import FlowactorError, Forbidden, NotFound, WorldError
+from flowactor.limits import WEB_FORM_BYTES_MAX, WEB_LOGIN_FORM_BYTES_MAX
 from flowactor.web.cookies import FORM_COOKIE, set_cookie
 from flowactor.web.guard import FORM_FIELD, Guard, is_from_this_site
+from flowactor.web.proxies import BelowPrefix
 from flowactor.web.routes import PAGES, Page
 from flowactor.web.visit import Site, Visit, read_form
 from flowactor.web.visitors import Visitors
@@ -22,10 +24,14 @@ __all__ = ["build_site"]
 
 _log: Final = logging.getLogger("flowactor.web")
 _FOREIGN_FORM: Final = "this form is out of date, or comes from another site: load it again"
+_NEXT_LENGTH_MAX: Final = WEB_LOGIN_FORM_BYTES_MAX // 4
+"""The longest address to return to after a login. Quoting may triple it in the login form."""
 
 
-def build_site(visitors: Visitors, more: tuple[BaseRoute, ...] = ()) -> ASGIApp:
-    """The application. ``more`` are routes that need no visitor, such as those for probes."""
+def build_site(visitors: Visitors, more: tuple[BaseRoute, ...] = (), prefix: str = "") -> ASGIApp:
+    """The application. ``more`` are routes that need no visitor, such as those for probes.
+    ``prefix`` is the path at which a proxy publishes it.
+    """
     site = Site(visitors, [page for page in PAGES if page.title])
 
     async def asset(request: Request) -> Response:
@@ -35,11 +41,21 @@ def build_site(visitors: Visitors, more: tuple[BaseRoute, ...] = ()) -> ASGIApp:
     routes += [
         Route(page.path, _Answering(site, page).answer, methods=[page.method]) for page in PAGES
     ]
+    paths = {route.path for route in routes if isinstance(route, Route)}
     missing = _Answering(site, Page("", _missing))
-    application = Starlette(
-        routes=routes, exception_handlers={HTTPStatus.NOT_FOUND: missing.failed}
-    )
-    return Guard(application, visitors.must_be_local)
+
+    async def not_found(request: Request, _: Exception) -> Response:
+        """Correct a trailing slash. Starlette would do that with an absolute address, whose scheme
+        and host are wrong behind a proxy.
+        """
+        visit = Visit(site, request, None, "")
+        if (path := visit.here.rstrip("/") or "/") not in paths:
+            return await missing.answer(request)
+        return RedirectResponse(visit.url(path) + _query_of(request))
+
+    application = Starlette(routes=routes, exception_handlers={HTTPStatus.NOT_FOUND: not_found})
+    application.router.redirect_slashes = False
+    return Guard(BelowPrefix(application, prefix, paths), visitors.must_be_local)
 
 
 async def _missing(_: Visit) -> Response:
@@ -53,10 +69,6 @@ class _Answering:
         self._site: Final = site
         self._page: Final = page
 
-    async def failed(self, request: Request, _: Exception) -> Response:
-        """Answer a request for which there is no route."""
-        return await self.answer(request)
-
     async def answer(self, request: Request) -> Response:
         """Check the request, then call the page."""
         token = request.cookies.get(FORM_COOKIE, "")
@@ -69,8 +81,10 @@ class _Answering:
         except FlowactorError as error:
             response = _error_page(visit, error)
         except Exception:
-            _log.exception("the page %s failed", request.url.path)
+            _log.exception("the page %r failed", visit.here)
             raise
+        if self._has_lost_rights(visit):  # while the page was waiting for the cluster
+            response = _to_login(visit)
         if not token:
             set_cookie(visit, response, FORM_COOKIE, form_token)
         return response
@@ -78,9 +92,12 @@ class _Answering:
     async def _checked(self, visit: Visit, token: str) -> Response:
         request, needs = visit.request, self._page.needs
         if visit.account is None and needs is not None:
-            return visit.redirect("/login", next=_own_address(visit))
+            return _to_login(visit)
         if self._page.method == "POST":
-            visit = evolve(visit, form=await read_form(request))
+            bytes_max = WEB_LOGIN_FORM_BYTES_MAX if needs is None else WEB_FORM_BYTES_MAX
+            visit = evolve(visit, form=await read_form(request, bytes_max))
+            if self._has_lost_rights(visit):  # while the form was arriving
+                return _to_login(visit)
             if not is_from_this_site(request, token, visit.form.get(FORM_FIELD, "")):
                 await visit.report_refusal("send form", _FOREIGN_FORM)
                 raise Forbidden(_FOREIGN_FORM)
@@ -88,13 +105,23 @@ class _Answering:
             await visit.require(needs, "this page")
         return await self._page.answer(visit)
 
+    def _has_lost_rights(self, visit: Visit) -> bool:
+        """True if the visitor's token was revoked or changed since the request began."""
+        if self._page.needs is None:
+            return False
+        return self._site.visitors.account_of(visit.request) != visit.account
 
-def _own_address(visit: Visit) -> str:
-    """The address of the page within the site, to come back to it after the login."""
-    if visit.request.method != "GET":
-        return ""
-    query = visit.request.url.query
-    return visit.here + (f"?{query}" if query else "")
+
+def _to_login(visit: Visit) -> Response:
+    """Send the browser to the login, and from there back to this page."""
+    address = visit.here + _query_of(visit.request)
+    can_return = visit.request.method == "GET" and len(address) <= _NEXT_LENGTH_MAX
+    return visit.redirect("/login", next=address if can_return else "")
+
+
+def _query_of(request: Request) -> str:
+    query: str = request.scope["query_string"].decode("latin-1")
+    return f"?{query}" if query else ""
 
 
 def _error_page(visit: Visit, error: FlowactorError) -> Response:

@@ -1,6 +1,7 @@
 """``Visit``: what each page gets."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import aclosing
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -15,7 +16,7 @@ from flowactor.client import Client
 from flowactor.client.system import SystemEntropy
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.errors import Forbidden, InvalidInput
-from flowactor.limits import REQUEST_NUMBER_MAX, WEB_FORM_BYTES_MAX
+from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.observability.events import AccountRefused
 from flowactor.ports import Clock, Entropy
 from flowactor.security import Account, Role
@@ -161,17 +162,18 @@ class Visit:
         return RedirectResponse(self.url(path, **query), HTTPStatus.SEE_OTHER)
 
 
-async def read_form(request: Request) -> Mapping[str, str]:
+async def read_form(request: Request, bytes_max: int) -> Mapping[str, str]:
     """The fields of the form that was sent.
 
     Raises:
         InvalidInput: it is too large, or no form.
     """
-    body = b""
-    async for chunk in request.stream():
-        body += chunk
-        if len(body) > WEB_FORM_BYTES_MAX:
-            raise InvalidInput(f"the form has more than {WEB_FORM_BYTES_MAX} bytes")
+    body = bytearray()
+    async with aclosing(request.stream()) as chunks:
+        async for chunk in chunks:
+            if len(body) + len(chunk) > bytes_max:
+                raise InvalidInput(f"the form has more than {bytes_max} bytes")
+            body += chunk
     try:
         return dict(parse_qsl(body.decode(), keep_blank_values=True, errors="strict"))
     except ValueError as error:
