@@ -18,6 +18,7 @@ import attrs
 from attrs import frozen
 
 from flowactor.codec.payload_types import TypeMismatch, is_fielded, origin_of
+from flowactor.codec.value_classes import announce
 
 __all__ = ["Layout", "field_hints", "has_own_state", "layout_of", "rebuild", "text_hints"]
 
@@ -60,6 +61,7 @@ class Layout:
 @functools.cache
 def layout_of(cls: type) -> Layout:
     """The layout of an attrs class or a dataclass."""
+    announce(cls)
     fields = _attrs_fields(cls) if attrs.has(cls) else _dataclass_fields(cls)
     hooks = ("__attrs_pre_init__", "__attrs_post_init__", "__post_init__")
     has_initializer = any(hasattr(cls, hook) for hook in hooks) or not _is_generated(cls)

@@ -10,26 +10,32 @@ example, rewrites ``assert`` statements.
 """
 
 import ast
+import dis
 import functools
-import gc
 import linecache
 import sys
+import threading
 import types
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 from flowactor.codec import payloads
+from flowactor.codec.value_classes import watch_classes
 from flowactor.errors import InvalidInput
-from flowactor.machine.level import SETS_IN_ORDER
+from flowactor.machine.level import SETS_IN_ORDER, SETS_IN_WHOLE_PROGRAM
 from flowactor.workflow.context import ACTIVE
+from flowactor.workflow.program_code import Program, functions_before_level_6, names_in
 
 __all__ = ["order_sets", "ordered"]
 
 _NAME: Final = "__flowactor_ordered__"
 _POP: Final = "__flowactor_pop__"
 """Globals of users' modules that the compiled functions refer to."""
+_LATER: Final = {_NAME: "__flowactor_ordered_6__", _POP: "__flowactor_pop_6__"}
+"""Their replacements in functions whose sets are ordered only from ``SETS_IN_WHOLE_PROGRAM`` on."""
+_EARLIER: Final = {later: name for name, later in _LATER.items()}
 
 _SETS: Final = (set, frozenset)
 _ITERATING: Final = """
@@ -39,6 +45,7 @@ pairwise groupby reduce deque
 """
 _CALLS: Final = frozenset(_ITERATING.split())
 """Functions that go through their arguments, by the last part of their name."""
+_ITERATING_INSTRUCTIONS: Final = frozenset({"GET_ITER", "LIST_EXTEND", "GET_YIELD_FROM_ITER"})
 _PYTHONS: Final = (type, types.BuiltinFunctionType, types.MethodDescriptorType)
 _ITERATED: Final = {"reduce": slice(1, 2), "fromkeys": slice(1), "sum": slice(1)}
 """Which arguments these go through. They return the others, so those must not be copies."""
@@ -71,18 +78,19 @@ class _OrderedFrozen(frozenset[Any]):
         return f"frozenset({{{', '.join(map(repr, self))}}})" if self else "frozenset()"
 
 
-def ordered(value: Any, caller: Any = list) -> Any:
+def ordered(value: Any, caller: Any = list, level: int = SETS_IN_ORDER) -> Any:
     """``value``, or a copy in a fixed order if it is a set in workflow code. ``caller`` gets it: a
-    function of the program may keep or change the set, so it gets no copy.
+    function of the program may keep or change the set, so it gets no copy. Runs below ``level`` get
+    ``value``.
     """
-    if not isinstance(value, _SETS) or not isinstance(caller, _PYTHONS) or not _is_active():
+    if not isinstance(value, _SETS) or not isinstance(caller, _PYTHONS) or not _is_active(level):
         return value
     return _Ordered(value) if isinstance(value, set) else _OrderedFrozen(value)
 
 
-def pop_of(value: Any) -> Any:
+def pop_of(value: Any, level: int = SETS_IN_ORDER) -> Any:
     """The method ``pop`` of ``value``. That of a set removes the first element."""
-    if not isinstance(value, set) or not value or not _is_active():
+    if not isinstance(value, set) or not value or not _is_active(level):
         return value.pop
 
     def pop() -> Any:
@@ -93,9 +101,17 @@ def pop_of(value: Any) -> Any:
     return pop
 
 
-def _is_active() -> bool:
+_HELPERS: Final = {
+    _NAME: ordered,
+    _POP: pop_of,
+    _LATER[_NAME]: lambda value, caller=list: ordered(value, caller, SETS_IN_WHOLE_PROGRAM),
+    _LATER[_POP]: lambda value: pop_of(value, SETS_IN_WHOLE_PROGRAM),
+}
+
+
+def _is_active(level: int) -> bool:
     scheduler = ACTIVE.scheduler
-    return scheduler is not None and scheduler.level >= SETS_IN_ORDER
+    return scheduler is not None and scheduler.level >= level
 
 
 def _in_order(value: set[Any] | frozenset[Any]) -> list[Any]:
@@ -114,110 +130,97 @@ def _in_order(value: set[Any] | frozenset[Any]) -> list[Any]:
 # -- when the workflow is registered --------------------------------------------------------------
 
 
-def order_sets(cls: type) -> None:
+def order_sets(cls: type) -> tuple[str, ...]:
     """Compile the methods of a workflow class, and the functions and classes of the same program
-    that they use, so that sets have one order in them.
+    that they use, so that sets have one order in them. The classes of stored values follow when the
+    codec meets them.
+
+    Returns:
+        Descriptions of the code that the workflow uses and in which sets may have any order.
     """
-    waiting: list[Any] = [cls]
-    classes: set[type] = set()
-    while waiting:
-        item = waiting.pop()
-        if type(item).__module__ == "functools":  # cache, partial, cached_property
-            item = getattr(item, "__wrapped__", None) or getattr(item, "func", None)
-        if isinstance(item, type):
-            if item not in classes:
-                classes.add(item)
-                waiting.extend(_members(item))
-        elif isinstance(item, types.FunctionType) and item not in _SEEN and _is_users(item):
-            _SEEN.add(item)
-            waiting.extend(_used_by(item))
-            _compile_again(item)
+    with _LOCK:
+        if cls not in _UNORDERED:
+            for function in functions_before_level_6(cls):
+                _compile_again(function, SETS_IN_ORDER)
+            program = Program(cls, cls.__mro__)
+            _UNORDERED[cls] = (
+                *sorted(f"the installed package {name}" for name in program.libraries),
+                *sorted({f"{name} (no usable source)" for name in _compile_all(program)}),
+            )
+        watch_classes(_order_value_class)
+        return _UNORDERED[cls]
 
 
-_SEEN: Final[WeakSet[types.FunctionType]] = WeakSet()
-"""A cache of the functions that are done."""
+def _order_value_class(cls: type) -> None:
+    with _LOCK:
+        _compile_all(Program(cls, [cls]))
 
 
-def _members(cls: type) -> Iterator[Any]:
-    for base in cls.__mro__:
-        if base.__module__ in sys.stdlib_module_names:
-            continue
-        for member in vars(base).values():
-            if isinstance(member, staticmethod | classmethod):
-                yield member.__func__
-            elif isinstance(member, property):
-                yield member.fget
-            elif _is_declaration(member):
-                yield from _functions_of(member)
-            else:
-                yield member
+_LOCK: Final = threading.RLock()
+"""The codec meets classes in any thread, and compiling changes cached syntax trees."""
+_UNORDERED: Final[WeakKeyDictionary[type, tuple[str, ...]]] = WeakKeyDictionary()
+"""A cache of the results of ``order_sets``."""
+_ORDERED_FROM: Final[WeakKeyDictionary[types.FunctionType, int]] = WeakKeyDictionary()
+"""The level from which each function orders its sets; 0 if it could not be compiled."""
 
 
-def _is_declaration(value: Any) -> bool:
-    """True for graphs and flows, which contain the functions that run in the workflow."""
-    return type(value).__module__.startswith("flowactor.library.")
+def _compile_all(program: Program) -> list[str]:
+    """Returns the names of the functions that may iterate over a set and could not be compiled."""
+    return [
+        f"{function.__module__}.{function.__qualname__}"
+        for function in program.functions
+        if not _compile_again(function, SETS_IN_WHOLE_PROGRAM) and _may_iterate(function.__code__)
+    ]
 
 
-def _functions_of(declaration: Any) -> Iterator[types.FunctionType]:
-    waiting, seen = [declaration], set()
-    while waiting:
-        item = waiting.pop()
-        if id(item) in seen:
-            continue
-        seen.add(id(item))
-        if isinstance(item, types.FunctionType):
-            yield item
-            waiting.extend(_enclosed_by(item))
-        elif _is_declaration(item) or isinstance(item, tuple | list | dict):
-            waiting.extend(gc.get_referents(item))
+def _may_iterate(code: types.CodeType) -> bool:
+    is_generated = code.co_filename.startswith("<attrs") or "__create_fn__" in code.co_qualname
+    return not is_generated and (
+        not _CALLS.isdisjoint(names_in(code))
+        or any(step.opname in _ITERATING_INSTRUCTIONS for step in dis.get_instructions(code))
+    )
 
 
-def _is_users(function: types.FunctionType) -> bool:
-    top = (function.__module__ or "").partition(".")[0]
-    is_library = top == "flowactor" or "site-packages" in function.__code__.co_filename
-    return not is_library and (top == "__main__" or top not in sys.stdlib_module_names)
+def _compile_again(function: types.FunctionType, level: int) -> bool:
+    """Order the sets of a function in runs from ``level`` on. Returns False if that fails."""
+    before = _ORDERED_FROM.get(function)
+    if before is not None and before <= level:
+        return before > 0
+    code = function.__code__ if before else _with_ordered_sets(function)
+    if code is not None:
+        function.__globals__.update(_HELPERS)
+        if level == SETS_IN_ORDER:
+            function.__code__ = _renamed(code, _EARLIER)
+        elif code is not function.__code__:
+            function.__code__ = _renamed(code, _LATER)
+    _ORDERED_FROM[function] = 0 if code is None else level
+    return code is not None
 
 
-def _used_by(function: types.FunctionType) -> Iterator[Any]:
-    """The functions and classes that a function names, and those that it wraps."""
-    names = set(_names_in(function.__code__))
-    for name in names & function.__globals__.keys():
-        found = function.__globals__[name]
-        if isinstance(found, types.ModuleType):
-            yield from (vars(found).get(inner) for inner in names)
-        else:
-            yield found
-    yield from _enclosed_by(function)
-
-
-def _enclosed_by(function: types.FunctionType) -> Iterator[Any]:
-    for cell in function.__closure__ or ():
-        try:
-            yield cell.cell_contents
-        except ValueError:  # not assigned yet
-            continue
-
-
-def _names_in(code: types.CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from _names_in(constant)
-
-
-def _compile_again(function: types.FunctionType) -> None:
+def _with_ordered_sets(function: types.FunctionType) -> types.CodeType | None:
     code, module = function.__code__, function.__globals__.get("__name__", "")
+    if not _HELPERS.keys().isdisjoint(names_in(code)):
+        return code  # a copy of a function that was compiled, or a closure of one
     statement = _statement_at(code.co_firstlineno, _statements(code.co_filename, module))
     if statement is None:
-        return
+        return None
     found = _compiled(code.co_filename, module, statement).get(_key(code))
     if found is None:
-        return
+        return None
     plain, changed = found
     if plain.co_code != code.co_code or changed.co_freevars != code.co_freevars:
-        return  # the file has changed, or something else has rewritten the code
-    function.__globals__.update({_NAME: ordered, _POP: pop_of})
-    function.__code__ = changed
+        return None  # the file has changed, or something else has rewritten the code
+    return changed
+
+
+def _renamed(code: types.CodeType, names: Mapping[str, str]) -> types.CodeType:
+    return code.replace(
+        co_names=tuple(names.get(name, name) for name in code.co_names),
+        co_consts=tuple(
+            _renamed(each, names) if isinstance(each, types.CodeType) else each
+            for each in code.co_consts
+        ),
+    )
 
 
 @functools.cache

@@ -1,0 +1,29 @@
+"""Tells a higher layer which classes of the program occur in payloads, before an object of the
+class is decoded. Type hints cannot tell: a payload may also name a subclass, or have no hint.
+"""
+
+import functools
+from collections.abc import Callable
+from typing import Final
+
+__all__ = ["announce", "watch_classes"]
+
+_CLASSES: Final[list[type]] = []
+"""Bounded by the classes of the program."""
+_WATCHERS: Final[list[Callable[[type], object]]] = []
+
+
+@functools.cache
+def announce(cls: type) -> None:
+    """Report a class whose objects are stored."""
+    _CLASSES.append(cls)
+    for watcher in _WATCHERS:
+        watcher(cls)
+
+
+def watch_classes(watcher: Callable[[type], object]) -> None:
+    """Call ``watcher`` at least once with each class that was or will be announced."""
+    if watcher not in _WATCHERS:
+        _WATCHERS.append(watcher)
+        for cls in [*_CLASSES]:
+            watcher(cls)
