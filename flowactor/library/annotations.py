@@ -39,11 +39,14 @@ _WIDER: Final[dict[Any, tuple[type, ...]]] = {float: (int,), complex: (int, floa
 
 def graph_called_by(function: Any) -> type[GraphWorkflow[Any, Any]] | None:
     """``Checkout`` if the function is ``Checkout.call``, or a decorator wraps that."""
-    function = inspect.unwrap(function)
+    function = inspect.unwrap(function, stop=_is_graph_method)
+    is_call = _is_graph_method(function) and function.__func__ is GraphWorkflow.call.__func__  # type: ignore[attr-defined]
+    return function.__self__ if is_call else None
+
+
+def _is_graph_method(function: Any) -> bool:
     owner = getattr(function, "__self__", None)
-    if isinstance(owner, type) and issubclass(owner, GraphWorkflow):
-        return owner if function.__func__ is GraphWorkflow.call.__func__ else None  # type: ignore[attr-defined]
-    return None
+    return isinstance(owner, type) and issubclass(owner, GraphWorkflow)
 
 
 def add_signals(known: dict[str, Any], function: Any, where: str) -> None:

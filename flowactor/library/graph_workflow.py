@@ -10,7 +10,7 @@ from attrs import frozen
 from flowactor.errors import ConfigurationError, WorkflowMisuse
 from flowactor.library.facts import NodeError, NodeProgress, PendingWork
 from flowactor.library.pictures import Picture, to_dot, to_mermaid
-from flowactor.workflow import query, signal, wait_condition, workflow
+from flowactor.workflow import must_await, query, signal, wait_condition, workflow
 
 __all__ = ["Declared", "GraphWorkflow", "Place", "Running", "make_workflow", "receive"]
 
@@ -75,6 +75,7 @@ class GraphWorkflow(Generic[I, R]):
         return result
 
     @classmethod
+    @must_await
     async def call(cls, input: I, /) -> R:  # noqa: A002
         """Run the graph as a part of the workflow that calls this. In another graph:
         ``g.step(Checkout.call, order)``.

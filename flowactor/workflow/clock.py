@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from flowactor.machine.level import EDGE_DURATIONS
 from flowactor.workflow.context import current
+from flowactor.workflow.forgotten_awaits import must_await
 from flowactor.workflow.scheduler import RunInfo, Wait, suspend
 from flowactor.workflow.scopes import CancelScope, Span, from_ns, span_ns, to_ns
 
@@ -33,6 +34,7 @@ class _Forever(Wait):
         return True
 
 
+@must_await
 async def sleep(seconds: Span) -> None:
     """Sleep durably: the timer survives this process. ``sleep(0)`` lets other branches run.
 
@@ -46,22 +48,26 @@ async def sleep(seconds: Span) -> None:
     await scheduler.sleep_until_ns(scheduler.now_ns + span)
 
 
+@must_await
 async def sleep_until(moment: dt.datetime) -> None:
     """Sleep durably until ``moment``, which must have a time zone."""
     await current("sleep_until").sleep_until_ns(to_ns(moment))
 
 
+@must_await
 async def sleep_forever() -> None:
     """Sleep until cancelled. Signals are still handled."""
     await current("sleep_forever").blocking_task("sleep_forever")
     await suspend(_Forever())
 
 
+@must_await
 async def checkpoint() -> None:
     """Let other branches run, and raise ``Cancelled`` if the scope is cancelled."""
     await current("checkpoint").checkpoint()
 
 
+@must_await
 async def wait_condition(predicate: Callable[[], object], timeout: Span | None = None) -> bool:
     """Wait until ``predicate()`` is true. It is evaluated again after every event of the run, right
     before this task resumes, and must not change anything.

@@ -11,6 +11,7 @@ their errors.
 """
 
 import dis
+import gc
 import inspect
 import sys
 from types import CoroutineType, FrameType
@@ -188,6 +189,8 @@ def chain_of(body: Any) -> list[Any]:
     chain: list[Any] = []
     link = body
     while link is not None and len(chain) < 1000:
+        if type(link).__name__ == "coroutine_wrapper":  # the result of ``__await__``
+            (link,) = gc.get_referents(link)
         chain.append(link)
         link = next(
             (

@@ -1,69 +1,125 @@
-"""Finds steps that workflow code calls without ``await``. Such a call only makes a coroutine: the
-step never runs, and nobody notices.
+"""Finds calls without ``await``. Such a call only creates a coroutine: it never runs, and its value
+counts as true.
 
-The bytecode tells whether the caller drops the value, as in ``notify(order)``, takes it for true,
-as in ``if is_paid(order):``, or stores it in a variable that is never read. The coroutine must also
-be gone before it was awaited: ``calls.extend(map(notify, orders))`` keeps it for later.
+A call that is awaited on the spot is left alone. Any other call of a step or of a ``must_await``
+function returns a ``NotAwaited``, which works like the coroutine, but notices when it is discarded
+or used as if it were the result. For the program's own async functions, Python reports coroutines
+that are destroyed before they started.
+
+Replays must find the same mistakes at the same moments, and the garbage collector runs at any
+moment. So a coroutine that is destroyed counts only if the running instruction discards it.
 """
 
-import dis
+import contextvars
 import functools
+import inspect
 import sys
+import warnings
 import weakref
-from collections.abc import Callable, Container, Coroutine, Mapping
-from inspect import CO_COROUTINE, CORO_CREATED, getcoroutinestate
-from itertools import pairwise
-from types import CodeType, FrameType
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from inspect import CORO_CREATED, getcoroutinestate
+from types import CoroutineType, FrameType
+from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 
-from flowactor.errors import WorkflowMisuse
+from flowactor.errors import ReadOnlyViolation, WorkflowMisuse
+from flowactor.machine.level import EVERY_AWAIT_IS_CHECKED, MISUSE_IS_EXPLAINED
+from flowactor.workflow.call_values import Use, is_dropping, may_last, use_at
 from flowactor.workflow.context import ACTIVE
 from flowactor.workflow.tracebacks import place_of
 
-__all__ = ["ForgottenAwaits", "must_await"]
+__all__ = ["ForgottenAwaits", "StepBody", "must_await", "watched", "watched_in_step"]
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
+Body = Coroutine[Any, Any, Any]
 
-_TESTS: Final = frozenset({"POP_TOP", "TO_BOOL", "UNARY_NOT"})
-"""Instructions after a call that end the use of its value. So do conditional jumps."""
-_LOSSES: Final[dict[CodeType, Mapping[int, bool]]] = {}
-"""Bounded by the functions of the program."""
+_AWAITED: Final = Use.AWAITED  # slow to look up in Python 3.11
+_CHECKED_EARLIER: Final = frozenset(
+    {"start_child", "execute_child", "supervise", "Saga.step", "Promise.wait"}
+    | {f"RunHandle.{name}" for name in ("signal", "update", "cancel", "terminate", "result")}
+    | {f"ActorRef.{name}" for name in ("signal", "update", "query", "delete")}
+)
+"""The only functions that are checked in runs that started below ``EVERY_AWAIT_IS_CHECKED``."""
 
 
 class _Suspect(NamedTuple):
-    """A call without ``await``. If it ``may_last``, its value may exist for a while."""
+    """A call without ``await`` in an older run. If it ``may_last``, its value may exist for a
+    while.
+    """
 
-    body: weakref.ref[Coroutine[Any, Any, Any]]
+    body: weakref.ref[Body]
     may_last: bool
     text: str
 
 
 class ForgottenAwaits:
-    """The calls of one run whose value is probably lost."""
+    """The calls without ``await`` in one run, or in one attempt of a step."""
 
-    __slots__ = ("_suspects",)
+    __slots__ = ("_failed", "_found", "_suspects")
 
     def __init__(self) -> None:
         self._suspects: tuple[_Suspect, ...] = ()
+        self._found: tuple[str | NotAwaited, ...] = ()
+        self._failed: tuple[tuple[tuple[int, ...], str], ...] = ()
 
-    def called(
-        self, step: str, body: Coroutine[Any, Any, Any], caller: FrameType, kind: str = "step "
-    ) -> None:
-        """Workflow code has called a step, which gives it ``body`` to await."""
-        may_last = _losses(caller.f_code).get(caller.f_lasti)
-        if may_last is not None:
-            text = (
-                f"{place_of(caller, caller.f_lineno)} calls {kind}{step} without await, so it never"
-                f" runs. Write: await {step}(...)"
-            )
-            self._suspects += (_Suspect(weakref.ref(body), may_last, text),)
+    def suspect(self, body: Body, name: str, kind: str, caller: FrameType) -> None:
+        """Apply the rule of older runs: the bytecode shows that the value of the call is lost, and
+        the coroutine is gone before it was awaited.
+        """
+        lasts = may_last(caller)
+        if lasts is not None:
+            self._suspects += (_Suspect(weakref.ref(body), lasts, _text(caller, kind, name)),)
+
+    def add(self, found: "str | NotAwaited") -> None:
+        """Report a mistake, or a call that is a mistake unless it is awaited next."""
+        if not (self._found and isinstance(self._found[-1], str)):  # the first one is enough
+            self._found += (found,)
 
     def error(self, result: object = None) -> WorkflowMisuse | None:
-        """The error for a call whose value is gone since the last time, if any. ``result`` is that
-        of a task which has ended.
+        """The error for a mistake since the last time, if any. ``result`` is the result of a task
+        or handler that has ended.
         """
-        if not self._suspects:
+        if self._suspects:
+            return self._older_error(result)
+        if result is not None and isinstance(result, CoroutineType) and _current() is self:
+            self._add_result(result)
+        if not self._found:
             return None
+        found, self._found = self._found, ()
+        for each in found:
+            if isinstance(each, str):
+                return self.failure(each)
+            if each._is_waiting():  # noqa: SLF001  # one module, one owner
+                return each._misuse()  # noqa: SLF001
+        return None
+
+    def failure(self, text: str) -> WorkflowMisuse:
+        """The error for a mistake. The running task fails with it even if it catches it."""
+        task = ACTIVE.scheduler and ACTIVE.scheduler.task
+        if task is not None and all(path != task.path for path, _ in self._failed):
+            self._failed += ((task.path, text),)
+        return WorkflowMisuse(text)
+
+    def at_end(self, path: tuple[int, ...], result: object) -> WorkflowMisuse | None:
+        """Like ``error``, for a task that ends. Includes errors that it or its branches caught."""
+        if error := self.error(result):
+            return error
+        for failed, text in self._failed:
+            is_handler = len(failed) > len(path) and failed[len(path)] < 0
+            if failed[: len(path)] == path and not is_handler:
+                return WorkflowMisuse(text)
+        return None
+
+    def _add_result(self, result: Any) -> None:
+        if type(result) is NotAwaited:
+            self.add(result)
+        elif getcoroutinestate(result) == CORO_CREATED:
+            self.add(
+                f"a handler, branch or run returns a call of {result.__qualname__} without await,"
+                f" so it never runs. Write: return await {result.__name__}(...)"
+            )
+            result.close()
+
+    def _older_error(self, result: object) -> WorkflowMisuse | None:
         suspects, self._suspects = self._suspects, ()
         for suspect in suspects:
             body = suspect.body()
@@ -74,55 +130,245 @@ class ForgottenAwaits:
         return None
 
 
-def must_await(function: F) -> F:
-    """Decorates an async function of the API whose effect would be lost without ``await``."""
+class NotAwaited:
+    """A coroutine that was not awaited on the spot. Everything that works with a coroutine works
+    with it, including ``inspect.iscoroutine``.
+    """
 
-    @functools.wraps(function)
-    def call(*args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        body = function(*args, **kwargs)
-        if ACTIVE.scheduler is not None:
-            caller = sys._getframe(1)  # noqa: SLF001
-            ACTIVE.scheduler.forgotten.called(function.__name__, body, caller, kind="")
+    __slots__ = ("__weakref__", "_body", "_owner", "_text")
+
+    def __init__(self, body: Body, owner: ForgottenAwaits, text: str) -> None:
+        self._body: Final = body
+        self._owner: ForgottenAwaits | None = owner
+        self._text: Final = text
+
+    @property  # type: ignore[misc]  # read-only
+    def __class__(self) -> type:
+        return CoroutineType
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._taken().__await__()
+
+    def send(self, value: Any) -> Any:
+        return self._taken().send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._taken().throw(*error)
+
+    def close(self) -> None:
+        self._taken().close()
+
+    def _taken(self) -> Body:
+        """The coroutine itself, for code that takes care of it."""
+        self._owner = None
+        return self._body
+
+    def _is_waiting(self) -> bool:
+        return self._owner is not None
+
+    def _misuse(self) -> WorkflowMisuse:
+        owner = self._owner
+        if owner is None or owner is not _current():
+            return WorkflowMisuse(self._text)
+        self.close()
+        return owner.failure(self._text)
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise self._misuse()
+
+    __lt__ = __le__ = __gt__ = __ge__ = __add__ = __radd__ = __sub__ = __rsub__ = _refuse
+    __mul__ = __rmul__ = __getitem__ = __format__ = __int__ = __float__ = _refuse
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith(("_", "cr_", "gi_", "ag_")) or not self._is_waiting():
+            return getattr(self._body, name)
+        raise self._misuse()
+
+    def __bool__(self) -> bool:
+        # ``if pending: await pending`` is correct, so the verdict is left to the next check.
+        if (owner := self._owner) is not None and owner is _current():
+            if isinstance(owner, StepBody) and owner.is_plain:
+                raise self._misuse()
+            owner.add(self)
+        return True
+
+    def __eq__(self, other: object) -> bool:
+        if other is None or isinstance(other, Awaitable) or not self._is_waiting():
+            return self is other
+        raise self._misuse()
+
+    def __hash__(self) -> int:
+        return hash(self._body)
+
+    def __reduce_ex__(self, protocol: object) -> NoReturn:
+        raise TypeError("cannot pickle 'coroutine' object")
+
+    def __repr__(self) -> str:
+        return repr(self._body)
+
+    def __del__(self) -> None:
+        owner = self._owner
+        if owner is None or owner is not _current():
+            return
+        frame = sys._getframe().f_back  # noqa: SLF001
+        if (isinstance(owner, StepBody) and owner.is_plain) or (frame and is_dropping(frame)):
+            owner.add(self._text)
+            self.close()
+
+
+def _text(caller: FrameType, kind: str, name: str) -> str:
+    return (
+        f"{place_of(caller, caller.f_lineno)} calls {kind}{name} without await, so it never runs."
+        f" Write: await {name}(...)"
+    )
+
+
+def _is_ours(frame: FrameType) -> bool:
+    module: str = frame.f_globals.get("__name__", "")
+    return module.startswith(("flowactor.workflow.", "flowactor.library."))
+
+
+def _current() -> ForgottenAwaits | None:
+    """Where the running code reports its mistakes. Queries must not change their run."""
+    scheduler = ACTIVE.scheduler
+    if scheduler is None:
+        return _STEP_BODY.get(None)
+    if scheduler.level < EVERY_AWAIT_IS_CHECKED or scheduler.is_in_query:
+        return None
+    return scheduler.forgotten
+
+
+def _guarded(body: Body, owner: ForgottenAwaits, text: str, use: Use | None) -> Body:
+    if use is None:
+        return cast("Body", NotAwaited(body, owner, text))
+    owner.add(text)
+    body.close()
+    return body
+
+
+# -- workflow code --------------------------------------------------------------------------------
+
+
+def watched(body: Body, name: str, caller: FrameType, kind: str = "step ") -> Body:
+    """What workflow code gets for its call of ``name``, whose coroutine is ``body``.
+
+    Raises:
+        WorkflowMisuse: the caller is a query, a validator or a condition, which cannot await it.
+    """
+    scheduler = ACTIVE.scheduler
+    assert scheduler is not None
+    if scheduler.level < EVERY_AWAIT_IS_CHECKED:
+        if scheduler.level >= MISUSE_IS_EXPLAINED and not scheduler.is_in_query:
+            scheduler.forgotten.suspect(body, name, kind, caller)
         return body
+    use = use_at(caller)
+    if use is _AWAITED or _is_ours(caller):
+        return body
+    if reader := scheduler.reader:
+        body.close()
+        error = ReadOnlyViolation(
+            f"{place_of(caller, caller.f_lineno)} calls {kind}{name} without await, so it never"
+            f" runs, and {reader} cannot await it. Await it elsewhere, and keep the result in an"
+            " attribute"
+        )
+        if not scheduler.is_in_query:
+            scheduler.forgotten.failure(str(error))
+        raise error
+    return _guarded(body, scheduler.forgotten, _text(caller, kind, name), use)
 
+
+def must_await(function: F) -> F:
+    """Decorates an async function of the workflow API, so that a call without ``await`` fails."""
+    name = function.__name__
+    level = 0 if function.__code__.co_qualname in _CHECKED_EARLIER else EVERY_AWAIT_IS_CHECKED
+
+    @functools.wraps(function, updated=())
+    def call(*args: Any, **kwargs: Any) -> Body:
+        scheduler = ACTIVE.scheduler
+        if scheduler is None or scheduler.level < level:
+            return function(*args, **kwargs)
+        if NotAwaited in map(type, args):  # ``gather`` and ``race`` take care of their arguments
+            args = tuple(each._taken() if type(each) is NotAwaited else each for each in args)  # noqa: SLF001
+        return watched(function(*args, **kwargs), name, sys._getframe(1), "")  # noqa: SLF001
+
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(call)
     return cast("F", call)
 
 
-def _losses(code: CodeType) -> Mapping[int, bool]:
-    """The offsets at which a call is under way whose value is lost, and whether it may last: in a
-    variable that is never read, or as the result of an async function.
+# -- step bodies ----------------------------------------------------------------------------------
+
+_STEP_BODY: Final[contextvars.ContextVar["StepBody"]] = contextvars.ContextVar("flowactor_body")
+
+
+class StepBody(ForgottenAwaits):
+    """A block around the body of a step. It raises ``WorkflowMisuse`` at its end if the body has
+    called another step that never ran.
     """
-    losses = _LOSSES.get(code)
-    if losses is None:
-        steps = list(dis.get_instructions(code))
-        read = {name for step in steps if "LOAD" in step.opname for name in _read(step)}
-        losses = _LOSSES[code] = {
-            offset: may_last
-            for one, following in pairwise(steps)
-            if one.opname.startswith("CALL")
-            and (may_last := _loss(code, following, read)) is not None
-            for offset in range(one.offset, following.offset, 2)
-        }
-    return losses
+
+    __slots__ = ("_token", "is_plain")
+
+    def __init__(self, *, is_plain: bool) -> None:
+        self._suspects = self._found = self._failed = ()
+        self.is_plain: Final = is_plain
+
+    def failure(self, text: str) -> WorkflowMisuse:
+        self.add(text)
+        return WorkflowMisuse(text)
+
+    def __enter__(self) -> None:
+        self._token = _STEP_BODY.set(self)
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is GeneratorExit:
+            return  # the garbage collector closes bodies in any context
+        error = self.error() if self._found and kind is None else None
+        _STEP_BODY.reset(self._token)
+        if error is not None:
+            raise error
 
 
-def _loss(code: CodeType, following: dis.Instruction, read: Container[str]) -> bool | None:
-    """Whether the value may last that this instruction gets. None if it is used."""
-    name = following.opname
-    if name in _TESTS or ("JUMP" in name and "_IF_" in name and not name.endswith("NONE")):
-        return False
-    is_unread = name.startswith("STORE_FAST") and _names(following)[0] not in read
-    is_result = name == "RETURN_VALUE" and code.co_flags & CO_COROUTINE
-    return True if is_unread or is_result else None
+def watched_in_step(body: Body, name: str, caller: FrameType, *, is_plain: bool) -> Body:
+    """What code outside workflows gets for its call of the step ``name``.
+
+    Raises:
+        WorkflowMisuse: the caller is a plain step, and discards or tests the value.
+    """
+    owner = _STEP_BODY.get(None)
+    if owner is None or type(body) is not CoroutineType or (use := use_at(caller)) is _AWAITED:
+        return body
+    if not owner.is_plain:
+        return _guarded(body, owner, _text(caller, "step ", name), use)
+    advice = f"write {name}.function(...)" if is_plain else "make the calling step async"
+    text = (
+        f"{place_of(caller, caller.f_lineno)} calls step {name} in a plain step, which cannot await"
+        f" it, so it never runs. Await both steps in the workflow, or {advice}"
+    )
+    # The call that ``calls.extend(map(step, items))`` discards is not the call of the step.
+    if may_last(caller) is not None and "map" not in caller.f_code.co_names:
+        body.close()
+        raise owner.failure(text)
+    return _guarded(body, owner, text, use)
 
 
-def _names(step: dis.Instruction) -> tuple[Any, ...]:
-    """The variables of an instruction. Python joins some that store one and load another."""
-    return step.argval if isinstance(step.argval, tuple) else (step.argval,)
+# -- the program's own coroutines -----------------------------------------------------------------
+
+_PYTHON_WARNS: Final[Callable[[Any], None]] = vars(warnings)["_warn_unawaited_coroutine"]
 
 
-def _read(step: dis.Instruction) -> tuple[Any, ...]:
-    if not step.opname.endswith(("_FAST", "_CHECK", "_CLEAR", "_BORROW", "_DEREF", "_CLOSURE")):
-        return ()
-    names = _names(step)
-    return names[1:] if step.opname.startswith("STORE") else names
+def _never_awaited(body: Any) -> None:
+    """Python calls this when it destroys a coroutine that has not started."""
+    frame = sys._getframe().f_back  # noqa: SLF001
+    owner = None if ACTIVE.scheduler is None else _current()
+    if owner is not None and frame is not None and is_dropping(frame):
+        while _is_ours(frame) and frame.f_back is not None:
+            frame = frame.f_back
+        owner.add(_text(frame, "", body.__name__))
+    elif body.cr_origin is not None:  # the warning shows where the coroutine was created
+        _PYTHON_WARNS(body)
+    else:  # Python's own function would blame this line
+        text = f"coroutine '{body.__qualname__}' was never awaited"
+        warnings.warn(text, RuntimeWarning, stacklevel=2, source=body)
+
+
+vars(warnings)["_warn_unawaited_coroutine"] = _never_awaited

@@ -502,7 +502,7 @@ class Interpreter:
         except Exception as error:  # noqa: BLE001  # user code: an error in a handler fails the run
             self._root.fail(foreign_awaits.translated(error, self._scheduler.level))
             return
-        if forgotten := self._scheduler.forgotten.error():
+        if forgotten := self._scheduler.forgotten.error(None if handler.is_async else result):
             self._root.fail(forgotten)
         if handler.is_async:
             self._root.start_handler(result, call_sites.of_function(handler.function))

@@ -10,6 +10,7 @@ from typing import Final, Self
 
 from flowactor.errors import WorkflowMisuse
 from flowactor.workflow.context import current
+from flowactor.workflow.forgotten_awaits import must_await
 from flowactor.workflow.scheduler import Scheduler, Task, Wait, suspend
 
 __all__ = ["Lock", "Semaphore"]
@@ -84,6 +85,7 @@ class Semaphore(_Guard):
         """How many branches could enter now."""
         return self._value
 
+    @must_await
     async def acquire(self) -> None:
         """Take one place, or wait for it.
 
@@ -125,6 +127,7 @@ class Lock(_Guard):
         """Whether a branch has the lock."""
         return self._owner is not None
 
+    @must_await
     async def acquire(self) -> None:
         """Take the lock, or wait for it.
 

@@ -8,6 +8,7 @@ from flowactor.errors import WorkflowMisuse
 from flowactor.workflow import call_sites
 from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
 from flowactor.workflow.context import current
+from flowactor.workflow.forgotten_awaits import must_await
 from flowactor.workflow.locks import Semaphore
 from flowactor.workflow.scheduler import Task, Wait, suspend
 from flowactor.workflow.scopes import CancelScope
@@ -165,6 +166,7 @@ async def gather(
 async def gather(
     *awaitables: Awaitable[T], return_exceptions: bool, limit: int | None = ...
 ) -> list[T | Exception]: ...
+@must_await
 async def gather(
     *awaitables: Awaitable[T], return_exceptions: bool = False, limit: int | None = None
 ) -> list[T] | list[T | Exception]:
@@ -213,6 +215,7 @@ async def _in_turn(slots: Semaphore, awaitable: Awaitable[T]) -> T:
         slots.release()
 
 
+@must_await
 async def race(*awaitables: Awaitable[T]) -> T:
     """Run all awaitables concurrently, return the first result and cancel the others. If the first
     one to end raises, its exception is raised in an exception group.

@@ -26,13 +26,18 @@ from flowactor.limits import (
     SLICE_TURNS_MAX,
 )
 from flowactor.machine.commands import ArmTimer, CancelTimer, Command, ContinueAsNew, MarkPatch
-from flowactor.machine.level import CONDITIONS_ONE_BY_ONE, ENDLESS_LOOPS_FAIL
+from flowactor.machine.level import (
+    CONDITIONS_ONE_BY_ONE,
+    ENDLESS_LOOPS_FAIL,
+    EVERY_AWAIT_IS_CHECKED,
+)
 from flowactor.workflow import call_sites, foreign_awaits
 from flowactor.workflow.cancellation import Cancelled, CancelStatus, ContinuedAsNew
 from flowactor.workflow.context import current
 from flowactor.workflow.disposal import close_for_good, expect_refusal
 from flowactor.workflow.forgotten_awaits import ForgottenAwaits
 from flowactor.workflow.mail import Mail
+from flowactor.workflow.skipped_cleanup import inherit_cleanup, warn_if_cleanup
 from flowactor.workflow.tasks import Parent, Task, Wait, Yielded, suspend
 
 __all__ = ["Parent", "Rest", "RunInfo", "Scheduler", "Task", "Wait", "Yielded", "suspend"]
@@ -41,6 +46,8 @@ _COMMAND_BYTES: Final = 64
 """Estimated size of a command without its payload. The exact value does not matter, but all nodes
 must use the same one.
 """
+
+_CONDITION: Final = "a condition"
 
 _REFUSALS_MAX: Final = 1000
 """How often the code of a disposed run is told to end. No clean-up code needs more."""
@@ -106,7 +113,7 @@ class Scheduler:
         recorded: the commands of this activation, if it is replayed.
         live: this activation happens for the first time, on the owner, so log lines are written.
         disposed: the run is being removed from memory; its code must not act any more.
-        forgotten: steps that were called without ``await``.
+        forgotten: the calls without ``await``.
     """
 
     # Every voter keeps idle runs in memory, so slots save memory for each of them.
@@ -290,6 +297,8 @@ class Scheduler:
         node.
         """
         context = contextvars.copy_context() if self.task is not None else contextvars.Context()
+        if status.cancelled and self.task is not None:
+            inherit_cleanup(context)
         task = Task(body, path, parent, status, context, site)
         self._tasks[task] = None
         self._ready.append(task)
@@ -324,15 +333,23 @@ class Scheduler:
                     break
                 wait = run(body.throw, refusal)
         except StopIteration as stop:
-            self._finish(task, stop.value, self.forgotten.error(stop.value))
+            self._finish(task, stop.value, self.forgotten.at_end(task.path, stop.value))
         except ContinuedAsNew:
-            self._finish(task, None, None)
-        except (Exception, Cancelled, BaseExceptionGroup) as raised:  # noqa: BLE001  # passed to its parent
+            self._finish(task, None, self._overlooked(task))
+        except Cancelled as cancelled:
+            self._finish(task, None, self._overlooked(task) or cancelled)
+        except (Exception, BaseExceptionGroup) as raised:  # noqa: BLE001  # passed to its parent
             self._finish(task, None, foreign_awaits.translated(raised, self.level))
         else:
             task.wait = wait
         finally:
             self.task = None
+
+    def _overlooked(self, task: Task) -> WorkflowMisuse | None:
+        """The error for a call without ``await`` in a task that ends without a result."""
+        if self.level < EVERY_AWAIT_IS_CHECKED:
+            return None
+        return self.forgotten.at_end(task.path, None)
 
     def _finish(self, task: Task, value: Any, error: BaseException | None) -> None:
         del self._tasks[task]
@@ -381,8 +398,8 @@ class Scheduler:
 
         Raises:
             ReadOnlyViolation: the caller is a query or the predicate of a condition.
-            WorkflowMisuse: the caller is a plain (not async) handler, or a step was called before
-                without ``await``.
+            WorkflowMisuse: the caller is a plain (not async) handler, or an earlier call lacked its
+                ``await``.
         """
         self.check_writable(what)
         if error := self.forgotten.error():
@@ -402,6 +419,7 @@ class Scheduler:
         """
         task = self.acting_task(what)
         if task.status.cancelled or self.disposed:
+            warn_if_cleanup(what)
             await self.pass_by()
             raise Cancelled(task.status.why())
         return task
@@ -439,6 +457,16 @@ class Scheduler:
             await suspend(_PAUSE)
 
     # -- read-only sections ---------------------------------------------------------------------
+
+    @property
+    def reader(self) -> str:
+        """The query, validator or condition that is running; empty if there is none."""
+        return self._read_only
+
+    @property
+    def is_in_query(self) -> bool:
+        """True in a query or a validator. Unlike conditions, replays do not repeat them."""
+        return self._read_only not in ("", _CONDITION)
 
     def read_only(self, caller: str, function: Callable[[], Any]) -> Any:
         """Call user code that must not change the run."""
@@ -480,7 +508,7 @@ class Scheduler:
 
     async def condition(self, predicate: Callable[[], object]) -> None:
         task = await self.blocking_task("wait_condition")
-        while self.read_only("a condition", predicate):
+        while self.read_only(_CONDITION, predicate):
             if not await self.pass_by():
                 return
         wait = _ConditionWait(self, task, predicate)
@@ -491,7 +519,8 @@ class Scheduler:
         """Evaluate a condition without waiting for it."""
         await self.blocking_task("wait_condition")
         await self.pass_by()
-        return bool(self.read_only("a condition", predicate))
+        # Not ``bool()``: only a test lets ``forgotten_awaits`` notice an async predicate.
+        return True if self.read_only(_CONDITION, predicate) else False  # noqa: SIM210
 
     def _wake_conditions(self) -> bool:
         """Evaluate all conditions, in the order of their waits, before any of their tasks resumes.
@@ -506,7 +535,7 @@ class Scheduler:
         """Evaluate conditions until one is true. If a predicate raises, its task must resume, and
         gets the error. Each event asks all conditions, so the loop does nothing else.
         """
-        before, self._read_only = self._read_only, "a condition"
+        before, self._read_only = self._read_only, _CONDITION
         try:
             for wait in waits:
                 try:

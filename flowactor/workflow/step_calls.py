@@ -15,6 +15,7 @@ from flowactor.identity import RunId, StepKey, describe_key
 from flowactor.machine.events import Failure, Frame
 from flowactor.workflow.context import ACTIVE
 from flowactor.workflow.failures import encode_failure
+from flowactor.workflow.forgotten_awaits import StepBody
 from flowactor.workflow.signatures import Signature
 
 __all__ = [
@@ -83,18 +84,21 @@ class StepCall:
 
         Raises:
             InvalidInput: the result cannot be stored, or does not match the return annotation.
+            WorkflowMisuse: the body called another step without awaiting it.
             Exception: any exception that the body raises.
         """
         if self.is_plain:
             return self.invoke_plainly()
-        result = self._call()
-        if inspect.isawaitable(result):
-            result = await _awaited(result)
+        with StepBody(is_plain=False):
+            result = self._call()
+            if inspect.isawaitable(result):
+                result = await _awaited(result)
         return self._encoded(result)
 
     def invoke_plainly(self) -> bytes:
         """Like ``invoke``, for a plain function."""
-        result = self._call()
+        with StepBody(is_plain=True):
+            result = self._call()
         if inspect.iscoroutine(result):
             result.close()
             raise ConfigurationError(f"{self.where} returned a coroutine: write 'async def'")

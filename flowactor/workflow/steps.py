@@ -16,7 +16,6 @@ from typing import (
     Protocol,
     TypeVar,
     TypeVarTuple,
-    cast,
     get_args,
     overload,
 )
@@ -29,12 +28,12 @@ from flowactor.identity import StepKey
 from flowactor.limits import ENDLESS_NS, NANOSECONDS
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.events import Failure
-from flowactor.machine.level import MISUSE_IS_EXPLAINED
 from flowactor.workflow import call_sites
 from flowactor.workflow.at_most_once import note_call
 from flowactor.workflow.context import ACTIVE, current
 from flowactor.workflow.definition import single_step
 from flowactor.workflow.failures import decode_failure
+from flowactor.workflow.forgotten_awaits import StepBody, must_await, watched, watched_in_step
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.scheduler import Scheduler, Task, Wait, suspend
 from flowactor.workflow.scopes import Span, span_ns
@@ -325,15 +324,12 @@ class Step(Generic[P, R]):
                 # ``finally`` blocks must not execute steps as if they were called outside a
                 # workflow.
                 raise GeneratorExit
-            if self._plan.is_plain:
-                return self._directly(args, kwargs)
-            result: Coroutine[Any, Any, R] = self.function(*args, **kwargs)
-            return result
+            is_plain = self._plan.is_plain
+            direct = self._directly(args, kwargs) if is_plain else self.function(*args, **kwargs)
+            return watched_in_step(direct, self.name, sys._getframe(1), is_plain=is_plain)  # noqa: SLF001
         body: Any = _perform(self._plan, self.signature, args, kwargs)
         body.__qualname__ = f"step {self.name}"  # Python warns of coroutines by name
-        if ACTIVE.scheduler.level >= MISUSE_IS_EXPLAINED:
-            ACTIVE.scheduler.forgotten.called(self.name, body, sys._getframe(1))  # noqa: SLF001
-        return cast("Coroutine[Any, Any, R]", body)
+        return watched(body, self.name, sys._getframe(1))  # noqa: SLF001
 
     @contextmanager
     def replaced(self, function: Callable[..., Any]) -> Iterator[None]:
@@ -353,7 +349,8 @@ class Step(Generic[P, R]):
             plan.function, plan.is_plain, plan.in_process = before
 
     async def _directly(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
-        result: R = self.function(*args, **kwargs)
+        with StepBody(is_plain=True):
+            result: R = self.function(*args, **kwargs)
         return result
 
     def __repr__(self) -> str:
@@ -489,6 +486,7 @@ async def compute(
 async def compute(
     name: str, function: Callable[[*Ts], R], *args: *Ts, retry: RetryPolicy | None = ...
 ) -> R: ...
+@must_await
 async def compute(  # type: ignore[misc]  # mypy cannot match *args: Any with a TypeVarTuple
     name: str, function: Callable[..., Any], *args: Any, retry: RetryPolicy | None = None
 ) -> Any:

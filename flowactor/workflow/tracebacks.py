@@ -5,6 +5,7 @@ debuggers show where it happened, and its notes and causes stay as they were. Fr
 are left out.
 """
 
+import functools
 import linecache
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -100,6 +101,7 @@ def _printable(text: str) -> str:
     return text[:FRAME_TEXT_MAX].encode(errors="replace").decode()
 
 
+@functools.lru_cache(maxsize=1024)
 def _relative(file: str, module: str) -> str:
     """The path of a module's file, relative to the directory that it was imported from."""
     if file.startswith("<"):

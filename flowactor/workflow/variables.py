@@ -7,6 +7,7 @@ from flowactor.codec import payloads
 from flowactor.machine.commands import SetVariable
 from flowactor.workflow import call_sites
 from flowactor.workflow.context import ACTIVE, current
+from flowactor.workflow.forgotten_awaits import must_await
 from flowactor.workflow.names import checked_name
 
 __all__ = ["Variable", "variable"]
@@ -27,11 +28,13 @@ class Variable(Generic[T]):
         self.name = name
         self.value = value
 
+    @must_await
     async def get(self) -> T:
         if ACTIVE.scheduler is not None:
             await ACTIVE.scheduler.pass_by()
         return self.value
 
+    @must_await
     async def set(self, value: T) -> None:
         """Record a new value. All changes between two steps are recorded together.
 
@@ -40,12 +43,14 @@ class Variable(Generic[T]):
         """
         await _record(self, value)
 
+    @must_await
     async def update(self, function: Callable[[T], T]) -> T:
         """Set the variable to ``function(value)`` and return the new value."""
         await _record(self, function(self.value))
         return self.value
 
 
+@must_await
 async def variable(name: str, initial: T) -> Variable[T]:
     """The run's variable of this name. Created with the value ``initial`` if it does not exist.
 

@@ -531,6 +531,7 @@ def test_the_library_uses_public_names_only():
         "debounce": {"DEBOUNCE_TYPE", "built_in", "postpone"},
         "queues": {"QUEUE_TYPE", "built_in", "admit"},
         "schedules": {"SCHEDULE_TYPE", "built_in", "ScheduleEvent"},
-        "saga": {"must_await", "undoing"},
+        "graph_workflow": {"must_await"},
+        "saga": {"at_most_once_calls", "must_await", "undoing"},
         "supervisor": {"must_await"},
     }

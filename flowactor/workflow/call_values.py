@@ -1,0 +1,163 @@
+"""Reads from the bytecode what a function does with the value of a call."""
+
+import dis
+import enum
+from collections.abc import Container, Mapping, Sequence
+from inspect import CO_COROUTINE
+from itertools import pairwise
+from types import CodeType, FrameType
+from typing import Any, Final, NamedTuple
+
+__all__ = ["Use", "is_dropping", "may_last", "use_at"]
+
+_TESTS: Final = frozenset({"POP_TOP", "TO_BOOL", "UNARY_NOT"})
+"""Instructions after a call that end the use of its value. So do conditional jumps."""
+_PRODUCERS: Final = ("CALL", "BUILD_LIST", "BUILD_TUPLE", "END_SEND", "JUMP_BACKWARD_NO_INTERRUPT")
+"""Instructions that end a call, a display or an ``await``."""
+_COLLECTORS: Final = frozenset({"LIST_APPEND", "SET_ADD", "MAP_ADD"})
+_COMPREHENSIONS: Final = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>"})
+"""In Python 3.11 each comprehension is a function. Later versions inline them."""
+_AFTER_A_LOOP: Final = ("SWAP", "STORE_FAST", "POP_TOP", "POP_ITER")
+
+
+class Use(enum.Enum):
+    """What is certain about the value of a call."""
+
+    AWAITED = enum.auto()
+    """It is awaited, or stored in a variable that is awaited."""
+    UNREAD = enum.auto()
+    """It is stored in a variable that is never read, or only compared by ``is``."""
+    COLLECTED = enum.auto()
+    """It becomes a part of the result of this function, which is a comprehension."""
+
+
+class _Analysis(NamedTuple):
+    """What ``use_at``, ``is_dropping`` and ``may_last`` return, by offset."""
+
+    uses: Mapping[int, Use]
+    drops: Container[int]
+    losses: Mapping[int, bool]
+
+
+_ANALYSES: Final[dict[CodeType, _Analysis]] = {}
+"""Bounded by the functions of the program."""
+
+
+def use_at(frame: FrameType) -> Use | None:
+    """The use of the call that the frame is making, or None if the bytecode does not tell."""
+    code = frame.f_code
+    use = (_ANALYSES.get(code) or _analyze(code)).uses.get(frame.f_lasti)
+    if use is _COLLECTED:
+        return Use.UNREAD if frame.f_back and use_at(frame.f_back) is Use.UNREAD else None
+    return use
+
+
+_COLLECTED: Final = Use.COLLECTED  # slow to look up in Python 3.11
+
+
+def is_dropping(frame: FrameType) -> bool:
+    """True if the frame is discarding a value that it has just computed, or testing its truth."""
+    code = frame.f_code
+    return frame.f_lasti in (_ANALYSES.get(code) or _analyze(code)).drops
+
+
+def may_last(frame: FrameType) -> bool | None:
+    """For runs that started below level 6: None if the value of the frame's current call is used.
+    Otherwise, whether it may exist for a while: in a variable that is never read, or as the result
+    of an async function.
+    """
+    code = frame.f_code
+    return (_ANALYSES.get(code) or _analyze(code)).losses.get(frame.f_lasti)
+
+
+def _analyze(code: CodeType) -> _Analysis:
+    listed = list(dis.get_instructions(code))
+    read = {name for step in listed if "LOAD" in step.opname for name in _read(step)}
+    losses = {
+        offset: lasts
+        for one, following in pairwise(listed)
+        if one.opname.startswith("CALL") and (lasts := _loss(code, following, read)) is not None
+        for offset in range(one.offset, following.offset, 2)
+    }
+    steps = [step for step in listed if step.opname != "EXTENDED_ARG"]
+    variables = _variables(steps)
+    uses = {
+        offset: use
+        for at, (one, following) in enumerate(pairwise(steps))
+        if one.opname.startswith("CALL") and (use := _use(code, steps[at + 1 :], variables))
+        for offset in range(one.offset, following.offset, 2)
+    }
+    drops = {step.offset for at, step in enumerate(steps) if _drops(steps, at)}
+    analysis = _ANALYSES[code] = _Analysis(uses, drops, losses)
+    return analysis
+
+
+def _variables(steps: Sequence[dis.Instruction]) -> Mapping[str, bool]:
+    """The variables whose value is really used, and whether they are awaited."""
+    found: dict[str, bool] = {}
+    for at, step in enumerate(steps):
+        if "LOAD" not in step.opname or not (names := _read(step)):
+            continue
+        following = [each.opname for each in steps[at + 1 : at + 3]]
+        is_compared = following[0].endswith("_NONE") or following == ["LOAD_CONST", "IS_OP"]
+        for name in names[:-1] if is_compared else names:
+            found.setdefault(name, False)
+        if following[0] == "GET_AWAITABLE":
+            found[names[-1]] = True
+    return found
+
+
+def _use(
+    code: CodeType, following: Sequence[dis.Instruction], variables: Mapping[str, bool]
+) -> Use | None:
+    first = following[0]
+    if first.opname == "GET_AWAITABLE":
+        return Use.AWAITED
+    if first.opname.startswith("STORE_FAST"):
+        is_awaited = variables.get(_names(first)[0])
+        return Use.UNREAD if is_awaited is None else Use.AWAITED if is_awaited else None
+    if first.opname not in _COLLECTORS:
+        return None
+    if code.co_name in _COMPREHENSIONS:
+        return Use.COLLECTED
+    names = [step.opname for step in following]
+    if names[1:3] == ["JUMP_BACKWARD", "END_FOR"]:
+        for step in following[3:]:
+            if not step.opname.startswith(_AFTER_A_LOOP):
+                break
+            if step.opname.startswith("STORE_FAST") and _names(step)[0] not in variables:
+                return Use.UNREAD
+    return None
+
+
+def _drops(steps: Sequence[dis.Instruction], at: int) -> bool:
+    """``break`` and ``return`` discard the iterator of a loop. That does not count."""
+    name = steps[at].opname
+    if name not in _TESTS and not name.startswith("POP_JUMP"):
+        return False
+    if steps[at - 1].opname.startswith(_PRODUCERS):
+        return True
+    earlier = (step.opname for step in reversed(steps[:at]))
+    return next((each for each in earlier if not each.startswith(_AFTER_A_LOOP)), "") == "END_FOR"
+
+
+def _loss(code: CodeType, following: dis.Instruction, read: Container[str]) -> bool | None:
+    """Whether the value may last that this instruction gets. None if it is used."""
+    name = following.opname
+    if name in _TESTS or ("JUMP" in name and "_IF_" in name and not name.endswith("NONE")):
+        return False
+    is_unread = name.startswith("STORE_FAST") and _names(following)[0] not in read
+    is_result = name == "RETURN_VALUE" and code.co_flags & CO_COROUTINE
+    return True if is_unread or is_result else None
+
+
+def _names(step: dis.Instruction) -> tuple[Any, ...]:
+    """The variables of an instruction. Python joins some that store one and load another."""
+    return step.argval if isinstance(step.argval, tuple) else (step.argval,)
+
+
+def _read(step: dis.Instruction) -> tuple[Any, ...]:
+    if not step.opname.endswith(("_FAST", "_CHECK", "_CLEAR", "_BORROW", "_DEREF", "_CLOSURE")):
+        return ()
+    names = _names(step)
+    return names[1:] if step.opname.startswith("STORE") else names
