@@ -8,7 +8,6 @@ import json
 import re
 import shlex
 import socket
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -217,12 +216,6 @@ def play(command: str, address: str = "") -> Record:
         "stdout": form_of_lines(ended.stdout),
         "stderr": form_of_lines(ended.stderr),
     }
-
-
-def play_later(command: str, address: str) -> Record:
-    """Play a command when the runs have done everything that the previous command caused."""
-    time.sleep(1)
-    return play(command, address)
 
 
 def _printed_before(path: re.Match[str]) -> str:

@@ -1,4 +1,4 @@
-"""Pins the surface of the latest release: ``python -m tests.released.surface.take``.
+"""Pins the surface of the latest release: ``python -m tests.released.make_surface``.
 
 It refuses to run with any other code, because what it writes is a promise.
 """
@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import time
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from flowactor.cli import main
 from tests.released.surface import command_line, describe, plugin, session, web
 
 RELEASED = "2c508785"
-HERE = Path(__file__).parent / RELEASED
+HERE = Path(__file__).parent / "surface" / RELEASED
 WIDTH = 100
 
 
@@ -38,6 +39,12 @@ def write(name: str, value: Any) -> None:
     (HERE / f"{name}.json").write_text(text_of(value) + "\n")
 
 
+def play_later(command: str, address: str) -> session.Record:
+    """Play a command when the runs have done everything that the previous command caused."""
+    time.sleep(1)
+    return session.play(command, address)
+
+
 def take() -> None:
     subprocess.run(
         ["git", "diff", "--exit-code", "--stat", RELEASED, "--", "flowactor"], check=True
@@ -57,7 +64,7 @@ def take() -> None:
             cluster = [session.play(command, first.address) for command in session.CLUSTER]
             cluster.append(session.end_of(first))
         with session.office_node(folder) as node:
-            office = [session.play_later(command, node.address) for command in session.OFFICE]
+            office = [play_later(command, node.address) for command in session.OFFICE]
             office += [*web.probes(node), session.end_of(node)]
         alone = [session.play(command) for command in session.ALONE]
         demo = [session.play(command) for command in session.DEMO]
