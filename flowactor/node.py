@@ -43,6 +43,7 @@ from flowactor.cluster.controller import NodeController
 from flowactor.cluster.discovery import discover_peers, hears_leader
 from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
 from flowactor.cluster.group.replicas import NodeContext, Replica, Replicas
+from flowactor.cluster.hash_seed import report_hash_seed
 from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.peers.disk_marks import MARK_DIGITS, OLD_COPY, DiskMarks
 from flowactor.cluster.peers.failure_detector import FailureDetector, quiet_ticks
@@ -116,6 +117,7 @@ class Node:
         self._world: Final = open_world(config, world, self._observe)
         self._tokens: Final = open_tokens(config, self._observe)
         self._embedded: Final = embedded
+        self._is_simulated: Final = world is not None
         self._resources: Final = Resources()
         self._has_resources = False
         self._incarnation: Final = self._world.entropy.token_hex(8)
@@ -260,6 +262,8 @@ class Node:
                 router, home = self._assemble(nursery, disk, closing)
                 nursery.start_soon(self._failure.wait, name="failure of the node")
                 self._observe(NodeStarted(self.node_id, self.cluster_id, self.address))
+                if not self._is_simulated:
+                    report_hash_seed(self.app, self._observe)
                 async with (
                     dashboard(self, router.request, home) as self.web_address,
                     probes(self) as self.metrics_address,

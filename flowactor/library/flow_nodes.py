@@ -18,7 +18,7 @@ from flowactor.library.graph_nodes import call_each
 from flowactor.library.graph_workflow import receive as receive_signal
 from flowactor.library.pictures import Form
 from flowactor.library.timetables import Timetable, every
-from flowactor.workflow import fail_after, now, sleep_until
+from flowactor.workflow import fail_after, must_await, now, sleep_until
 
 __all__ = ["NodeFunction", "batch", "react", "receive", "source", "split", "task", "timer"]
 
@@ -55,6 +55,7 @@ class NodeFunction(Generic[A, B]):
         self.form: Final = form
         self.signals: Final = signals or {}
 
+    @must_await
     async def __call__(self, _context: Any, value: A, /) -> Transition[B]:
         return await self._body(value)
 

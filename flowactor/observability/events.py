@@ -25,6 +25,7 @@ __all__ = [
     "ConnectionRefused",
     "DeclarationIgnored",
     "ForeignCluster",
+    "HashSeedNotFixed",
     "JoinIgnored",
     "LeaderChanged",
     "LinkDown",
@@ -43,6 +44,7 @@ __all__ = [
     "RunFailed",
     "RunParked",
     "RunSuspected",
+    "SetOrderNotGuaranteed",
     "SnapshotFailed",
     "SnapshotInstalled",
     "SnapshotReceived",
@@ -68,6 +70,21 @@ class NodeStarted:
 @frozen
 class NodeStopped:
     node: NodeId
+
+
+@frozen
+class HashSeedNotFixed:
+    """An embedded node has started in a process with a random hash seed."""
+
+    advice: str
+
+
+@frozen
+class SetOrderNotGuaranteed:
+    """Like ``HashSeedNotFixed``, and workflows use ``code`` whose sets cannot be ordered."""
+
+    code: str
+    advice: str
 
 
 @frozen
@@ -375,6 +392,8 @@ ObservedEvent = (
     NodeStarted
     | NodeStopped
     | JoinIgnored
+    | HashSeedNotFixed
+    | SetOrderNotGuaranteed
     | Recovered
     | LeaderChanged
     | LogTimeLeapt

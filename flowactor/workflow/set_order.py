@@ -28,7 +28,7 @@ from flowactor.machine.level import SETS_IN_ORDER, SETS_IN_WHOLE_PROGRAM
 from flowactor.workflow.context import ACTIVE
 from flowactor.workflow.program_code import Program, functions_before_level_6, names_in
 
-__all__ = ["order_sets", "ordered"]
+__all__ = ["order_sets", "ordered", "unordered_code"]
 
 _NAME: Final = "__flowactor_ordered__"
 _POP: Final = "__flowactor_pop__"
@@ -130,13 +130,10 @@ def _in_order(value: set[Any] | frozenset[Any]) -> list[Any]:
 # -- when the workflow is registered --------------------------------------------------------------
 
 
-def order_sets(cls: type) -> tuple[str, ...]:
+def order_sets(cls: type) -> None:
     """Compile the methods of a workflow class, and the functions and classes of the same program
     that they use, so that sets have one order in them. The classes of stored values follow when the
     codec meets them.
-
-    Returns:
-        Descriptions of the code that the workflow uses and in which sets may have any order.
     """
     with _LOCK:
         if cls not in _UNORDERED:
@@ -148,7 +145,11 @@ def order_sets(cls: type) -> tuple[str, ...]:
                 *sorted({f"{name} (no usable source)" for name in _compile_all(program)}),
             )
         watch_classes(_order_value_class)
-        return _UNORDERED[cls]
+
+
+def unordered_code(cls: type) -> tuple[str, ...]:
+    """Descriptions of the code that a registered workflow class uses and that was not compiled."""
+    return _UNORDERED.get(cls, ())
 
 
 def _order_value_class(cls: type) -> None:
@@ -159,7 +160,7 @@ def _order_value_class(cls: type) -> None:
 _LOCK: Final = threading.RLock()
 """The codec meets classes in any thread, and compiling changes cached syntax trees."""
 _UNORDERED: Final[WeakKeyDictionary[type, tuple[str, ...]]] = WeakKeyDictionary()
-"""A cache of the results of ``order_sets``."""
+"""The classes that are done, each with its ``unordered_code``."""
 _ORDERED_FROM: Final[WeakKeyDictionary[types.FunctionType, int]] = WeakKeyDictionary()
 """The level from which each function orders its sets; 0 if it could not be compiled."""
 

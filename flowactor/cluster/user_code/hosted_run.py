@@ -34,12 +34,14 @@ from flowactor.workflow import (
 )
 from flowactor.workflow import (
     Interpreter,
+    Mismatch,
     StepCall,
     activations,
     compare,
     replay,
 )
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
+from flowactor.workflow.set_order import unordered_code
 
 __all__ = ["HostedRun", "history_events", "query_history", "sendable_error"]
 
@@ -158,6 +160,12 @@ class HostedRun:
     def _diverge(self, mismatch: object) -> Diverged:
         self.close()
         self._diverged = str(mismatch)
+        code = unordered_code(self._source.definition.cls)
+        if code and isinstance(mismatch, Mismatch | DeterminismViolation):
+            self._diverged += (
+                f"\nThis workflow uses {', '.join(code)}. There, the order of a set depends on the"
+                " hash seed of the process (PYTHONHASHSEED)."
+            )
         return Diverged(self._diverged)
 
     def _follow(self, request: Follow) -> Answer | None:
