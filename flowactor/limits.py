@@ -93,6 +93,11 @@ GIL_PAUSE_SECONDS_MAX: Final = 0.25
 """The longest such pause: enough for the node to catch up."""
 BLOCKED_REPORT_SECONDS: Final = 0.5
 """A step that blocks an event loop for this long is reported."""
+LEAVE_SECONDS: Final = 300.0
+"""How long an embedded node that leaves its cluster waits for other nodes to take over its data.
+Its program must be able to end even if they never do.
+"""
+
 STOP_SECONDS: Final = 10.0
 """After this long, plus ``--drain``, the process of a stopped node ends by force. Users' code may
 block it. Enough for handing over and for writing the state; most process managers wait for 30 s.
@@ -140,6 +145,11 @@ here.
 """
 SESSION_EXPIRY_SECONDS: Final = 3600.0
 """In log time. Longer than any client retries one request."""
+CUT_OFF_RETRY_SECONDS: Final = 1
+"""The wait before a step runs again after the program around the node cancelled its task. It keeps
+the body out of an event loop that is shutting down. This is a replicated rule.
+"""
+
 RETRY_WAIT_SECONDS_MAX: Final = 366 * 86_400
 """The longest back-off between attempts of a step. It also bounds the arithmetic of unlimited
 retries.

@@ -20,7 +20,7 @@ from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.identity import StepKey, describe_key
-from flowactor.limits import NANOSECONDS, RETRY_WAIT_SECONDS_MAX
+from flowactor.limits import CUT_OFF_RETRY_SECONDS, NANOSECONDS, RETRY_WAIT_SECONDS_MAX
 from flowactor.machine.commands import RetryRule
 from flowactor.machine.events import Failure, StepEnded
 from flowactor.machine.history import AttemptFailed, AttemptStarted
@@ -44,7 +44,6 @@ __all__ = [
     "wait_after_ns",
 ]
 
-CUT_OFF_RETRY_SECONDS: Final = 1
 WAIT_NS_MAX: Final = RETRY_WAIT_SECONDS_MAX * NANOSECONDS
 
 

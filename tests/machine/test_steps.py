@@ -7,6 +7,7 @@ from flowactor.machine import OperationRefused, StepsDue, StepState
 from flowactor.machine.commands import CancelStep, RetryRule, SetVariable
 from flowactor.machine.events import Failure, StepCompleted, StepEnded
 from flowactor.machine.history import AttemptFailed, AttemptStarted
+from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import Advance, ParkRun, ReassignRuns
 from flowactor.machine.requests import ResumeRun
 from flowactor.machine.steps import backoff_ns
@@ -249,3 +250,21 @@ def test_attempts_are_in_the_history(group, make_step):
         AttemptStarted(KEY, 2),
         AttemptFailed(KEY, 2, error, 0),
     ]
+
+
+@pytest.mark.parametrize(("level", "failures"), [(5, 2), (6, 3)])
+def test_a_change_of_the_owner_does_not_use_up_an_attempt(make_group, make_step, level, failures):
+    """From level 6 on, a step with three attempts may fail three times after it was cut off."""
+    group = make_group()
+    group.apply(RaiseLevel(level, "test"))
+    for node in group.voters:
+        group.announce(node, ("T", 1))
+    group.start(at=0)
+    group.advance(make_step(attempts=3))
+    group.apply(ReassignRuns(1, 1))
+    for number in range(1, failures + 1):
+        assert not group.run().inbox
+        group.fail(KEY)
+        group.apply(at=100 * number)
+    (ended,) = group.run().inbox.values()
+    assert ended.attempts == failures + 1
