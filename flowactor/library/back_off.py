@@ -9,6 +9,7 @@ from attrs import frozen
 from flowactor.errors import ConfigurationError
 from flowactor.library.copies import isolated
 from flowactor.workflow import random, sleep
+from flowactor.workflow.at_most_once import at_most_once_calls
 
 __all__ = ["BackOff", "exponential", "linear", "retry"]
 
@@ -87,7 +88,8 @@ def retry(
         function: a step, workflow code, or a node of a flow.
         back_off: the waits between the attempts.
         attempts: how often to call it at most.
-        when: whether to retry after this error; by default after each.
+        when: whether to retry after this error; by default after each, unless ``function`` has
+            called an at-most-once step.
     """
     if type(attempts) is not int or attempts < 1:
         raise ConfigurationError(f"attempts is {attempts!r}, it must be a whole number from 1 up")
@@ -97,10 +99,11 @@ def retry(
         failed = 0
         while True:
             try:
-                return await function(*isolated(args), **isolated(kwargs))
+                with at_most_once_calls() as unrepeatable:
+                    return await function(*isolated(args), **isolated(kwargs))
             except Exception as error:
                 failed += 1
-                if failed >= attempts or (when is not None and not when(error)):
+                if failed >= attempts or (unrepeatable if when is None else not when(error)):
                     raise
             await sleep(back_off.wait(failed, random().random() if back_off.jitter else 0.0))
 
