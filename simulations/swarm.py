@@ -53,6 +53,7 @@ from simulations.continuing import draw_tallies
 from simulations.families import with_families
 from simulations.filings import with_filings
 from simulations.keyed import draw_accounts
+from simulations.payouts import with_payouts
 from simulations.queued import app_path, with_queued
 from simulations.repairs import with_repairs
 from simulations.workflows import app
@@ -75,6 +76,8 @@ FILINGS_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.filings``."""
 REPAIRS_SHARE = 0.25
 """Share of runs that also have workloads of ``simulations.repairs``."""
+PAYOUTS_SHARE = 0.2
+"""Share of runs that also have the workload of ``simulations.payouts``."""
 QUEUED_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.queued``."""
 CARELESS_SHARE = 0.07
@@ -146,6 +149,8 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
         scenario = evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
         if depth is Depth.CORE and keyed.random() < 0.5:
             scenario = evolve(scenario, direct_messages=keyed.choice((1, 2)))
+    if Random(f"has payouts {seed}").random() < PAYOUTS_SHARE:
+        scenario = with_payouts(scenario, depth)
     if Random(f"has repairs {seed}").random() < REPAIRS_SHARE:
         scenario = with_repairs(scenario, depth)
     if Random(f"has careless {seed}").random() < CARELESS_SHARE:

@@ -8,7 +8,7 @@ from attrs import field, frozen
 
 import flowactor as fa
 from flowactor.simulation.world import current_world
-from simulations import calls, continuing, filings, keyed, repairs
+from simulations import calls, continuing, filings, keyed, payouts, repairs
 from simulations.families import FAMILIES
 
 __all__ = [
@@ -540,6 +540,7 @@ app: Final = fa.App(
         *calls.WORKFLOWS,
         *continuing.WORKFLOWS,
         *keyed.WORKFLOWS,
+        *payouts.WORKFLOWS,
         *repairs.WORKFLOWS,
         Branches,
         Cart,

@@ -14,6 +14,7 @@ from flowactor.simulation.failure import CheckFailed
 __all__ = ["StepsChecker", "check_is_due"]
 
 FAILED: Final = ("failed", "timed out")
+UNKNOWN: Final = "flowactor.errors.StepOutcomeUnknown"
 OUT_OF_TIME: Final = "flowactor.errors.StepTimedOut"
 
 
@@ -51,10 +52,14 @@ class StepsChecker:
     # -- bodies -----------------------------------------------------------------------------------
 
     def started(self, run_id: RunId, step: str, attempt: int) -> None:
-        """I23: a body begins only after its request was committed, and only once per attempt."""
+        """I23: a body begins only after its request was committed, and only once per attempt.
+        That of an at-most-once step begins only once at all.
+        """
         book = self._book(run_id, step)
         if book.rule is None:
             raise CheckFailed("I23", f"the body of step {step} began before it was requested")
+        if book.rule.at_most_once and book.attempts:
+            raise CheckFailed("I22", f"at-most-once step {step} of run {run_id} began twice")
         if attempt in book.attempts:
             raise CheckFailed("I22", f"attempt {attempt} of step {step} of run {run_id} ran twice")
         book.attempts[attempt] = ""
@@ -122,6 +127,8 @@ class StepsChecker:
             case StepCompleted(attempt=attempt):
                 if book.attempts.get(attempt) != "completed":
                     raise CheckFailed("I22", f"{where}: attempt {attempt} did not complete")
+            case StepEnded() if book.rule.at_most_once and event.failure.error_type == UNKNOWN:
+                pass  # the body may have begun, ended, or neither
             case StepEnded(attempts=attempts, failure=failure):
                 if book.attempts.get(attempts) not in FAILED:
                     raise CheckFailed("I22", f"{where}: attempt {attempts} did not fail")
