@@ -43,7 +43,15 @@ from flowactor.security import TokenFile
 from flowactor.storage import DirectoryDisk
 from flowactor.transport import WebSocketTransport, open_tls
 
-__all__ = ["NodeConfig", "World", "open_inspector", "open_sink", "open_tokens", "open_world"]
+__all__ = [
+    "NodeConfig",
+    "World",
+    "is_seconds",
+    "open_inspector",
+    "open_sink",
+    "open_tokens",
+    "open_world",
+]
 
 
 @frozen(kw_only=True)
@@ -78,6 +86,10 @@ class NodeConfig:
             Not needed if the proxy sends ``X-Forwarded-Prefix``.
         metrics: ``HOST:PORT`` of ``/metrics``, ``/health`` and ``/ready`` alone, without TLS or a
             login. The dashboard has them, too.
+        drain: when the node stops, how many seconds it waits for running steps. It starts no others
+            meanwhile. With 0 they are cancelled, and run again later.
+        leave: when the node stops, it first leaves the cluster permanently. Its data directory
+            cannot be used again.
         on_event: called with each event of the node, in order (see
             ``flowactor.observability``).
 
@@ -104,6 +116,8 @@ class NodeConfig:
     web: str | None = None
     web_prefix: str = ""
     metrics: str | None = None
+    drain: float = 0.0
+    leave: bool = False
 
     def __attrs_post_init__(self) -> None:
         for name in ("data", "tls", "tokens", "audit"):
@@ -114,6 +128,11 @@ class NodeConfig:
     def code_limits(self) -> CodeLimits:
         """The limits for code of workflows."""
         return CodeLimits(self.code_seconds, self.code_cpu_seconds)
+
+    @property
+    def winds_down(self) -> bool:
+        """True if the node drains or leaves before it stops."""
+        return bool(self.drain or self.leave)
 
     def check(self) -> None:
         """Reject settings that cannot work, before the node touches anything.
@@ -160,12 +179,23 @@ class NodeConfig:
                     f"{name} must be at least {BLOCKED_REPORT_SECONDS:g}, not"
                     f" {getattr(self, name)!r}"
                 )
+        if not is_seconds(self.drain):
+            raise ConfigurationError(
+                f"drain must be a number of seconds from 0 up, as in drain=30, not {self.drain!r}"
+            )
+        if type(self.leave) is not bool:
+            raise ConfigurationError(f"leave must be True or False, not {self.leave!r}")
         least = ELECTION_TICKS_MAX * TICK_SECONDS
         if not least <= self.owner_lease_seconds < math.inf:
             raise ConfigurationError(
                 f"owner_lease_seconds must be finite and at least {least:g}, as an election may"
                 f" take that long; it is {self.owner_lease_seconds}"
             )
+
+
+def is_seconds(value: object) -> bool:
+    """True for a number from 0 up, including infinity."""
+    return isinstance(value, int | float) and not isinstance(value, bool) and value >= 0
 
 
 @frozen

@@ -1,7 +1,9 @@
 """Event loops of Trio and of asyncio, as flowactor's other threads reach them."""
 
 import asyncio
+import sys
 from abc import ABC, abstractmethod
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Generic, Literal, Protocol, TypeVar
 
 import sniffio
@@ -22,6 +24,7 @@ __all__ = [
     "checkpoint",
     "current_loop",
     "has_mock_clock",
+    "shielded",
 ]
 
 T = TypeVar("T")
@@ -195,6 +198,16 @@ def has_mock_clock() -> bool:
     if sniffio.current_async_library() != "trio":
         return False
     return not isinstance(trio.lowlevel.current_clock(), SystemClock)
+
+
+def shielded() -> AbstractContextManager[object]:
+    """Protect a block from the cancel scopes around it. Under asyncio only AnyIO has such scopes;
+    ``Task.cancel`` still interrupts the block.
+    """
+    if sniffio.current_async_library() == "trio":
+        return trio.CancelScope(shield=True)
+    anyio = sys.modules.get("anyio")
+    return nullcontext() if anyio is None else anyio.CancelScope(shield=True)
 
 
 async def checkpoint() -> None:
