@@ -382,6 +382,10 @@ MESSAGES_UNANSWERED_MAX: Final = 1000
 """Messages of one run that are on their way. Its code waits before it sends more."""
 QUEUE_NEWS_MAX: Final = 200
 """Runs of which a queue hears in one message."""
+QUEUE_ANCESTORS_MAX: Final = 8
+"""How many generations above a queued child are searched for a run that holds a slot of the same
+queue. Each costs two rows, and deeper trees are rare.
+"""
 QUEUE_KEY_BYTES_MAX: Final = 400
 """Even if every byte is escaped, the key of a queued run fits into the key of a ``Map``."""
 QUEUE_PRIORITY_MAX: Final = 2**62

@@ -530,7 +530,11 @@ def test_the_library_uses_public_names_only():
     assert private == {
         "debounce": {"DEBOUNCE_TYPE", "built_in", "postpone"},
         "queues": {"QUEUE_TYPE", "built_in", "admit"},
-        "schedules": {"SCHEDULE_TYPE", "built_in", "ScheduleEvent"},
+        "schedules": {"SCHEDULE_TYPE", "built_in", "ScheduleEvent", "DUE_TIMES_STAY", "has_level"},
+        "timetables": {"Cron", "checked_cron", "ONE_CRON", "has_level"},
+        "copies": {"ISOLATED_NODES", "has_level"},
+        "flow_context": {"ISOLATED_NODES", "has_level"},
+        "flow_run": {"ISOLATED_NODES", "has_level"},
         "graph_workflow": {"must_await"},
         "saga": {"at_most_once_calls", "must_await", "undoing"},
         "supervisor": {"must_await"},
