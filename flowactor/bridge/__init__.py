@@ -16,6 +16,7 @@ from flowactor.bridge.event_loops import (
     current_loop,
     has_mock_clock,
 )
+from flowactor.bridge.green_threads import refuse_green_threads
 from flowactor.bridge.own_thread import OwnThread, in_own_thread
 
 __all__ = [
@@ -30,4 +31,5 @@ __all__ = [
     "current_loop",
     "has_mock_clock",
     "in_own_thread",
+    "refuse_green_threads",
 ]

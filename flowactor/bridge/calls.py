@@ -7,13 +7,20 @@ from typing import Any, Final, Generic, TypeVar, TypeVarTuple
 import trio
 
 from flowactor.bridge.event_loops import EventLoop, Reply, checkpoint, current_loop
+from flowactor.bridge.green_threads import refuse_green_threads
 from flowactor.bridge.own_thread import end_of_thread
 from flowactor.errors import CallerError
+from flowactor.forks import FORKS
 
 __all__ = ["Call", "Home"]
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
+
+_FORKED: Final = (
+    "this client belongs to the process that opened it, and does not work after a fork. Connect"
+    " again in the child, or use fa.sync.connect(address), which does that by itself"
+)
 
 
 class Home:
@@ -26,6 +33,7 @@ class Home:
     def __init__(self, tasks: trio.Nursery) -> None:
         self._calls: Final = _OpenCalls(tasks)
         self._loop: Final = self._calls.loop
+        self._fork_depth: Final = FORKS.depth
         tasks.start_soon(self._calls.close_at_end, name="calls from other loops")
 
     async def call(self, function: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
@@ -33,9 +41,9 @@ class Home:
         cancelled, so is the function, and the task does not wait for it.
 
         Raises:
-            CallerError: this home has ended.
+            CallerError: this home has ended, or the caller is in a forked child.
         """
-        if current_loop() is self._loop:
+        if current_loop() is self._loop and FORKS.depth == self._fork_depth:
             return await function(*args)
         result: T = await self.ask(Call.run, lambda: function(*args))
         return result
@@ -44,6 +52,8 @@ class Home:
         """Like ``call``, without a task at home: ``begin(call, argument)`` runs there, and sees to
         it that the call is answered.
         """
+        if FORKS.depth != self._fork_depth:
+            raise CallerError(_FORKED)
         here, calls = current_loop(), self._calls
         reply = here.reply()
         if here is self._loop:
@@ -66,6 +76,9 @@ class Home:
         """Like ``call``, from a thread without an event loop, which waits. Ctrl-C cancels the
         function.
         """
+        if FORKS.depth != self._fork_depth:
+            raise CallerError(_FORKED)
+        refuse_green_threads()  # the patch may have come after the connection
         reply: _BlockingReply[T] = _BlockingReply()
         call = Call(self._calls, None, reply)
         inbox = self._loop.inbox

@@ -1,7 +1,8 @@
 """``Moment``: something that happens once, for waiting in any event loop or thread."""
 
 from collections.abc import Callable
-from threading import Event, Lock
+from queue import Empty, SimpleQueue
+from threading import Lock
 from typing import Final
 
 from flowactor.bridge.event_loops import EventLoop, Reply, current_loop
@@ -13,7 +14,7 @@ class Moment:
     """Any thread may use it."""
 
     def __init__(self) -> None:
-        self._lock: Final = Lock()
+        self._lock = Lock()
         self._waiting: Final[list[Callable[[], object]]] = []
         self.has_come = False
 
@@ -25,6 +26,12 @@ class Moment:
             self._waiting.clear()
         for tell in waiting:
             tell()
+
+    def come_after_fork(self) -> None:
+        """It happens in a forked child. Those who wait are in the parent, so nobody is told."""
+        self._lock = Lock()  # a thread of the parent may have held it
+        self._waiting.clear()
+        self.has_come = True
 
     def then(self, tell: Callable[[], object]) -> None:
         """Call ``tell`` when it happens, or at once if it has. ``tell`` must not block or raise."""
@@ -47,9 +54,13 @@ class Moment:
 
     def wait_blocking(self, seconds: float | None = None) -> bool:
         """Wait for it in a thread without an event loop. Returns False if the time is up."""
-        event = Event()
-        self.then(event.set)
-        return event.wait(seconds)
+        told: SimpleQueue[None] = SimpleQueue()  # unlike Event, safe from a late patch by gevent
+        self.then(lambda: told.put(None))
+        try:
+            told.get(timeout=seconds)
+        except Empty:
+            return False
+        return True
 
 
 def _wake(loop: EventLoop, reply: Reply[None]) -> None:

@@ -16,6 +16,7 @@ from weakref import WeakSet
 import trio
 
 from flowactor.bridge.event_loops import current_loop
+from flowactor.bridge.green_threads import refuse_green_threads
 from flowactor.bridge.moment import Moment
 from flowactor.limits import EXIT_SECONDS
 
@@ -29,16 +30,21 @@ class OwnThread(Generic[T]):
 
     It is a daemon: a program that ends without leaving does not hang. Then the context manager is
     cancelled, and gets a moment to close its files. All methods are for any thread, and none waits.
+    A forked child does not have the thread, so there it counts as ended.
 
     Attributes:
         is_left: ``leave`` or ``cancel`` was called.
         opened: the context manager was entered, or the thread has ended.
         ended: the thread has ended.
+
+    Raises:
+        ConfigurationError: gevent or eventlet has replaced threads.
     """
 
     value: T
 
     def __init__(self, manager: Callable[[], AbstractAsyncContextManager[T]], name: str) -> None:
+        refuse_green_threads()
         self._manager: Final = manager
         self._scope: Final = trio.CancelScope()
         self._must_leave: Final = trio.Event()
@@ -68,6 +74,8 @@ class OwnThread(Generic[T]):
 
     def _call(self, function: Callable[[], None]) -> None:
         self.is_left = True
+        if self.ended.has_come:
+            return
         with self._lock:
             if self._token is None:
                 function()  # the event loop has not begun
@@ -113,6 +121,9 @@ blocks, which close connections of the parent.
 
 
 def _after_fork() -> None:
+    for thread in _RUNNING:
+        thread.opened.come_after_fork()
+        thread.ended.come_after_fork()
     _OF_PARENT.extend(_RUNNING)
     _RUNNING.clear()
 

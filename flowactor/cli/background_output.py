@@ -15,13 +15,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from flowactor.forks import FORKS
 from flowactor.limits import OUTPUT_BYTES_MAX, OUTPUT_FLUSH_SECONDS
 
 __all__ = ["BackgroundFile", "replace_streams"]
 
 
 class BackgroundFile(io.RawIOBase):
-    """Writes to a file descriptor in a thread.
+    """Writes to a file descriptor in a thread. A forked child does not have that thread, so it
+    writes directly.
 
     Args:
         descriptor: stays open.
@@ -39,6 +41,7 @@ class BackgroundFile(io.RawIOBase):
         self._descriptor: Final = descriptor
         self._convert: Final = convert
         self._flushes: Final = flushes
+        self._fork_depth: Final = FORKS.depth
         self._changed: Final = threading.Condition()
         self._waiting: list[bytes] = []
         self._size = 0
@@ -59,6 +62,9 @@ class BackgroundFile(io.RawIOBase):
     def write(self, data: Any) -> int:
         """Keep ``data`` for the thread. Never blocks."""
         given = bytes(data)
+        if FORKS.depth != self._fork_depth:
+            self._write_all(given if self._convert is None else self._converted(given))
+            return len(given)
         with self._changed:
             if self._size + len(given) > OUTPUT_BYTES_MAX:
                 self._lost += len(given)
@@ -77,6 +83,8 @@ class BackgroundFile(io.RawIOBase):
 
     def drain(self, seconds: float) -> None:
         """Wait until everything is written, but no longer than this."""
+        if FORKS.depth != self._fork_depth:
+            return
         with self._changed:
             self._changed.wait_for(lambda: not (self._waiting or self._is_writing), seconds)
 

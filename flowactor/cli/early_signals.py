@@ -5,14 +5,22 @@ one: also while the process starts itself again with another hash seed.
 
 import os
 import signal
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Final
 
 from flowactor.cli.exit_codes import Exit
+from flowactor.forks import FORKS
 
-__all__ = ["SIGNALS", "ended_by_signals", "hold_signals", "release_signals"]
+__all__ = [
+    "SIGNALS",
+    "ended_by_signals",
+    "hold_signals",
+    "release_signals",
+    "reset_signals_in_forks",
+]
 
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
@@ -40,6 +48,28 @@ def ended_by_signals() -> Iterator[None]:
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)
+
+
+def reset_signals_in_forks() -> None:
+    """Give forked children Python's default handlers. With the node's handlers they would ignore
+    SIGTERM, so ``terminate()`` and ``join()`` of ``multiprocessing`` would hang.
+    """
+    forking, depth = threading.local(), FORKS.depth
+
+    def before() -> None:  # a signal that arrives before the child is ready must wait
+        forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+
+    def after() -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, forking.mask)
+
+    def in_child() -> None:
+        if FORKS.depth == depth + 1:  # a child may have set handlers for its own children
+            signal.set_wakeup_fd(-1)
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+        after()
+
+    os.register_at_fork(before=before, after_in_parent=after, after_in_child=in_child)
 
 
 def _end(_number: int, _frame: FrameType | None) -> None:

@@ -13,6 +13,7 @@ from flowactor.errors import NonRetryableError
 from flowactor.limits import STEPS_RUNNING_MAX
 from flowactor.machine.events import Failure
 from flowactor.steps.asyncio_inline import run_asyncio
+from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.slots import Slots
 from flowactor.workflow import (
     Lifespan,
@@ -178,6 +179,7 @@ async def perform(
 
 def failure_of(error: BaseException, info: StepInfo, stops: Stops) -> Failure:
     """Encode the error of a body. Raises the part of it that consists of ``stops``."""
+    exit_if_forked(info, error)
     if isinstance(error, Exception):
         _explain_loop(error)
         return encode_failure(error, info.non_retryable, info.level)

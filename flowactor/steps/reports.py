@@ -9,7 +9,8 @@ from typing import Final
 
 import trio
 
-from flowactor.errors import Overloaded, Refused
+from flowactor.errors import Overloaded, Refused, WorkflowMisuse
+from flowactor.forks import FORKS
 from flowactor.limits import STREAM_BUFFER_BYTES_MAX
 from flowactor.workflow import Cancelled
 
@@ -49,6 +50,7 @@ class AttemptReports:
         self._now: Final = trio.lowlevel.current_clock().current_time
         self._token: Final = trio.lowlevel.current_trio_token()
         self._thread: Final = threading.get_ident()
+        self._fork_depth: Final = FORKS.depth
         self._lock: Final = threading.Lock()
         self._values: Final[deque[tuple[str, bytes]]] = deque()
         self._size = 0
@@ -86,6 +88,11 @@ class AttemptReports:
         self._signal()
 
     def _counts(self) -> bool:
+        if FORKS.depth != self._fork_depth:
+            raise WorkflowMisuse(
+                "heartbeats and stream values cannot reach the node from a process that a step has"
+                " forked: send them from the step itself, or declare it with process=True"
+            )
         if self.is_over and self._is_plain:
             raise Cancelled("the attempt was cancelled, or has timed out")
         return not self.is_over

@@ -8,6 +8,7 @@ import trio
 
 from flowactor.bridge.crossing import Crossing
 from flowactor.gil import Enrolled
+from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.workflow import step_context
@@ -44,6 +45,8 @@ def _perform(job: Job) -> Outcome:
     name = getattr(job.call.function, "__qualname__", "")
     try:
         with step_context(job.info), Enrolled(function=name):
-            return job.call.invoke_plainly()
+            result = job.call.invoke_plainly()
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
         return failure_of(error, job.info, ())
+    exit_if_forked(job.info)
+    return result

@@ -20,7 +20,8 @@ class Node:
 
     ``with Node(app, config) as node`` serves until the block ends, in threads of its own, which
     also call ``on_event``. See ``flowactor.Node`` for errors. If the node fails, its client raises
-    ``CallerError``, and the end of the block the reason.
+    ``CallerError``, and the end of the block the reason. A forked child does not have the node:
+    there the client raises ``CallerError``, and leaving the block does nothing.
     """
 
     client: Client

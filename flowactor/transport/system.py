@@ -6,11 +6,13 @@ import socket
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import trio
 
+from flowactor.forks import FORKS, hide_from_forks, hide_port_from_forks
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS
 from flowactor.security.certificates import Credentials
 from flowactor.transport.network import format_address
@@ -24,6 +26,8 @@ retries at growing intervals for a quarter of an hour, and a link stays dead for
 partition has healed.
 """
 LISTEN_BACKLOG: Final = 1024
+_CONNECTS_MAX: Final = 3
+"""How often a connection is opened while the process keeps forking. The last one is kept."""
 _resolve: Final = trio.socket.getaddrinfo
 _DROP_TIME_OF_MACOS: Final = 0x80
 """``TCP_RXT_CONNDROPTIME``, which Python does not name: the user time-out of macOS."""
@@ -35,7 +39,7 @@ class TcpNetwork:
 
     async def open_stream(self, host: str, port: int) -> trio.SocketStream:
         """Connect to the first address of the host that answers."""
-        stream = await trio.open_tcp_stream(host, port)
+        stream = await _connect(host, port)
         _limit_silence(stream.socket)
         return stream
 
@@ -51,6 +55,7 @@ class TcpNetwork:
                 listeners += await trio.open_tcp_listeners(
                     port, host=address, backlog=LISTEN_BACKLOG
                 )
+                hide_port_from_forks(listeners[-1].socket)
             except OSError as error:
                 if error.errno not in {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}:
                     for listener in listeners:
@@ -100,6 +105,21 @@ class BareSocket:
             except OSError:
                 break
         return b""
+
+
+async def _connect(host: str, port: int) -> trio.SocketStream:
+    """Open a connection that no forked child has. A child that was forked while the connection was
+    being opened has inherited it, so that connection is shut down and replaced.
+    """
+    tries = 0
+    while True:
+        forks, tries = FORKS.events, tries + 1
+        stream = await trio.open_tcp_stream(host, port)
+        hide_from_forks(stream.socket)
+        if FORKS.events == forks or tries == _CONNECTS_MAX:
+            return stream
+        with stream.socket, suppress(OSError):
+            stream.socket.shutdown(socket.SHUT_RDWR)
 
 
 async def _addresses(host: str, port: int) -> list[str]:

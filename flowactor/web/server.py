@@ -11,6 +11,7 @@ from hypercorn import Config
 from starlette.types import ASGIApp
 
 from flowactor.errors import ConfigurationError
+from flowactor.forks import hide_port_from_forks
 from flowactor.limits import WEB_HEAD_BYTES_MAX
 from flowactor.observability import ignore
 from flowactor.transport.network import format_address, parse_address
@@ -57,7 +58,7 @@ def bind(address: str, what: str) -> socket.socket:
     host, port = parse_address(address)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        return socket.create_server((host, port), family=family)
+        return hide_port_from_forks(socket.create_server((host, port), family=family))
     except OSError as error:
         raise ConfigurationError(
             f"{what} cannot listen on {address}: {error.strerror or error}"
