@@ -118,6 +118,8 @@ LOOK_SECONDS: Final = 0.02
 """Polling interval while something is handed over or moved; a fifth of a tick."""
 STEP_GRACE_SECONDS: Final = 0.25
 """How long a cancelled step body may clean up before it is abandoned. Its run waits for that."""
+WORKER_IDLE_SECONDS: Final = 600.0
+"""A worker process without a job ends after this time. Starting one takes about a second."""
 TRIAL_SECONDS: Final = 10.0
 """How long suspected runs wait for the steps of another suspected one, divided by their number. So
 50 of them have all begun within 45 s.

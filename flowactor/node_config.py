@@ -75,6 +75,8 @@ class NodeConfig:
         audit: file that gets a line of JSON for each change and refusal of a remote client.
         owner_lease_seconds: how long a silent node keeps its runs.
         slots: how many step bodies run at once on this node. A step may take several slots.
+        processes: how many steps with ``process=True`` run at once, each in a worker process. The
+            default is the number of CPUs that this process may use, within its container's limit.
         idle_runs: how many idle runs stay in memory on this node. Others are replayed when
             something happens to them.
         code_seconds: how long code of a workflow may run without an ``await`` before it is
@@ -110,6 +112,7 @@ class NodeConfig:
     owner_lease_seconds: float = OWNER_LEASE_SECONDS
     on_event: Observer = ignore
     slots: int = STEPS_RUNNING_MAX
+    processes: int | None = None
     idle_runs: int = IDLE_RUNS_MAX
     code_seconds: float = CODE_SECONDS
     code_cpu_seconds: float = CODE_CPU_SECONDS
@@ -169,6 +172,10 @@ class NodeConfig:
             )
         if type(self.slots) is not int or self.slots < 1:
             raise ConfigurationError(f"slots must be a whole number from 1 up, not {self.slots!r}")
+        if self.processes is not None and (type(self.processes) is not int or self.processes < 1):
+            raise ConfigurationError(
+                f"processes must be a whole number from 1 up, or None, not {self.processes!r}"
+            )
         if type(self.idle_runs) is not int or self.idle_runs < 0:
             raise ConfigurationError(
                 f"idle_runs must be a whole number from 0 up, not {self.idle_runs!r}"

@@ -53,6 +53,8 @@ class NodeFormatter(logging.Formatter):
             document |= context
             if record.exc_info:
                 document["traceback"] = self.formatException(record.exc_info)
+            elif record.exc_text:  # from a worker process
+                document["traceback"] = record.exc_text
         return json.dumps(document, ensure_ascii=False, default=str)
 
 

@@ -12,8 +12,8 @@ end of the node does not wait for it. It keeps its slots until it really ends.
 from flowactor.steps.executor import IsolatedSteps, open_steps
 from flowactor.steps.loop_threads import early_asyncio_loop
 from flowactor.steps.outcomes import InlineSteps, Outcome, StepExecutor
-from flowactor.steps.processes import WORKER_SETUP
 from flowactor.steps.slots import Slots, TakenSlots
+from flowactor.steps.worker import WORKER_SETUP
 
 __all__ = [
     "WORKER_SETUP",

@@ -92,6 +92,7 @@ def open_steps(
     clock: Clock,
     observer: Observer,
     host: EventLoop | None,
+    processes: int | None = None,
 ) -> Iterator[StepExecutor]:
     """Return the executor of a node in this event loop, until the block is left.
 
@@ -103,6 +104,7 @@ def open_steps(
         observer: called if it does.
         host: the event loop of the program that the node is embedded in. It runs the async bodies
             that are written for it. All others get event loops in threads of the node.
+        processes: how many worker processes there are at most. None means one for each usable CPU.
     """
     if has_mock_clock():
         yield InlineSteps(slots, default_loop)
@@ -138,5 +140,5 @@ def open_steps(
             own_loops=own[default_loop],
             default_loop=default_loop,
             threads=WorkerThreads(back),
-            processes=WorkerProcesses(tasks),
+            processes=WorkerProcesses(tasks, processes),
         )

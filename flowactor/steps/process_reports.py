@@ -1,97 +1,105 @@
-"""Carries the reports of a step body from its worker process to the node, over a socket pair."""
+"""Carries heartbeats, stream values, log records and outcomes from a worker process to the node.
 
-import socket
+The worker's threads and the children that it forks all write to one pipe. Each message is cut into
+chunks that the system writes atomically, so writers need no lock, and one that is killed in the
+middle of a message does not damage the others.
+"""
+
+import os
+import pickle
+import select
 import struct
-import threading
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
-from multiprocessing.reduction import ForkingPickler
+from collections import defaultdict
+from collections.abc import Iterator
+from enum import IntEnum
+from itertools import count
 from typing import Final
 
-import trio
-from attrs import frozen
+from flowactor.workflow import Cancelled
 
-from flowactor.actors import single_error
-from flowactor.errors import Overloaded, Refused
-from flowactor.steps.outcomes import Outcome
-from flowactor.workflow import Reporter, encode_failure
+__all__ = ["PipeReporter", "Report", "ReportReader", "ReportWriter"]
 
-__all__ = ["ReportLine", "with_reports"]
-
-_HEAD: Final = struct.Struct("!HI")
-"""The sizes of a stream's name and of a payload. A heartbeat has no name."""
-_READ_BYTES: Final = 16 * 1024
+_HEAD: Final = struct.Struct("!QQBH")
+"""The writer's process id, its number for the message, the kind, and the size of the chunk."""
+_CHUNK_BYTES: Final = select.PIPE_BUF - _HEAD.size
 
 
-@frozen
-class ReportLine:
-    """What a worker process needs to report: a pickled socket, which can be opened once."""
+class Report(IntEnum):
+    """The kinds of messages."""
 
-    _socket: bytes
-    _last_details: bytes
-
-    @contextmanager
-    def opened(self) -> Iterator[Reporter]:
-        """In the worker process."""
-        with ForkingPickler.loads(self._socket) as line:
-            line.setblocking(True)  # the socket's interface
-            try:
-                yield _Writer(line, self._last_details)
-            finally:
-                with suppress(OSError):  # children of the body may have the socket, too
-                    line.shutdown(socket.SHUT_WR)
+    PART = 0
+    """Not the last chunk of its message."""
+    HEARTBEAT = 1
+    VALUE = 2
+    """The name of a stream and a payload."""
+    LOG = 3
+    READY = 4
+    """The function is imported, and its body begins."""
+    OUTCOME = 5
 
 
-class _Writer:
-    """A ``Reporter``. It blocks while the node does not read."""
+class ReportWriter:
+    """The worker's end of the pipe. It blocks while the node does not read."""
 
-    def __init__(self, line: socket.socket, last_details: bytes) -> None:
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor: Final = descriptor
+        self._numbers: Final = count()
+
+    def write(self, kind: Report, data: bytes = b"") -> None:
+        """Send one message."""
+        sender = os.getpid(), next(self._numbers)
+        for start in range(0, len(data) or 1, _CHUNK_BYTES):
+            chunk, is_last = data[start : start + _CHUNK_BYTES], start + _CHUNK_BYTES >= len(data)
+            head = _HEAD.pack(*sender, kind if is_last else Report.PART, len(chunk))
+            os.write(self._descriptor, head + chunk)
+
+
+class ReportReader:
+    """Reassembles messages from the bytes of the pipe."""
+
+    def __init__(self) -> None:
+        self._buffer: Final = bytearray()
+        self._parts: Final = defaultdict[tuple[int, int], bytearray](bytearray)
+
+    def feed(self, data: bytes | bytearray) -> Iterator[tuple[Report, bytes]]:
+        """Yield the messages that ``data`` completes."""
+        self._buffer.extend(data)
+        while len(self._buffer) >= _HEAD.size:
+            process, number, kind, size = _HEAD.unpack_from(self._buffer)
+            end = _HEAD.size + size
+            if len(self._buffer) < end:
+                return
+            self._parts[process, number] += self._buffer[_HEAD.size : end]
+            del self._buffer[:end]
+            if kind != Report.PART:
+                yield Report(kind), bytes(self._parts.pop((process, number)))
+
+
+class PipeReporter:
+    """The ``Reporter`` of one attempt in a worker process.
+
+    Attributes:
+        is_over: the body has ended. A thread that it left behind must not report for the next one.
+    """
+
+    def __init__(self, writer: ReportWriter, last_details: bytes) -> None:
         self.last_details = last_details
-        self._line: Final = line
-        self._lock: Final = threading.Lock()
+        self.is_over = False
+        self._writer: Final = writer
 
     def begin(self) -> None:
+        """See ``Reporter``."""
         self.heartbeat(b"")
 
     def heartbeat(self, details: bytes) -> None:
-        self.send("", details)
+        """See ``Reporter``."""
+        self._write(Report.HEARTBEAT, details)
 
     def send(self, stream: str, value: bytes) -> None:
-        name = stream.encode()
-        with self._lock:
-            self._line.sendall(_HEAD.pack(len(name), len(value)) + name + value)
+        """See ``Reporter``."""
+        self._write(Report.VALUE, pickle.dumps((stream, value)))
 
-
-async def with_reports(
-    reporter: Reporter, perform: Callable[[ReportLine], Awaitable[Outcome]]
-) -> Outcome:
-    """Return the outcome of ``perform``, after all its reports were passed to ``reporter``."""
-    ours, theirs = socket.socketpair()
-    with trio.socket.from_stdlib_socket(ours) as reading:
-        with theirs:
-            line = ReportLine(bytes(ForkingPickler.dumps(theirs)), reporter.last_details)
-        try:
-            with single_error():
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(_read, reading, reporter)
-                    return await perform(line)
-        except (Overloaded, Refused) as error:
-            return encode_failure(error)
-    raise AssertionError("nothing cancels the nursery")
-
-
-async def _read(line: trio.socket.SocketType, reporter: Reporter) -> None:
-    buffer = bytearray()
-    while data := await line.recv(_READ_BYTES):
-        buffer += data
-        while len(buffer) >= _HEAD.size:
-            name_size, size = _HEAD.unpack_from(buffer)
-            start = _HEAD.size + name_size
-            if len(buffer) < start + size:
-                break
-            name, payload = buffer[_HEAD.size : start].decode(), bytes(buffer[start : start + size])
-            del buffer[: start + size]
-            if name:
-                reporter.send(name, payload)
-            else:
-                reporter.heartbeat(payload)
+    def _write(self, kind: Report, data: bytes) -> None:
+        if self.is_over:
+            raise Cancelled("the attempt has ended")
+        self._writer.write(kind, data)

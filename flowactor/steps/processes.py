@@ -1,155 +1,269 @@
-"""Worker processes for plain functions that compute for long. They run beside each other, and are
-killed when they are cancelled.
+"""Worker processes for plain functions that compute for a long time. They run in parallel, and are
+killed with everything that they have started when they are cancelled.
 """
 
+import math
 import os
-import sys
+import pickle
+import signal
+import socket
+import subprocess
 from collections.abc import Callable
-from contextlib import nullcontext
-from functools import partial
-from importlib import import_module
-from multiprocessing import parent_process
-from threading import Thread
-from typing import TYPE_CHECKING, Any, Final
+from contextlib import ExitStack, suppress
+from functools import cached_property
+from io import FileIO
+from itertools import groupby
+from multiprocessing import resource_tracker, spawn
+from pathlib import Path
+from typing import Final
 
 import trio
 from attrs import evolve
 
-from flowactor.errors import Unavailable
-from flowactor.limits import STEP_GRACE_SECONDS
-from flowactor.machine.events import Failure
-from flowactor.steps.outcomes import Outcome, failure_of
-from flowactor.steps.process_reports import ReportLine, with_reports
-from flowactor.workflow import Signature, Step, StepCall, StepInfo, encode_failure, step_context
+from flowactor.actors import Promise
+from flowactor.errors import Overloaded, Refused, Unavailable
+from flowactor.forks import hide_from_forks
+from flowactor.limits import EXIT_SECONDS, STEP_GRACE_SECONDS, WORKER_IDLE_SECONDS
+from flowactor.steps.cpu_limit import usable_cpus
+from flowactor.steps.outcomes import Outcome
+from flowactor.steps.process_logs import current_levels, handle_records
+from flowactor.steps.process_reports import Report, ReportReader
+from flowactor.steps.worker import WorkerJob, preparation
+from flowactor.workflow import Cancelled, Reporter, StepCall, StepInfo, encode_failure
 
-if TYPE_CHECKING:
-    from trio_parallel import WorkerContext
+__all__ = ["WorkerProcesses"]
 
-__all__ = ["WORKER_SETUP", "WorkerProcesses"]
+_GUARD: Final = Path(__file__).with_name("worker_guard.py")
+_READ_BYTES: Final = 16 * 1024
 
-WORKER_SETUP: Final = "FLOWACTOR_WORKER_SETUP"
-"""An environment variable: ``MODULE:FUNCTION`` that each worker process calls at its start."""
+_End = socket.socket | FileIO
 
 
 class WorkerProcesses:
-    """As many processes as there are processors. They are kept for the next steps.
+    """A pool of worker processes. They start when they are needed, and are kept for the next steps.
 
     Args:
-        tasks: runs the task that ends the processes with the node.
+        tasks: runs a task for each worker, which ends the worker with the node.
+        size: how many workers there are at most. None means one for each usable CPU.
     """
 
-    def __init__(self, tasks: trio.Nursery) -> None:
+    def __init__(self, tasks: trio.Nursery, size: int | None) -> None:
         self._tasks: Final = tasks
-        self._processors: Final = trio.CapacityLimiter(os.cpu_count() or 1)
-        self._opening: Final = trio.Lock()
-        self._context: WorkerContext | None = None
+        self._size: Final = size
+        self._idle: list[_Worker] = []
+
+    @cached_property
+    def _limiter(self) -> trio.CapacityLimiter:
+        return trio.CapacityLimiter(self._size or usable_cpus())
 
     async def run(
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:
-        """See ``StepExecutor``. The time limit begins when a process is ready."""
-        from trio_parallel import BrokenWorkerError  # slow to import, and rarely needed
-
+        """See ``StepExecutor``. The time limit begins when a process has imported the function."""
         try:
-            async with self._processors:
-                return await self._run(await self._workers(), call, info, seconds)
-        except BrokenWorkerError as error:
-            code = getattr(error.args[-1], "exitcode", None)
-            text = f"the process of step {info.name} ended with code {code}"
-            return encode_failure(Unavailable(text))
+            async with self._limiter:
+                try:
+                    worker = self._take()
+                except OSError as error:  # too many open files
+                    return _not_started(info, error)
+                outcome = await worker.perform(call, info, seconds)
+                self._idle.append(worker)
+                return outcome
         finally:
             ended()
 
-    async def _run(
-        self, workers: "WorkerContext", call: StepCall, info: StepInfo, seconds: float | None
+    def _take(self) -> "_Worker":
+        self._idle = [worker for worker in self._idle if worker.is_usable]
+        if self._idle:
+            return self._idle.pop()
+        worker = _Worker()
+        self._tasks.start_soon(worker.live, name="worker process")
+        return worker
+
+
+def _not_started(info: StepInfo, error: Exception) -> Outcome:
+    text = f"the process of step {info.name} could not start: {' '.join(str(error).split())}"
+    return encode_failure(Unavailable(text))
+
+
+class _Worker:
+    """The node's side of one worker process and its guard (see ``worker_guard``)."""
+
+    def __init__(self) -> None:
+        with ExitStack() as ours, ExitStack() as theirs:
+            self._lifeline, lifeline = socket.socketpair()
+            self._own(ours, self._lifeline, theirs, lifeline)
+            self._jobs, jobs = socket.socketpair()
+            self._own(ours, self._jobs, theirs, jobs)
+            reading, writing = os.pipe()
+            self._reports, reports = FileIO(reading, "r"), FileIO(writing, "w")
+            self._own(ours, self._reports, theirs, reports)
+            self._ours, self._theirs = ours.pop_all(), theirs.pop_all()
+        self._descriptors: Final = lifeline.fileno(), jobs.fileno(), reports.fileno()
+        self._reading: Final = trio.CancelScope()
+        self._unsent = b""  # the preparation goes before the first job
+        self._started: Final = trio.Event()
+        self._ended: Final = trio.Event()
+        self._trouble: Exception | None = None
+        self._exit_code = -int(signal.SIGKILL)
+        # Of the current attempt:
+        self._reporter: Reporter | None = None
+        self._ready = trio.Event()
+        self._answer: Promise[tuple[Outcome, bool] | None] = Promise()
+
+    @staticmethod
+    def _own(ours: ExitStack, our_end: _End, theirs: ExitStack, their_end: _End) -> None:
+        for stack, end in ((ours, our_end), (theirs, their_end)):
+            stack.callback(hide_from_forks(end).close)
+        os.set_blocking(our_end.fileno(), False)
+
+    @property
+    def is_usable(self) -> bool:
+        """True if the worker can take another job."""
+        return not self._reading.cancel_called
+
+    async def perform(
+        self, call: StepCall, info: StepInfo, seconds: float | None
     ) -> Outcome | None:
-        name = call.function.__module__, call.function.__qualname__
-        run = partial(workers.run_sync, kill_on_cancel=True, limiter=nullcontext())
-        reporter, info = info.reporter, evolve(info, reporter=None)
-        perform = partial(run, _perform, *name, call.arguments, info)
-        # What this returns comes from a process that the next call gets, without a checkpoint in
-        # between.
-        outcome: Outcome | None = await run(_prepare, *name, info)
-        if outcome is None:
-            with trio.CancelScope() if seconds is None else trio.move_on_after(seconds):
-                outcome = await (with_reports(reporter, perform) if reporter else perform(None))
-        return outcome
-
-    async def _workers(self) -> "WorkerContext":
-        async with self._opening:
-            if self._context is None:
-                self._context = await self._tasks.start(self._keep_workers)
-            return self._context
-
-    async def _keep_workers(
-        self, *, task_status: trio.TaskStatus["WorkerContext"] = trio.TASK_STATUS_IGNORED
-    ) -> None:
-        from trio_parallel import BrokenWorkerError, open_worker_context
-
+        """Run one attempt. When this returns or is cancelled, none of its processes is left."""
+        self._reading.deadline = math.inf
+        self._reporter, self._ready, self._answer = info.reporter, trio.Event(), Promise()
+        answer = None
         try:
-            async with open_worker_context(
-                init=_end_with_node, grace_period=STEP_GRACE_SECONDS
-            ) as context:
-                task_status.started(context)
-                await trio.sleep_forever()
-        except BrokenWorkerError:
-            pass  # some had to be killed
+            await self._send(call, info)
+            await self._ready.wait()
+            with trio.move_on_after(math.inf if seconds is None else seconds) as limit:
+                answer = await self._answer.wait()
+        finally:
+            self._reporter = None
+            if answer is None:
+                self._kill()
+            elif answer[1]:  # the body has left processes behind, and its module may refer to them
+                self._reading.cancel()
+            else:
+                self._reading.deadline = trio.current_time() + WORKER_IDLE_SECONDS
+            if answer is None or answer[1]:
+                with trio.CancelScope(shield=True):
+                    await self._ended.wait()
+        if answer is not None:
+            return answer[0]
+        if limit.cancelled_caught:
+            return None
+        if self._trouble is not None:
+            return _not_started(info, self._trouble)
+        text = f"the process of step {info.name} ended with code {self._exit_code}"
+        return encode_failure(Unavailable(text))
+
+    async def _send(self, call: StepCall, info: StepInfo) -> None:
+        job = WorkerJob(
+            call.function.__module__,
+            call.function.__qualname__,
+            call.arguments,
+            evolve(info, reporter=None),
+            info.reporter and info.reporter.last_details,
+            current_levels(),
+        )
+        await self._started.wait()
+        data, self._unsent = memoryview(self._unsent + pickle.dumps(job)), b""
+        with suppress(OSError, trio.ClosedResourceError):  # the worker has ended: ``live`` says how
+            while data and self.is_usable:
+                await trio.lowlevel.wait_writable(self._jobs)
+                with suppress(BlockingIOError):
+                    data = data[self._jobs.send(data) :]
+
+    def _kill(self) -> None:
+        """Have the guard kill the worker. Its last log records get a moment to arrive."""
+        _shut(self._lifeline)
+        self._reading.deadline = trio.current_time() + STEP_GRACE_SECONDS
+
+    async def live(self) -> None:
+        """Start the worker, take its reports, and end it. Runs in a task of its own."""
+        guard = None
+        try:
+            with self._theirs:
+                guard = await self._start()
+            self._started.set()
+            with self._reading:
+                await self._read()
+        except (OSError, RuntimeError) as error:
+            self._trouble = error
+        finally:
+            self._reading.cancel()
+            if guard is not None:
+                with trio.CancelScope(shield=True):
+                    await self._end(guard)
+            trio.lowlevel.notify_closing(self._jobs)
+            self._ours.close()
+            self._answer.set(None)
+            for event in (self._started, self._ready, self._ended):
+                event.set()
+
+    async def _start(self) -> trio.Process:
+        data = preparation()
+        self._unsent = pickle.dumps(data)
+        tracker = await trio.to_thread.run_sync(resource_tracker.getfd)
+        assert tracker is not None, "it was started"
+        descriptors = (*self._descriptors, tracker)
+        flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # noqa: SLF001
+        paths = [path for path in data["sys_path"] if isinstance(path, str)]
+        return await trio.lowlevel.open_process(
+            [spawn.get_executable(), *flags, _GUARD, *map(str, descriptors), *paths],
+            stdin=subprocess.DEVNULL,
+            pass_fds=descriptors,
+            start_new_session=True,
+        )
+
+    async def _read(self) -> None:
+        """Take reports until the worker has ended. Log handlers may block, so they get a thread."""
+        reader, one_thread = ReportReader(), trio.CapacityLimiter(1)
+        while True:
+            await trio.lowlevel.wait_readable(self._reports)
+            data = self._reports.read(_READ_BYTES)
+            if data == b"":
+                return
+            for kind, messages in groupby(reader.feed(data or b""), key=lambda each: each[0]):
+                payloads = [payload for _, payload in messages]
+                if kind is Report.LOG:
+                    await trio.to_thread.run_sync(
+                        handle_records, payloads, abandon_on_cancel=True, limiter=one_thread
+                    )
+                else:
+                    for payload in payloads:
+                        self._take(kind, payload)
+
+    def _take(self, kind: Report, payload: bytes) -> None:
+        try:
+            if kind is Report.READY:
+                self._ready.set()
+            elif kind is Report.OUTCOME:
+                self._answer.set(pickle.loads(payload))  # noqa: S301  # from our own worker
+                self._ready.set()
+            elif self._reporter is not None and kind is Report.HEARTBEAT:
+                self._reporter.heartbeat(payload)
+            elif self._reporter is not None:
+                self._reporter.send(*pickle.loads(payload))  # noqa: S301
+        except Cancelled:  # the run no longer wants the attempt, and is about to cancel it
+            self._reporter = None
+        except (Overloaded, Refused) as error:
+            self._reporter = None
+            self._answer.set((encode_failure(error), True))
+            self._kill()
+
+    async def _end(self, guard: trio.Process) -> None:
+        """Let an idle worker exit by itself, and then have the guard kill whatever is left."""
+        for line, seconds in ((self._jobs, STEP_GRACE_SECONDS), (self._lifeline, EXIT_SECONDS)):
+            _shut(line)
+            with trio.move_on_after(seconds):
+                await guard.wait()
+        try:
+            self._exit_code = int(self._lifeline.recv(_READ_BYTES))
+        except (OSError, ValueError):  # the guard was killed, or waits for a process that hangs
+            with suppress(OSError):
+                os.killpg(guard.pid, signal.SIGKILL)
+            with trio.move_on_after(STEP_GRACE_SECONDS):
+                await guard.wait()
 
 
-# -- in the process --------------------------------------------------------------------------------
-
-
-def _end_with_node() -> bool:
-    """End this process when that of the node ends, however it does."""
-    node = parent_process()
-    assert node is not None, "a worker is a child"
-
-    def watch() -> None:
-        node.join()
-        os._exit(1)
-
-    Thread(target=watch, name="end with the node", daemon=True).start()
-    if setup := os.environ.get(WORKER_SETUP):
-        module, _, name = setup.partition(":")
-        getattr(import_module(module), name)()
-    return True
-
-
-def _found(module: str, name: str) -> Callable[..., Any]:
-    found: Any = import_module(module)
-    for part in name.split("."):
-        found = getattr(found, part)
-    function: Callable[..., Any] = found.function if isinstance(found, Step) else found
-    return function
-
-
-def _prepare(module: str, name: str, info: StepInfo) -> Failure | None:
-    """Import the function. That may take longer than a step."""
-    try:
-        _found(module, name)
-    except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
-        return encode_failure(error, level=info.level)
-    return None
-
-
-def _perform(
-    module: str, name: str, arguments: bytes, info: StepInfo, line: ReportLine | None
-) -> Outcome:
-    with nullcontext() if line is None else line.opened() as reporter:
-        return _call(module, name, arguments, evolve(info, reporter=reporter))
-
-
-def _call(module: str, name: str, arguments: bytes, info: StepInfo) -> Outcome:
-    step_name = info.step[1]
-    where = f"step {step_name}"
-    try:
-        function = _found(module, name)
-        signature = Signature(function, f"arguments of {where}")
-        call = StepCall(step_name, function, arguments, signature, where, is_plain=True)
-        with step_context(info):
-            return call.invoke_plainly()
-    except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
-        return failure_of(error, info, ())
-    finally:
-        sys.stdout.flush()
-        sys.stderr.flush()
+def _shut(line: socket.socket) -> None:
+    with suppress(OSError):  # it is closed already
+        line.shutdown(socket.SHUT_WR)

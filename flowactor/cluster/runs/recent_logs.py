@@ -60,4 +60,6 @@ def _text_of(record: logging.LogRecord) -> str:
     text = record.getMessage()
     if record.exc_info:
         text += "\n" + "".join(traceback.format_exception(*record.exc_info)).rstrip()
+    elif record.exc_text:  # from a worker process
+        text += "\n" + record.exc_text
     return shortened(text.encode(errors="backslashreplace").decode(), LOG_LINE_BYTES_MAX)

@@ -1,0 +1,139 @@
+"""Passes the log records of a worker process to the loggers of the node's process.
+
+The node's process has the configuration: it sends its levels with each job, and its filters and
+handlers get the records. So each record is handled once, wherever the program sets up logging.
+"""
+
+import logging
+import pickle
+import traceback
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext, suppress
+from typing import Any, Final
+
+from attrs import evolve, frozen
+
+from flowactor.workflow import step_context
+from flowactor.workflow.step_calls import current_step
+
+__all__ = ["LogForwarder", "LogLevels", "current_levels", "handle_records"]
+
+_PLAIN: Final = (str, int, float, bool, bytes, type(None))
+
+
+@frozen
+class LogLevels:
+    """The levels of a process's loggers by name, and the level of ``logging.disable``."""
+
+    by_name: Mapping[str, int]
+    disabled: int
+
+
+def _loggers() -> list[logging.Logger]:
+    named = logging.root.manager.loggerDict.copy().values()
+    return [logging.root, *(each for each in named if isinstance(each, logging.Logger))]
+
+
+# -- in the node's process -------------------------------------------------------------------------
+
+
+def current_levels() -> LogLevels:
+    """Return the levels that are set in this process."""
+    levels = {each.name: each.level for each in _loggers() if each.level or each is logging.root}
+    return LogLevels(levels, logging.root.manager.disable)
+
+
+def handle_records(records: Iterable[bytes]) -> None:
+    """Handle records of a worker as if their step had logged them in this thread. May block."""
+    for data in records:
+        try:
+            info, fields = pickle.loads(data)  # noqa: S301  # from our own worker
+            record = logging.makeLogRecord({})
+            vars(record).update({name: _unpacked(value) for name, value in fields.items()})
+            with nullcontext() if info is None else step_context(info):
+                logging.getLogger(record.name).handle(record)
+        except BaseException:  # noqa: BLE001  # not logged: logging is what failed
+            with suppress(OSError, ValueError):
+                traceback.print_exc()
+
+
+def _unpacked(value: Any) -> Any:
+    if type(value) is not tuple:
+        return value
+    data, text = value
+    try:
+        return pickle.loads(data)  # noqa: S301  # from our own worker
+    except Exception:  # noqa: BLE001  # users' classes may raise anything
+        return text
+
+
+# -- in the worker ---------------------------------------------------------------------------------
+
+
+class LogForwarder(logging.Handler):
+    """The handler of the worker's root logger.
+
+    Args:
+        send: passes a record to ``handle_records``. For any thread.
+    """
+
+    def __init__(self, send: Callable[[bytes], None]) -> None:
+        super().__init__()
+        self._send: Final = send
+        self._levels: Mapping[str, int] = {}
+
+    @contextmanager
+    def importing(self) -> Iterator[None]:
+        """Remove the handlers and filters that the block installs. It imports modules that the
+        node's process has imported as well, so that process has the same ones.
+        """
+        before = {each: (each.handlers[:], each.filters[:], each.propagate) for each in _loggers()}
+        try:
+            yield
+        finally:
+            for each in _loggers():
+                each.handlers, each.filters, each.propagate = before.get(each, ([], [], True))
+                each.disabled = False
+            logging.root.addHandler(self)
+
+    def adopt(self, levels: LogLevels) -> None:
+        """Create the records that the node's process would create."""
+        logging.root.addHandler(self)  # an earlier body may have removed it
+        wanted = dict.fromkeys(self._levels, logging.NOTSET) | dict(levels.by_name)
+        self._levels = levels.by_name
+        for name, level in wanted.items():
+            if (logger := logging.getLogger(name)).level != level:
+                logger.setLevel(level)
+        if logging.root.manager.disable != levels.disabled:
+            logging.disable(levels.disabled)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """See ``logging.Handler``."""
+        try:
+            info = current_step()
+            self._send(pickle.dumps((info and evolve(info, reporter=None), _fields_of(record))))
+        except Exception:  # noqa: BLE001  # as in every handler
+            self.handleError(record)
+
+
+def _fields_of(record: logging.LogRecord) -> dict[str, Any]:
+    """Return the attributes of a record. A traceback cannot be pickled, so it becomes a string."""
+    fields = vars(record) | {"exc_info": None}
+    if record.exc_info and not record.exc_text:
+        fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
+    is_template = type(record.msg) is str and type(record.args) is tuple
+    is_portable = is_template and all(type(each) in _PLAIN for each in record.args or ())
+    if not (is_portable or (type(record.msg) is dict and not record.args)):
+        fields |= {"msg": record.getMessage(), "args": ()}
+    return {name: _packed(value) for name, value in fields.items()}
+
+
+def _packed(value: Any) -> Any:
+    """Return a plain value as it is, and any other as its pickle and a string to fall back on."""
+    if type(value) in _PLAIN:
+        return value
+    try:
+        data = pickle.dumps(value)
+    except Exception:  # noqa: BLE001  # users' classes may raise anything
+        data = b""
+    return data, repr(value)

@@ -1,0 +1,140 @@
+"""The code of a worker process: it takes jobs from the node and runs one at a time."""
+
+import decimal
+import multiprocessing
+import os
+import pickle
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from importlib import import_module
+from multiprocessing import resource_tracker, spawn
+from typing import Any, Final
+
+from attrs import evolve, frozen
+
+from flowactor.steps.forked_bodies import exit_if_forked
+from flowactor.steps.outcomes import Outcome, failure_of
+from flowactor.steps.process_logs import LogForwarder, LogLevels
+from flowactor.steps.process_reports import PipeReporter, Report, ReportWriter
+from flowactor.workflow import Signature, Step, StepCall, StepInfo, encode_failure, step_context
+
+__all__ = ["WORKER_SETUP", "WorkerJob", "preparation", "serve"]
+
+WORKER_SETUP: Final = "FLOWACTOR_WORKER_SETUP"
+"""An environment variable: ``MODULE:FUNCTION`` that each worker process calls at its start."""
+
+
+@frozen
+class WorkerJob:
+    """An attempt, as the node sends it to a worker.
+
+    Attributes:
+        module, name: where the worker finds the function.
+        last_details: see ``Reporter``. None if the attempt has no reporter.
+    """
+
+    module: str
+    name: str
+    arguments: bytes
+    info: StepInfo
+    last_details: bytes | None
+    levels: LogLevels
+
+
+def preparation() -> dict[str, Any]:
+    """Return the first message for a new worker: what ``multiprocessing`` gives to a process that
+    it spawns, such as the main module and the working directory.
+
+    Raises:
+        RuntimeError: the caller is a worker that is still importing the main module.
+    """
+    start_method = multiprocessing.get_start_method(allow_none=True)
+    data = spawn.get_preparation_data("flowactor worker")
+    if start_method is None:  # the call above has chosen one, but the program still may
+        multiprocessing.set_start_method(None, force=True)
+    return data | {"authkey": bytes(data["authkey"]), "start_method": start_method}
+
+
+def serve(jobs_descriptor: int, reports_descriptor: int, tracker_descriptor: int) -> None:
+    """Run jobs until the node has no more."""
+    for descriptor in (jobs_descriptor, reports_descriptor, tracker_descriptor):
+        os.set_inheritable(descriptor, False)
+    # As in a spawned process, shared memory and semaphores are cleaned up when the node ends.
+    resource_tracker._resource_tracker._fd = tracker_descriptor  # type: ignore[attr-defined]  # noqa: SLF001
+    reports = ReportWriter(reports_descriptor)
+    logs = LogForwarder(partial(reports.write, Report.LOG))
+    with open(jobs_descriptor, "rb") as jobs, suppress(EOFError, BrokenPipeError):
+        receive = partial(pickle.load, jobs)
+        with logs.importing():
+            _prepare(receive())
+        while True:
+            outcome = _perform(receive(), reports, logs)
+            for stream in (sys.stdout, sys.stderr):
+                with suppress(OSError, ValueError, AttributeError):  # closed by the body
+                    stream.flush()
+            reports.write(Report.OUTCOME, pickle.dumps((outcome, _has_children())))
+
+
+def _prepare(data: dict[str, Any]) -> None:
+    if setup := os.environ.get(WORKER_SETUP):
+        module, _, name = setup.partition(":")
+        getattr(import_module(module), name)()
+    # With this flag, a main module without ``if __name__ == "__main__"`` cannot start more workers.
+    flags = vars(multiprocessing.current_process())
+    flags["_inheriting"] = True
+    spawn.prepare(data)
+    del flags["_inheriting"]
+
+
+def _has_children() -> bool:
+    try:
+        os.waitpid(-1, os.WNOHANG)
+    except ChildProcessError:
+        return False
+    return True
+
+
+def _perform(job: WorkerJob, reports: ReportWriter, logs: LogForwarder) -> Outcome:
+    try:
+        if job.module not in sys.modules:
+            with logs.importing():
+                import_module(job.module)
+        function = _found(job.module, job.name)
+    except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
+        return encode_failure(error, level=job.info.level)
+    logs.adopt(job.levels)
+    reports.write(Report.READY)
+    reporter = PipeReporter(reports, job.last_details or b"")
+    info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
+    try:
+        return copy_context().run(_call, function, job.arguments, info)
+    finally:
+        reporter.is_over = True
+
+
+def _found(module: str, name: str) -> Callable[..., Any]:
+    found: Any = sys.modules[module]
+    for part in name.split("."):
+        found = getattr(found, part)
+    function: Callable[..., Any] = found.function if isinstance(found, Step) else found
+    return function
+
+
+def _call(function: Callable[..., Any], arguments: bytes, info: StepInfo) -> Outcome:
+    decimal.setcontext(
+        decimal.getcontext().copy()
+    )  # it is changed in place, unlike other variables
+    step_name = info.step[1]
+    where = f"step {step_name}"
+    try:
+        signature = Signature(function, f"arguments of {where}")
+        call = StepCall(step_name, function, arguments, signature, where, is_plain=True)
+        with step_context(info):
+            result = call.invoke_plainly()
+    except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
+        return failure_of(error, info, ())
+    exit_if_forked(info)
+    return result

@@ -1,0 +1,98 @@
+"""The parent of a worker process. It makes sure that nothing the worker starts outlives the worker.
+
+The node runs this file as a script, in a new session. The guard forks the worker, and waits until
+the worker exits or the node closes the *lifeline*, a socket that the system also closes when the
+node is killed. Then it kills all of its descendants and sends the worker's exit code to the node.
+
+It runs no user code and imports only the standard library, so it is small and always responsive.
+On Linux it adopts orphans, and so also finds programs that have left its process group.
+
+Arguments: the descriptors of the lifeline, the jobs, the reports and the resource tracker of
+``multiprocessing``, followed by the entries of ``sys.path``.
+"""
+
+import ctypes
+import os
+import select
+import signal
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NoReturn
+
+__all__: list[str] = []
+
+_PR_SET_CHILD_SUBREAPER: Final = 36
+_SIGNALS: Final = (signal.SIGCHLD, signal.SIGTERM)
+
+
+def _adopt_orphans() -> None:
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+
+
+def _guard(worker: int, lifeline: int) -> NoReturn:
+    try:
+        status = _wait(worker, lifeline)
+        if status is None:
+            os.kill(worker, signal.SIGKILL)
+            status = os.waitpid(worker, 0)[1]
+        while _kill_children():  # this makes the next generation our children
+            pass
+        os.write(lifeline, str(os.waitstatus_to_exitcode(status)).encode())
+    finally:
+        os.killpg(0, signal.SIGKILL)  # without /proc, this is what ends the descendants
+        os._exit(1)
+
+
+def _wait(worker: int, lifeline: int) -> int | None:
+    """Return the wait status of the worker, or None if it must be killed."""
+    woken, wake = os.pipe()
+    os.set_blocking(wake, False)
+    signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+    for number in _SIGNALS:
+        signal.signal(number, lambda *_: None)
+    poll = select.poll()
+    poll.register(lifeline, select.POLLIN)
+    poll.register(woken, select.POLLIN)
+    while True:
+        child, status = os.waitpid(-1, os.WNOHANG)
+        if child == worker:
+            return status
+        if not child and (lifeline in dict(poll.poll()) or signal.SIGTERM in os.read(woken, 256)):
+            return None
+
+
+def _kill_children() -> bool:
+    """Kill the children of this process and wait for them. Return whether there were any."""
+    killed = []
+    for entry in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # it is not our child, or it belongs to another user
+            if os.waitpid(child := int(entry.name), os.WNOHANG)[0] == 0:
+                os.kill(child, signal.SIGKILL)
+            killed.append(child)
+    for child in killed:
+        with suppress(ChildProcessError):
+            os.waitpid(child, 0)
+    return bool(killed)
+
+
+def _main() -> None:
+    lifeline, *of_worker = map(int, sys.argv[1:5])
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    _adopt_orphans()
+    if worker := os.fork():
+        for descriptor in of_worker:
+            os.close(descriptor)
+        _guard(worker, lifeline)
+    os.close(lifeline)
+    _adopt_orphans()  # so that the worker can tell whether a step has left something running
+    sys.path[:] = sys.argv[5:]
+    from flowactor.steps.worker import serve
+
+    serve(*of_worker)
+
+
+if __name__ == "__main__":
+    _main()
