@@ -5,16 +5,20 @@ All tasks of a node run in one nursery, which ends with the node. The stages are
 1. The data directory is opened and the address is bound.
 2. The directory identifies the node. A new one is set up by the configuration or a seed node.
 3. Log and state are recovered. Then the links, groups and open runs start.
-4. At shutdown, other nodes take over leadership and runs if they can. Then the tasks are cancelled,
-   the state is written, and the disk is closed.
+4. At shutdown, the node drains and leaves the cluster if it is configured to. Other nodes take over
+   leadership and runs if they can. Then the tasks are cancelled, the state is written, and the disk
+   is closed.
 """
 
+import logging
+import math
 from collections.abc import AsyncIterator, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
     ExitStack,
     asynccontextmanager,
+    nullcontext,
     suppress,
 )
 from functools import partial
@@ -28,7 +32,8 @@ import trio
 from attrs import evolve
 
 from flowactor.actors import Promise, single_error
-from flowactor.bridge import EventLoop, Home, current_loop, has_mock_clock, in_own_thread
+from flowactor.bridge import Call, EventLoop, Home, current_loop, has_mock_clock, in_own_thread
+from flowactor.bridge.event_loops import shielded
 from flowactor.client import Client
 from flowactor.cluster.acceptor import ConnectionAcceptor
 from flowactor.cluster.api.cluster_status import ClusterStatus
@@ -61,13 +66,23 @@ from flowactor.cluster.runs.slot_migration import SlotMigrator
 from flowactor.cluster.shutdown import hand_over
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.cluster.user_code import UserCode
-from flowactor.errors import Refused, StorageError, StorageFull, StorageRefused
+from flowactor.errors import (
+    CallerError,
+    DeadlineExceeded,
+    FlowactorError,
+    InvalidInput,
+    Refused,
+    StorageError,
+    StorageFull,
+    StorageRefused,
+)
 from flowactor.identity import ClusterId, GroupId, NodeId
-from flowactor.limits import LOOK_SECONDS, RESEND_SECONDS
+from flowactor.limits import LEAVE_SECONDS, LOOK_SECONDS, RESEND_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node_config import (
     NodeConfig,
     World,
+    is_seconds,
     open_inspector,
     open_sink,
     open_tokens,
@@ -85,13 +100,16 @@ from flowactor.workflow import App, Resources
 
 __all__ = ["Node", "NodeConfig", "World"]
 
+_LOGGER: Final = logging.getLogger("flowactor")
+
 
 class Node:
     """A member of a cluster, embedded in this process.
 
     ``async with Node(app, config) as node`` serves until the block ends. ``node.client`` uses the
     cluster through this node. If the node fails, the block raises a single ``FlowactorError``.
-    Its events are logged with ``logging.getLogger("flowactor")``.
+    Its events are logged with ``logging.getLogger("flowactor")``. When the block ends, the node
+    cancels running steps, unless ``NodeConfig.drain`` gives them time to finish.
 
     The node has an event loop in a thread of its own, so the program cannot block it. Async steps
     run in the event loop that enters the node, if they are written for it, and can share events and
@@ -128,6 +146,11 @@ class Node:
         self._failure: Final[Promise[None]] = Promise()
         self.gone: NodeState | None = None
         """The state in which this node left the cluster, once it knows that it was removed."""
+        self.leave_error: FlowactorError | None = None
+        """After the end of the block: why ``NodeConfig.leave`` did not succeed."""
+        self._leaving: trio.CancelScope | None = None  # cancelled when the node has left
+        self._home: Home | None = None
+        self._is_serving = False
 
     async def __aenter__(self) -> Self:
         with single_error():
@@ -135,8 +158,20 @@ class Node:
                 if self._embedded:
                     await self.open_resources(opening)
                 await opening.enter_async_context(self._open())
+                if self.config.winds_down:
+                    opening.push_async_exit(self._on_exit)
                 self._stack = opening.pop_all()
         return self
+
+    async def _on_exit(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        """Drain and leave while the node still serves. A program is often stopped by an exception
+        or a cancellation, so an embedded node does it then, too. A later cancellation aborts it.
+        """
+        if error is None or (self._embedded and not isinstance(error, GeneratorExit)):
+            assert self._home is not None, "a node that winds down has a home"
+            # CallerError: the node has failed, and the block raises the reason.
+            with suppress(CallerError), nullcontext() if error is None else shielded():
+                await self._home.ask(Call.run, partial(self._wind_down, error))
 
     async def open_resources(self, opening: AsyncExitStack) -> None:
         """Steps that share the event loop of the program have their resources there, too."""
@@ -205,19 +240,83 @@ class Node:
         """The run actors of the first execution group."""
         return self._executions[FIRST_GROUP].run_actors
 
-    async def drain(self) -> None:
-        """Begin no more steps. Return when those that run have ended, and their outcomes are
-        recorded, so that no other node executes them again.
+    async def drain(self, timeout: float | None = None) -> bool:
+        """Start no more steps on this node, and wait until the outcomes of the running steps are
+        recorded. This cannot be undone, so end the node's block afterwards. ``NodeConfig.drain``
+        does both for you.
+
+        Args:
+            timeout: the longest wait in seconds; by default there is no limit.
+
+        Returns:
+            False if the timeout expired first.
+
+        Raises:
+            CallerError: the node is not running.
         """
-        self.metrics.is_stopping = True
-        await self.steps.slots.drain()
-        await trio.sleep(LOOK_SECONDS)  # the actors of the runs get the last outcomes
-        while any(  # noqa: ASYNC110  # log entries of all groups settle it
-            each.run_actors.has_outcomes for each in self._executions.values()
-        ):
-            await trio.sleep(LOOK_SECONDS)
+        seconds = self._drain_seconds(timeout)
+        if self._home is None:
+            return await self._drain(seconds)
+        return await self._home.call(self._drain, seconds)
 
     # -- start and shutdown -----------------------------------------------------------------------
+
+    def _drain_seconds(self, timeout: float | None) -> float:
+        """Check a call of ``drain``, and return its time limit."""
+        if not self._is_serving:
+            raise CallerError("the node is not running: call drain() inside the block of the node")
+        if timeout is not None and not is_seconds(timeout):
+            raise InvalidInput(f"timeout is {timeout!r}, it must be a number of seconds from 0 up")
+        return math.inf if timeout is None else timeout
+
+    async def _drain(self, seconds: float) -> bool:
+        self.metrics.is_stopping = True
+        with trio.move_on_after(seconds):
+            await self.steps.slots.drain()
+            await trio.sleep(LOOK_SECONDS)  # the actors of the runs get the last outcomes
+            while any(  # noqa: ASYNC110  # log entries of all groups settle it
+                each.run_actors.has_outcomes for each in self._executions.values()
+            ):
+                await trio.sleep(LOOK_SECONDS)
+            return True
+        return False
+
+    async def _wind_down(self, error: BaseException | None) -> None:
+        """Drain and leave as configured, in the node's loop. ``error`` has ended the block."""
+        if self.config.leave:
+            self._leaving = trio.CancelScope()
+        if self.config.drain and not await self._drain(self.config.drain):
+            _LOGGER.warning("steps are still running after a drain of %g s", self.config.drain)
+        if self._leaving is not None:
+            with self._leaving:
+                self.leave_error = await self._leave()
+            if self.leave_error is not None and self._embedded:  # the command prints it itself
+                _LOGGER.warning(
+                    "node %d has not left its cluster: %s", self.node_id, self.leave_error
+                )
+        if error is not None:  # the node is cancelled next, and cannot do it any more
+            await self._hand_over()
+
+    async def _leave(self) -> FlowactorError:
+        """Remove this node from the cluster. Cancelled on success, when other nodes have all of its
+        data. Returns why it has not left: it is the last node, or no decision was made in time.
+        """
+        try:
+            await self.client.cluster.remove(self.node_id)
+        except FlowactorError as error:
+            return error
+        await trio.sleep(LEAVE_SECONDS if self._embedded else math.inf)
+        return DeadlineExceeded(
+            f"the other nodes did not take over its data within {LEAVE_SECONDS:g} s. The removal"
+            " continues without it; `flowactor members list` shows its progress"
+        )
+
+    async def _hand_over(self) -> None:
+        self._recorder.close()
+        if self.gone is None:
+            groups = self._hosting.groups
+            own = [(group, self._executions[key].incarnation) for key, group in groups.items()]
+            await hand_over(self.node_id, own, self._hosting.management, self._links.connected)
 
     @asynccontextmanager
     async def serve(self, host: EventLoop | None) -> AsyncIterator[None]:
@@ -226,6 +325,7 @@ class Node:
             async with self._serve(host):
                 yield
         finally:
+            self._is_serving = False
             self._observe.close()
 
     @asynccontextmanager
@@ -268,11 +368,10 @@ class Node:
                     dashboard(self, router.request, home) as self.web_address,
                     probes(self) as self.metrics_address,
                 ):
+                    self._home = home or (Home(nursery) if self.config.winds_down else None)
+                    self._is_serving = True
                     yield
-                self._recorder.close()
-                groups = self._hosting.groups
-                own = [(group, self._executions[key].incarnation) for key, group in groups.items()]
-                await hand_over(self.node_id, own, self._hosting.management, self._links.connected)
+                await self._hand_over()
                 nursery.cancel_scope.cancel()
             # Only after a clean end: a machine that broke an invariant must not be written.
             self._hosting.hand_over_rows()
@@ -567,6 +666,9 @@ class Node:
         others = {**self.membership.addresses}
         others.pop(self.node_id, None)
         self._keep(disk, evolve(self.membership, addresses=others))
+        if self._leaving is not None and self.gone is NodeState.LEFT:
+            self._leaving.cancel()
+            return
         self._failure.fail(
             Refused(f"node {self.node_id} was taken out of the cluster: it is {how}")
         )

@@ -36,7 +36,7 @@ from flowactor.cli.options import (
 )
 from flowactor.cli.output import Output
 from flowactor.client.connect import parse_addresses
-from flowactor.errors import ConfigurationError, FlowactorError, Refused, Unavailable
+from flowactor.errors import ConfigurationError, Refused, Unavailable
 from flowactor.limits import IDLE_RUNS_MAX, STEPS_RUNNING_MAX, STOP_SECONDS
 from flowactor.node import Node, NodeConfig
 from flowactor.placement import NodeState
@@ -52,6 +52,7 @@ OTHER_SYSTEM: Final = (
     "flowactor is tested on Linux, and this is %s: use it for development, and do not open or copy"
     " the files of a running node"
 )
+LEAVING: Final = "node {} is leaving the cluster; another signal ends it at once"
 GARBAGE_THRESHOLDS: Final = (10_000, 5, 2_500)
 """Allocated objects, and collections of younger generations, between two collections. Scanning
 100,000 objects takes 40 ms, so young generations must stay small: a long pause costs the lead.
@@ -225,13 +226,15 @@ def node(
                 web=web,
                 web_prefix=web_prefix,
                 metrics=metrics,
+                drain=drain,
+                leave=leave,
                 **security,
             )
             app = load_app(app_path)
         keep_logging(handler, level)
         forced_end = ForcedEnd(as_json=as_json)
         try:
-            code = await serve(app, config, output, forced_end, leave=leave, drain_seconds=drain)
+            code = await serve(app, config, output, forced_end)
         except BaseException:
             forced_end.at_exit(Exit.NODE_FAILED)
             raise
@@ -243,22 +246,14 @@ def node(
     run_to_exit(body, output)
 
 
-async def serve(
-    app: App,
-    config: NodeConfig,
-    output: Output,
-    forced_end: ForcedEnd,
-    *,
-    leave: bool = False,
-    drain_seconds: float = 0.0,
-) -> Exit:
+async def serve(app: App, config: NodeConfig, output: Output, forced_end: ForcedEnd) -> Exit:
     """Run the node until a signal stops it, which is a clean end even before the node serves. With
-    ``leave``, the first signal removes the node from the cluster; leaving is a clean end too,
-    whoever requested it. Steps that are running get ``drain_seconds`` to finish.
+    ``config.leave``, the first signal removes the node from the cluster; leaving is a clean end
+    too, whoever requested it.
     """
     serving, stop = trio.Event(), trio.Event()
-    node, trouble = Node(app, config, embedded=False), None
-    first = None if leave or isinf(drain_seconds) else drain_seconds + STOP_SECONDS
+    node = Node(app, config, embedded=False)
+    first = None if config.leave or isinf(config.drain) else config.drain + STOP_SECONDS
     try:
         with trio.open_signal_receiver(*SIGNALS) as signals:
             forced_end.follow(SIGNALS, (first, STOP_SECONDS))
@@ -272,38 +267,18 @@ async def serve(
                     with suppress(BrokenPipeError, Unavailable):
                         announce(running, config, output)
                     await stop.wait()
-                    if drain_seconds:
-                        with trio.move_on_after(drain_seconds):
-                            await running.drain()
-                    if leave:
-                        trouble = await leave_cluster(running, output)
+                    if config.leave:
+                        output.complain(LEAVING.format(running.node_id))
                 nursery.cancel_scope.cancel()
     except* Refused:
         if not (serving.is_set() and has_left(node)):
             raise
+    if serving.is_set() and has_left(node):
         output.complain(f"node {node.node_id} has left the cluster permanently")
-    if trouble is None:
+    if node.leave_error is None:
         return Exit.OK
-    output.error(trouble)
-    return exit_of(trouble)
-
-
-async def leave_cluster(running: Node, output: Output) -> FlowactorError:
-    """Remove this node from the cluster. The node ends itself once other nodes have all of its
-    data.
-
-    Returns:
-        The reason why it stays a member: it is the last one, or no decision was made in time.
-    """
-    output.complain(
-        f"node {running.node_id} is leaving the cluster; another signal ends it at once"
-    )
-    try:
-        await running.client.cluster.remove(running.node_id)
-    except FlowactorError as error:
-        return error
-    await trio.sleep_forever()
-    raise AssertionError("sleeping for ever has no end")
+    output.error(node.leave_error)
+    return exit_of(node.leave_error)
 
 
 def has_left(node: Node) -> bool:

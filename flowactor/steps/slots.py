@@ -58,7 +58,8 @@ class Slots:
 
     async def drain(self) -> None:
         """Give out no more slots, and wait for all bodies that were not abandoned."""
-        self._drained = trio.Event()
+        if self._drained is None:
+            self._drained = trio.Event()
         self._changed()
         await self._drained.wait()
 
