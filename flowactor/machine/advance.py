@@ -246,7 +246,8 @@ def _of_fork(live: LiveState, run: RunState, send: Send) -> Send:
     """
     if isinstance(send.message, StartChild):
         live.lineage.add_child(run.run_id, send)
-        return attrs.evolve(send, message=attrs.evolve(send.message, of_fork=True))
+        rerun = live.lineage.rerun_for(run.run_id, send.target)
+        return attrs.evolve(send, message=attrs.evolve(send.message, of_fork=True, rerun=rerun))
     own = live.lineage.own_child(run.run_id, send.run_id)
     if own is None:
         return send

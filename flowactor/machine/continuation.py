@@ -9,8 +9,9 @@ from flowactor.machine.events import (
     UpdateReceived,
 )
 from flowactor.machine.history import Arrived, Held, Released
-from flowactor.machine.level import LONG_LIVES
+from flowactor.machine.level import LONG_LIVES, SCHEDULED_TIMES
 from flowactor.machine.live_state import LiveState
+from flowactor.machine.scheduled_times import time_of_run
 from flowactor.machine.state import RunState
 
 __all__ = ["continue_run"]
@@ -21,6 +22,8 @@ _Message = SignalReceived | UpdateReceived
 def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None:
     """Begin the history again with ``RunStarted``, followed by all that the code has not read."""
     unread = _unread(live, run, command.unread)
+    before = live.history.started(run.run_id) if live.level >= SCHEDULED_TIMES else None
+    scheduled = "" if before is None else time_of_run(before, run.workflow_id)
     live.records.tally["runs_continued", run.workflow_type] += 1
     for number in list(run.inbox):
         live.take_from_inbox(run, number)
@@ -31,7 +34,8 @@ def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None
         live.old_answers.continued(run.run_id)
     else:
         live.history.cut(run, run.history_length)
-    for event in (RunStarted(command.arguments, live.level, run.position), *unread):
+    started = RunStarted(command.arguments, live.level, run.position, scheduled=scheduled)
+    for event in (started, *unread):
         live.enqueue(run, event)
     if queued := live.queued.of(run):  # a fork finds its queue in the history
         live.record(run, Held("", 0, queued.place, queued.timeout_ns))

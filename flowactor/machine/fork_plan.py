@@ -2,9 +2,9 @@
 
 from attrs import frozen
 
-from flowactor.codec.records import record
+from flowactor.codec.records import record, since
 from flowactor.identity import RunId, StepKey, TimerKey
-from flowactor.machine.commands import Command, Send
+from flowactor.machine.commands import AnswerUpdate, Command, Send
 from flowactor.machine.events import RunEvent, RunStarted
 
 __all__ = ["ForkPlan", "ForkStart", "ForkedFrom", "KeptActivation"]
@@ -40,6 +40,8 @@ class ForkPlan:
         inbox: what its code gets next.
         deadlines: timers that begin again, each with its span in nanoseconds.
         again: the keys of kept messages that are sent again; for an update, with its id.
+        until_ns: when the delay of the origin ends, if it has not begun.
+        answers: those of the updates that the origin received before it last continued as new.
     """
 
     origin: ForkedFrom
@@ -47,6 +49,15 @@ class ForkPlan:
     inbox: tuple[RunEvent, ...]
     deadlines: tuple[tuple[TimerKey, int], ...] = ()
     again: tuple[tuple[StepKey, str], ...] = ()
+    until_ns: int = since(6, default=0)
+    answers: tuple[AnswerUpdate, ...] = since(6, default=())
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group whose log may contain it."""
+        starts = [event for event in self.events if isinstance(event, RunStarted)]
+        is_new = self.until_ns or self.answers or any(s.level >= 6 or s.scheduled for s in starts)
+        return max([6 if is_new else 4, *(getattr(each, "level", 1) for each in self.commands)])
 
     @property
     def events(self) -> list[RunEvent]:

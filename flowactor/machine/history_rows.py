@@ -7,7 +7,8 @@ from attrs import frozen
 
 from flowactor.codec import records
 from flowactor.identity import RunId
-from flowactor.machine.history import Held, HistoryRecord, Journal
+from flowactor.machine.events import RunStarted
+from flowactor.machine.history import Arrived, Held, HistoryRecord, Journal
 from flowactor.machine.row_overlay import RowOverlay
 from flowactor.machine.run_records import RunRecords
 from flowactor.machine.state import RunState
@@ -58,6 +59,14 @@ class HistoryRows:
         """The number of the row that follows row 1."""
         number: int = self._rows().page("history", (run_id,), 2, 1)[0][1]
         return number
+
+    def started(self, run_id: RunId) -> RunStarted | None:
+        """The first event of a workflow's current history. Only an imported one can lack it."""
+        rows = self._rows()
+        page = rows.page("history", (run_id,), history_start(rows, run_id), 1)
+        fact = records.decode(page[0][-1]) if page else None
+        event = fact.event if isinstance(fact, Arrived) else None
+        return event if isinstance(event, RunStarted) else None
 
     def newest_first(self, run: RunState) -> Iterator[HistoryRecord]:
         """The rows back to the last cut."""

@@ -102,8 +102,8 @@ class StartChild:
     of_fork: bool = False
     place: QueuePlace | None = None
     delay_ns: int = 0
-    if_closed: IfTaken = since(6, default=IfTaken.BY_INPUT)  # a field
-    rerun: Rerun | None = since(6, default=None)  # a field
+    if_closed: IfTaken = since(6, default=IfTaken.BY_INPUT)  # noqa: RUF009  # a field
+    rerun: Rerun | None = since(6, default=None)  # noqa: RUF009  # a field
 
     @property
     def level(self) -> int:

@@ -6,6 +6,7 @@ needed, and its records stay as long as the rows of their run. Both move with th
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -13,7 +14,7 @@ from flowactor.codec import records
 from flowactor.identity import RunId
 from flowactor.machine.history import Journal
 from flowactor.machine.tables import RESIDENT_RECORDS, STORED_RECORDS
-from flowactor.ports import RowReader, RowWrite
+from flowactor.ports import RowReader, RowWrite, merged_page
 
 __all__ = ["ResidentTable", "RunRecords", "StoredTable"]
 
@@ -34,6 +35,12 @@ class StoredTable:
         row = (run_id, key)
         values = self._changed[row] if row in self._changed else self._rows.get(self._name, row)
         return None if values is None else records.decode(values[0])
+
+    def page(self, run_id: RunId, first: str, limit: int) -> Iterator[Any]:
+        """Up to ``limit`` records of a run, in the order of their keys from ``first`` on."""
+        older = partial(self._rows.page, self._name, (run_id,), first)
+        rows = merged_page(older, self._changed.items(), (run_id, first), limit)
+        return (records.decode(row[-1]) for row in rows)
 
     def put(self, run_id: RunId, key: str, record: object) -> None:
         data = records.encode(record)

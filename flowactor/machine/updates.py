@@ -1,6 +1,6 @@
 """The updates of runs: each is pending from its acceptance on, until it gets its one answer."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from attrs import evolve, frozen
@@ -50,6 +50,14 @@ class Updates:
         """The answer of an update, if it has one."""
         answer: AnswerUpdate | None = self._answers.get(run_id, update_id)
         return answer
+
+    def answers(self, run_id: RunId, first: str, limit: int) -> Iterator[AnswerUpdate]:
+        """Up to ``limit`` answers of a run, in the order of their ids from ``first`` on."""
+        return self._answers.page(run_id, first, limit)
+
+    def inherit(self, run_id: RunId, answer: AnswerUpdate) -> None:
+        """Give a fork an answer of its origin, so that it does not apply the update again."""
+        self._answers.put(run_id, answer.id, answer)
 
     def accept(self, run_id: RunId, update_id: str, update: PendingUpdate) -> None:
         """Add an update with a new id."""

@@ -6,8 +6,9 @@ from typing import Any, Literal, TypeVar, TypeVarTuple, Unpack, overload
 from attrs import evolve
 
 from flowactor.errors import InvalidInput, WorkflowMisuse
+from flowactor.identity import RunId
 from flowactor.limits import REQUEST_NUMBER_MAX
-from flowactor.machine.level import LONG_LIVES
+from flowactor.machine.level import CHILD_IDS_REUSED, LONG_LIVES
 from flowactor.machine.message_kinds import (
     ParentClose,
     SendCancel,
@@ -15,6 +16,7 @@ from flowactor.machine.message_kinds import (
     Wanted,
     id_of_message,
 )
+from flowactor.machine.start_policy import IfTaken
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.context import inside
 from flowactor.workflow.definition import definition_of
@@ -43,12 +45,15 @@ class ChildOptions(RunOptions, total=False):
         on_parent_close: what happens to it if its parent ends first; by default ``"cancel"``.
         on_end: in an actor, one of its handlers. When the child has ended, it is called as a
             message, with the child's ``RunHandle``.
+        if_closed: what to do if a closed run of the same type has the id, as in ``Client.start``.
+            By default, and always for an open run, the start raises ``AlreadyExists``.
     """
 
     id: str | None
     delay: Span
     on_parent_close: Literal["cancel", "terminate", "abandon"]
     on_end: Callable[[RunHandle[Any]], object] | None
+    if_closed: Literal["attach", "refuse", "replace", "retry"] | None
 
 
 @overload
@@ -69,7 +74,7 @@ async def start_child(workflow: Any, /, *args: Any, **options: Any) -> RunHandle
 
     Raises:
         InvalidInput: an argument or an option is wrong.
-        AlreadyExists: another run has this id.
+        AlreadyExists: another run has this id, and ``if_closed`` does not apply.
         UnknownWorkflowType: no node has registered the type.
     """
     handle: RunHandle[Any] = await _child("start_child", workflow, args, options, to_end=False)
@@ -101,7 +106,7 @@ async def _child(
     if not inside():
         raise WorkflowMisuse(f"fa.{what} works only in workflow code: use client.start")
     scheduler, task = await sender(what)
-    call, start = _start_of(what, workflow, args, options)
+    call, start = _start_of(what, workflow, args, options, scheduler.level)
     is_typed = isinstance(workflow, Call) and scheduler.level >= LONG_LIVES
     returns = workflow.result_type if is_typed else call.returns
     mail, given = scheduler.mail, options.get("id")
@@ -115,23 +120,27 @@ async def _child(
     try:
         if to_end:
             return result_of(await reply_to(sent), returns)
-        await answer_to(sent)
+        answer = await answer_to(sent)
     except Cancelled:
         # The code has no handle with which it could cancel the child.
         if start.on_parent_close is not ParentClose.ABANDON:
             cancel = SendCancel(f"its parent {scheduler.info.workflow_id!r} has stopped waiting")
             mail.emit(task, mail.key(task, "cancel"), to, cancel, Wanted.NONE)
         raise
+    if start.if_closed is not IfTaken.BY_INPUT:  # it may be an earlier run, whose reply came first
+        run_id = sent.reply.run_id if sent.reply else RunId(answer.run_id or run_id)
     return RunHandle(name, run_id, returns, None if start.on_end else sent)
 
 
 def _start_of(
-    what: str, workflow: Any, args: tuple[Any, ...], options: dict[str, Any]
+    what: str, workflow: Any, args: tuple[Any, ...], options: dict[str, Any], level: int
 ) -> tuple[Encoded, StartChild]:
     known = ChildOptions.__annotations__
     if unknown := [name for name in options if name not in known]:
+        # Replays compare this message, so older runs keep their list.
+        listed = [name for name in known if name != "if_closed" or level >= CHILD_IDS_REUSED]
         raise InvalidInput(
-            f"{what} has no option {unknown[0]!r}; it has: {', '.join(known)}. Pass the arguments"
+            f"{what} has no option {unknown[0]!r}; it has: {', '.join(listed)}. Pass the arguments"
             " of the child by position"
         )
     policy, version = options.get("on_parent_close", "cancel"), options.get("version", 0)
@@ -161,7 +170,16 @@ def _start_of(
         on_parent_close=ParentClose(policy),
         on_end=_on_end(what, options.get("on_end")),
         delay_ns=span_ns(checked_seconds("delay", options.get("delay") or 0)),
+        if_closed=_if_closed(options.get("if_closed")),
     )
+
+
+def _if_closed(given: object) -> IfTaken:
+    choices = [choice.value for choice in IfTaken if choice.value]
+    if given is not None and given not in choices:
+        known = ", ".join(map(repr, choices))
+        raise InvalidInput(f"if_closed is {given!r:.80}, it must be one of {known}")
+    return IfTaken(given or "")
 
 
 def _on_end(what: str, method: object) -> str:

@@ -90,7 +90,7 @@ def compare(
     Compares everything that determines the course of the run: kinds, keys, arguments, values, due
     times and outcomes. The retry policy and time-outs of a step, and line numbers, may change. So
     may the classes of values: ``reread`` returns a recorded command as the classes of today write
-    it (``Interpreter.reread``). Marks are left out, so that a patch can be deleted or a saga added.
+    it (``Interpreter.reread``). Marks are left out, so that a patch can be deleted.
     """
     if recorded == produced:
         return None

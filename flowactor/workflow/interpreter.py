@@ -459,6 +459,7 @@ class Interpreter:
     def _start(self, event: RunStarted) -> None:
         assert self._instance is None, "a run starts once"
         self._scheduler.level, self._scheduler.era = event.level, event.position
+        self._scheduler.scheduled = event.scheduled
         if origin := event.origin:
             code = (self.info.workflow_type, self.info.version)
             info = RunInfo(origin.workflow_id, origin.run_id, *code, origin.started_ns)

@@ -25,7 +25,14 @@ from flowactor.limits import (
     LOOP_TURNS_MAX,
     SLICE_TURNS_MAX,
 )
-from flowactor.machine.commands import ArmTimer, CancelTimer, Command, ContinueAsNew, MarkPatch
+from flowactor.machine.commands import (
+    ArmTimer,
+    CancelTimer,
+    Command,
+    ContinueAsNew,
+    MarkPatch,
+    MarkUndo,
+)
 from flowactor.machine.level import (
     CONDITIONS_ONE_BY_ONE,
     ENDLESS_LOOPS_FAIL,
@@ -100,6 +107,8 @@ class Scheduler:
     Attributes:
         now_ns: the timestamp of the current activation.
         commands: the commands issued since ``begin``.
+        issued: the number of commands in earlier activations.
+        scheduled: see ``RunStarted``.
         level: the level of the group at which the run started (``RunStarted``).
         era: counts up whenever the code of a run begins anew. Unless it is 0, it is part of all
             task paths and of the seed.
@@ -108,8 +117,8 @@ class Scheduler:
         steps: pending steps by key, in the order they were scheduled.
         variables: replicated variables by name (owned by the module ``variables``).
         patches: the answers of ``patched`` so far.
-        marks: the patches taken in this activation. They do not count towards its limit, so code
-            without them is cut into the same activations.
+        marks: the patches and compensations of this activation. They do not count towards its
+            limit, so code without them is cut into the same activations.
         recorded: the commands of this activation, if it is replayed.
         live: this activation happens for the first time, on the owner, so log lines are written.
         disposed: the run is being removed from memory; its code must not act any more.
@@ -140,6 +149,7 @@ class Scheduler:
         "events",
         "forgotten",
         "info",
+        "issued",
         "level",
         "live",
         "marks",
@@ -148,6 +158,7 @@ class Scheduler:
         "promises",
         "recorded",
         "root",
+        "scheduled",
         "seed",
         "steps",
         "task",
@@ -159,6 +170,8 @@ class Scheduler:
         self.seed = info.run_id  # a fork has that of its origin
         self.now_ns = info.started_ns
         self.commands: list[Command] = []
+        self.issued = 0
+        self.scheduled = ""
         self.level = 1
         self.era = 0
         self.events = self.event_bytes = 0
@@ -170,7 +183,7 @@ class Scheduler:
         self._random: random.Random | None = None
         self._mail: Mail | None = None
         self.patches: dict[str, bool] = {}
-        self.marks: tuple[MarkPatch, ...] = ()
+        self.marks: tuple[MarkPatch | MarkUndo, ...] = ()
         self.recorded: Sequence[Command] | None = None
         self.root = CancelStatus(None)
         self.task: Task | None = None
@@ -209,6 +222,7 @@ class Scheduler:
         """Start an activation with an empty list of commands."""
         self.now_ns = now_ns
         self.marks, self.recorded = (), recorded
+        self.issued += len(self.commands)
         self.commands = []
         self._command_bytes = 0
         self._turns, self._pause_at = 0, SLICE_TURNS_MAX

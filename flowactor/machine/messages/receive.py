@@ -3,22 +3,16 @@
 A message does what a client's request of the same kind does.
 """
 
-from typing import Final, assert_never
-
-from attrs import evolve
+from typing import assert_never
 
 from flowactor.codec import records
-from flowactor.identity import ACTOR_VERSION, NodeId, RunId, slot_of
 from flowactor.machine import holds
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
-from flowactor.machine.keyed_actors import NEVER_ENDS
-from flowactor.machine.level import version_in_reply
 from flowactor.machine.message_kinds import (
     Address,
     Admit,
     AwaitEnd,
-    ParentClose,
     Postpone,
     SendCancel,
     SendReply,
@@ -29,18 +23,13 @@ from flowactor.machine.message_kinds import (
     TellQueue,
     id_of_message,
 )
-from flowactor.machine.messages.outbox import outcome_of
-from flowactor.machine.replies import Done, Ending, Rejected, Reply, RunStatus
-from flowactor.machine.requests import CancelRun, SignalRun, StartRun, TerminateRun, UpdateRun
+from flowactor.machine.messages.starts import start_child, watch
+from flowactor.machine.replies import Done, Ending, Rejected, Reply
+from flowactor.machine.requests import CancelRun, SignalRun, TerminateRun, UpdateRun
 from flowactor.machine.requests.start import input_digest
 from flowactor.machine.requests.state import MachineState
-from flowactor.machine.start_policy import IfTaken, StartPolicy
-from flowactor.machine.state import RunState, RunSummary
 
 __all__ = ["receive"]
-
-_ANY_ERA: Final = -1
-"""A start does not tell its era, so its wait is never replaced."""
 
 
 def receive(
@@ -68,7 +57,7 @@ def _may_pass(state: MachineState, send: Send, refusal: Rejected) -> bool:
 def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
     match message := send.message:
         case StartChild():
-            return _start(state, sender, send, message)
+            return start_child(state, sender, send, message)
         case SendReply():
             return _reply(state, sender, send, message)
         case SendSignal(name, arguments, trace):
@@ -90,69 +79,9 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
             digest = input_digest(message.arguments, state.live.level)
             return Done(holds.postpone(state.live, run, message, digest))
         case AwaitEnd(era):
-            return _watch(state, sender, send, era)
+            return watch(state, sender, send, era)
         case _:
             assert_never(message)
-
-
-def _start(state: MachineState, parent: Address, send: Send, start: StartChild) -> Reply:
-    other = state.live.find(send.target, "")
-    if other is not None and start.of_fork and other.workflow_type == start.workflow_type:
-        encoded = state.live.outbox.relations.of((slot_of(send.target), other.run_id)).parent
-        starter = Address("", RunId(""), send.key) if encoded is None else records.decode(encoded)
-        is_abandoned = start.on_parent_close is ParentClose.ABANDON
-        if starter.run_id == parent.run_id:
-            pass  # its own child
-        elif (
-            other.status.is_open and starter.workflow_id == parent.workflow_id and not is_abandoned
-        ):
-            # The origin has ended, so this child will, even if it has not heard of it yet.
-            return Rejected("Overloaded", f"the earlier run of {send.target!r} has not ended yet")
-        elif not other.status.is_open and other.status is not RunStatus.COMPLETED:
-            other = None
-        elif other.input_digest == input_digest(start.arguments, state.live.level):
-            return _attach(state, parent, send, other)
-    if other is not None:
-        return Rejected(
-            "AlreadyExists",
-            f"workflow id {send.target!r} belongs to another run"
-            f" ({other.workflow_type} {version_in_reply(other.version, state.live.level)},"
-            f" {other.status.value})",
-        )
-    run_id, origin = RunId(send.run_id), _origin(state, parent)
-    if_closed = IfTaken.REPLACE if start.of_fork else IfTaken.BY_INPUT
-    reply = StartRun(
-        send.target,
-        run_id,
-        start.workflow_type,
-        start.version,
-        start.arguments,
-        origin,
-        start.timeout_ns,
-        trace=start.trace,
-        filing=start.filing,
-        policy=StartPolicy(IfTaken.BY_INPUT, if_closed, start.delay_ns, start.place),
-    ).apply(state)
-    if not isinstance(reply, Rejected):
-        parent = evolve(parent, on_end=start.on_end) if start.on_end else parent
-        state.live.outbox.relations.set_parent((slot_of(send.target), run_id), parent)
-    return reply
-
-
-def _attach(state: MachineState, fork: Address, send: Send, child: RunState | RunSummary) -> Reply:
-    """Give a fork the outcome of a child that its origin has started."""
-    if isinstance(child, RunState) and child.cancel_requested:  # replaced once it has ended
-        return Rejected("Overloaded", f"the earlier run of {send.target!r} is still cleaning up")
-    _watch(state, fork, evolve(send, run_id=child.run_id), _ANY_ERA)
-    return Done(changed=False)
-
-
-def _origin(state: MachineState, parent: Address) -> NodeId:
-    """An only child stays with the owner of its parent. Several are spread over the nodes."""
-    run = state.live.open.get(parent.run_id)
-    if run is None or state.live.outbox.relations.of((run.slot, run.run_id)).children > 1:
-        return NodeId(0)
-    return run.owner
 
 
 def _reply(state: MachineState, sender: Address, send: Send, reply: SendReply) -> Reply:
@@ -181,16 +110,3 @@ def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate
     else:
         live.outbox.update_answered(run, records.encode(caller), answer)
     return Done(reply.changed)
-
-
-def _watch(state: MachineState, watcher: Address, send: Send, era: int) -> Reply:
-    run, outbox = state.live.find(send.target, send.run_id), state.live.outbox
-    if run is None:
-        return Rejected("NotFound", f"there is no workflow {send.target!r}")
-    if run.version == ACTOR_VERSION:
-        return Rejected("InvalidInput", NEVER_ENDS.format(send.target))
-    if run.status.is_open:
-        outbox.relations.add_watcher((slot_of(run.workflow_id), run.run_id), watcher, era)
-    else:
-        outbox.reply(run, watcher, outcome_of(run))
-    return Done()

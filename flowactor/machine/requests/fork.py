@@ -3,20 +3,21 @@
 from attrs import evolve, frozen
 
 from flowactor.codec.records import record
-from flowactor.identity import RunId
+from flowactor.identity import RunId, StepKey
 from flowactor.machine import events
 from flowactor.machine.advance import Terminal, perform_command
 from flowactor.machine.commands import ArmTimer, BeginMessage, ContinueAsNew, EndMessage, Send
 from flowactor.machine.fork_plan import ForkPlan, ForkStart, KeptActivation
-from flowactor.machine.holds import begin_fork
-from flowactor.machine.level import REPAIR
+from flowactor.machine.holds import begin_fork, delay
+from flowactor.machine.level import FAITHFUL_FORKS, SCHEDULED_TIMES
 from flowactor.machine.live_state import INTEGER_MAX, LiveState
-from flowactor.machine.message_kinds import SendUpdate, StartChild, id_of_message
+from flowactor.machine.message_kinds import Rerun, SendUpdate, StartChild, id_of_message
 from flowactor.machine.notices import RunForked
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import Rejected, Reply, Started
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
+from flowactor.machine.start_policy import StartPolicy
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.machine.updates import PendingUpdate
 from flowactor.security import Role
@@ -30,7 +31,6 @@ class ForkRun:
     """Start a fork. Its workflow id is new, or that of its origin, which must have ended."""
 
     needs = Role.OPERATOR
-    level = REPAIR
     command = "fork"
     span = "fork {0.start.workflow_type}"
 
@@ -45,6 +45,11 @@ class ForkRun:
     def run_id(self) -> RunId:
         return self.start.run_id
 
+    @property
+    def level(self) -> int:
+        """The lowest level of a group whose log may contain it."""
+        return self.plan.level
+
     def malformed(self) -> Rejected | None:
         """The refusal of a plan that no interpreter could follow."""
         given = self.plan.events
@@ -52,6 +57,7 @@ class ForkRun:
         if (
             starts == [0]
             and 0 <= self.plan.position < INTEGER_MAX // 2
+            and 0 <= self.plan.until_ns <= (0 if self.plan.kept else INTEGER_MAX)
             and all(kept.events for kept in self.plan.kept[:1])
             and not any(isinstance(event, events.Reminder) for event in given)
             and not any(
@@ -68,21 +74,33 @@ class ForkRun:
         current = live.find(self.workflow_id, "")
         if earlier := self.malformed() or self.start.repeated(state) or self._conflict(current):
             return earlier
-        run = self.start.open(state, current)
+        delay_ns = max(plan.until_ns - live.clock_ns, 0)
+        request = self.start
+        if delay_ns:  # its time-out begins after the delay
+            request = evolve(request, policy=StartPolicy(delay_ns=delay_ns, place=request.place))
+        run = request.open(state, current)
         if isinstance(run, Rejected):
             return run
         live.lineage.forked(run.run_id, plan.origin)
+        if live.level >= FAITHFUL_FORKS:
+            _note_rerun(live, run, plan, takes_over=current is not None)
+            _inherit_answers(live, run, plan)
+        if live.level >= SCHEDULED_TIMES and current is not None:
+            plan = _with_scheduled_time(plan, live.history.started(current.run_id))
         run.position = plan.position
         for kept in plan.kept:
             _copy(live, run, kept)
         for event in plan.inbox:
             arrive(live, run, event)
+            if delay_ns and isinstance(event, events.RunStarted):
+                delay(live, run, plan.until_ns)
         for timer, _ in plan.deadlines:
             live.disarm(run, timer)
         again = dict(plan.again)
         sends = (
-            _again(run, command, again.pop(command.key))
-            for command in plan.commands
+            _again(live, run, command, again.pop(command.key), kept.now_ns)
+            for kept in plan.kept
+            for command in kept.commands
             if isinstance(command, Send) and command.key in again
         )
         start = ForkStart(plan.deadlines, tuple(sends))
@@ -106,6 +124,46 @@ class ForkRun:
             return None
         text = f"workflow id {self.workflow_id!r} {why}, or give the fork another id"
         return Rejected("AlreadyExists", text)
+
+
+def _note_rerun(live: LiveState, run: RunState, plan: ForkPlan, *, takes_over: bool) -> None:
+    """Note which children the fork starts again: those that the origin started after the point."""
+    lineage, origin, first = live.lineage, plan.origin, plan.events[0]
+    assert isinstance(first, events.RunStarted), "a plan without it is malformed"
+    original = origin.run_id if first.origin is None else first.origin.seed
+    if takes_over:  # the origin is in this group
+        original = lineage.original_of(origin.run_id) or original
+        if starter := lineage.starter_of(origin.workflow_id, origin.run_id):
+            lineage.set_starter(run.run_id, starter)
+    lineage.set_rerun(run.run_id, Rerun(original, plan.position, has_ended=takes_over))
+    starts: dict[str, list[StepKey]] = {}
+    for send in plan.commands:
+        if isinstance(send, Send) and isinstance(send.message, StartChild):
+            starts.setdefault(send.target, []).append(send.key)
+    for workflow_id, keys in starts.items():
+        lineage.keep_starts(run.run_id, workflow_id, tuple(keys))
+
+
+def _inherit_answers(live: LiveState, run: RunState, plan: ForkPlan) -> None:
+    """They count as answers of an earlier history, so they expire like those."""
+    if plan.answers:
+        live.old_answers.continued(run.run_id)
+        for answer in plan.answers:
+            live.updates.inherit(run.run_id, answer)
+            live.old_answers.answered(run.run_id, "update_answers", answer.id, live.clock_ns)
+        live.old_answers.continued(run.run_id)
+
+
+def _with_scheduled_time(plan: ForkPlan, origin: events.RunStarted | None) -> ForkPlan:
+    """A client of an earlier level has planned the fork from a history without the time."""
+    if origin is None or not origin.scheduled:
+        return plan
+    first, *rest = plan.kept[0].events if plan.kept else plan.inbox
+    assert isinstance(first, events.RunStarted), "a plan without it is malformed"
+    given = (evolve(first, scheduled=origin.scheduled), *rest)
+    if not plan.kept:
+        return evolve(plan, inbox=given)
+    return evolve(plan, kept=(evolve(plan.kept[0], events=given), *plan.kept[1:]))
 
 
 def _copy(live: LiveState, run: RunState, kept: KeptActivation) -> None:
@@ -145,9 +203,12 @@ def arrive(live: LiveState, run: RunState, event: events.RunEvent) -> None:
     live.enqueue(run, event)
 
 
-def _again(run: RunState, send: Send, update_id: str) -> Send:
-    if isinstance(send.message, StartChild):
-        return evolve(send, run_id=id_of_message(run.run_id, send.key))
+def _again(live: LiveState, run: RunState, send: Send, update_id: str, sent_ns: int) -> Send:
+    if isinstance(start := send.message, StartChild):
+        if live.level >= FAITHFUL_FORKS:
+            passed_ns = max(live.clock_ns - sent_ns, 0)
+            start = evolve(start, delay_ns=max(start.delay_ns - passed_ns, 0))
+        return evolve(send, run_id=id_of_message(run.run_id, send.key), message=start)
     if isinstance(send.message, SendUpdate):
         return evolve(send, message=evolve(send.message, id=update_id))
     return send

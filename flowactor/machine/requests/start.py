@@ -78,9 +78,9 @@ class StartRun:
         """The lowest level of a node that can answer."""
         return 1 if self.filing is None and self.policy is None else FILINGS
 
-    def apply(self, state: MachineState) -> Reply:
+    def apply(self, state: MachineState, scheduled: str = "") -> Reply:
         """Open the run. Without a policy it is idempotent by workflow id: a repeated start with the
-        same type and input returns the existing run.
+        same type and input returns the existing run. For ``scheduled`` see ``RunStarted``.
         """
         live, policy = state.live, self.policy or _DEFAULT
         existing = None if self._is_malformed else live.find(self.workflow_id, "")
@@ -89,7 +89,7 @@ class StartRun:
         run = self.open(state, existing)
         if isinstance(run, Rejected):
             return run
-        live.enqueue(run, RunStarted(self.arguments, live.level))
+        live.enqueue(run, RunStarted(self.arguments, live.level, scheduled=scheduled))
         if policy.delay_ns:
             holds.delay(live, run, min(live.clock_ns + policy.delay_ns, INTEGER_MAX))
         self.join_queue(state, run)

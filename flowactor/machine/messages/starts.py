@@ -1,0 +1,158 @@
+"""The start of a child, and what it does if its workflow id is taken."""
+
+from typing import Final
+
+from attrs import evolve
+
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId, slot_of
+from flowactor.machine.commands import Send
+from flowactor.machine.keyed_actors import NEVER_ENDS
+from flowactor.machine.level import CHILD_IDS_REUSED, version_in_reply
+from flowactor.machine.lineage import Starter
+from flowactor.machine.message_kinds import Address, ParentClose, Rerun, StartChild, id_of_message
+from flowactor.machine.messages.outbox import outcome_of
+from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
+from flowactor.machine.requests import StartRun
+from flowactor.machine.requests.start import input_digest
+from flowactor.machine.requests.state import MachineState
+from flowactor.machine.scheduled_times import time_of_new_run
+from flowactor.machine.start_policy import IfTaken, StartPolicy
+from flowactor.machine.state import RunState, RunSummary
+
+__all__ = ["start_child", "watch"]
+
+_ANY_ERA: Final = -1
+"""A start does not tell its era, so its wait is never replaced."""
+
+_Run = RunState | RunSummary
+
+
+def start_child(state: MachineState, parent: Address, send: Send, start: StartChild) -> Reply:
+    """Start a child, or give the parent the outcome of the run that has the id, or refuse."""
+    live = state.live
+    if live.level < CHILD_IDS_REUSED <= start.level:  # the parent's group was upgraded first
+        return Rejected("Overloaded", f"the group of {send.target!r} is being upgraded")
+    parent = evolve(parent, on_end=start.on_end) if start.on_end else parent
+    other = live.find(send.target, "")
+    if other is not None and (reply := _instead(state, parent, send, start, other)):
+        return reply
+    run_id = RunId(send.run_id)
+    reply = StartRun(
+        send.target,
+        run_id,
+        start.workflow_type,
+        start.version,
+        start.arguments,
+        _origin(state, parent),
+        start.timeout_ns,
+        trace=start.trace,
+        filing=start.filing,
+        policy=StartPolicy(IfTaken.BY_INPUT, IfTaken.REPLACE, start.delay_ns, start.place),
+    ).apply(state, time_of_new_run(parent.workflow_id, send.target, live.level))
+    if not isinstance(reply, Rejected):
+        live.outbox.relations.set_parent((slot_of(send.target), run_id), parent)
+        if rerun := start.rerun:
+            live.lineage.set_starter(run_id, Starter(parent.run_id, rerun.original, send.key))
+            live.lineage.set_rerun(run_id, _rerun_of_child(state, parent, start, rerun, other))
+    return reply
+
+
+def _instead(
+    state: MachineState, parent: Address, send: Send, start: StartChild, other: _Run
+) -> Reply | None:
+    """The reply, unless the child replaces the run that has its id."""
+    choice = IfTaken.REFUSE
+    if other.workflow_type == start.workflow_type:
+        choice = StartPolicy(IfTaken.REFUSE, start.if_closed).choice(other.status)
+        if (of_fork := _choice_of_fork(state, parent, start, other)) is not None:
+            if isinstance(of_fork, Rejected):
+                return of_fork
+            if of_fork is IfTaken.REPLACE:
+                return None
+            return _attach(state, parent, send, other)
+    if choice is IfTaken.REPLACE:
+        return None
+    if choice is IfTaken.ATTACH:
+        return evolve(_attach(state, parent, send, other), run_id=other.run_id)
+    return Rejected(
+        "AlreadyExists",
+        f"workflow id {send.target!r} belongs to another run"
+        f" ({other.workflow_type} {version_in_reply(other.version, state.live.level)},"
+        f" {other.status.value})",
+    )
+
+
+def _choice_of_fork(
+    state: MachineState, fork: Address, start: StartChild, other: _Run
+) -> IfTaken | Rejected | None:
+    """What a fork does with a child of its origin. None if it acts like any other parent."""
+    if not start.of_fork:
+        return None
+    parent, rerun = state.live.lineage.parent_of(other.workflow_id, other.run_id), start.rerun
+    if parent is not None and parent.run_id == fork.run_id:
+        return None  # its own child
+    if rerun is None or fork.key in rerun.kept:  # the child was in progress at the fork point
+        is_orphan = parent is not None and parent.workflow_id == fork.workflow_id
+        must_rerun = other.status is not RunStatus.COMPLETED
+    elif is_repeated(state, fork, rerun, other):
+        is_orphan, must_rerun = parent is not None and rerun.has_ended, True
+    else:
+        return None
+    name = other.workflow_id
+    if not other.status.is_open and must_rerun:
+        return IfTaken.REPLACE
+    if other.status.is_open and is_orphan and start.on_parent_close is not ParentClose.ABANDON:
+        # The origin has ended, so this child will, even if it has not heard of it yet.
+        return Rejected("Overloaded", f"the earlier run of {name!r} has not ended yet")
+    if other.input_digest != input_digest(start.arguments, state.live.level):
+        return None
+    if isinstance(other, RunState) and other.cancel_requested:  # replaced once it has ended
+        return Rejected("Overloaded", f"the earlier run of {name!r} is still cleaning up")
+    return IfTaken.ATTACH
+
+
+def is_repeated(state: MachineState, parent: Address, rerun: Rerun, other: _Run) -> bool:
+    """True if the run was started by the work that ``parent`` does again."""
+    starter = state.live.lineage.starter_of(other.workflow_id, other.run_id)
+    if starter is None:  # an imported child is known only by its run id
+        return other.run_id == id_of_message(rerun.original, parent.key)
+    return starter.run_id != parent.run_id and starter.is_repeated_by(rerun)
+
+
+def _rerun_of_child(
+    state: MachineState, parent: Address, start: StartChild, rerun: Rerun, replaced: _Run | None
+) -> Rerun:
+    """The child repeats an earlier child, so it also starts the children of that run again."""
+    original = id_of_message(rerun.original, parent.key)
+    if replaced is not None and is_repeated(state, parent, rerun, replaced):
+        original = state.live.lineage.original_of(replaced.run_id) or replaced.run_id
+    is_ended = rerun.has_ended and start.on_parent_close is not ParentClose.ABANDON
+    return Rerun(original, 0, has_ended=is_ended or replaced is not None)
+
+
+def _attach(state: MachineState, parent: Address, send: Send, run: _Run) -> Done:
+    """Give a parent the outcome of a run that it has not started with this message."""
+    watch(state, parent, evolve(send, run_id=run.run_id), _ANY_ERA)
+    return Done(changed=False)
+
+
+def _origin(state: MachineState, parent: Address) -> NodeId:
+    """An only child stays with the owner of its parent. Several are spread over the nodes."""
+    run = state.live.open.get(parent.run_id)
+    if run is None or state.live.outbox.relations.of((run.slot, run.run_id)).children > 1:
+        return NodeId(0)
+    return run.owner
+
+
+def watch(state: MachineState, watcher: Address, send: Send, era: int) -> Reply:
+    """Send the outcome of a run to ``watcher``, now or when the run ends."""
+    run, outbox = state.live.find(send.target, send.run_id), state.live.outbox
+    if run is None:
+        return Rejected("NotFound", f"there is no workflow {send.target!r}")
+    if run.version == ACTOR_VERSION:
+        return Rejected("InvalidInput", NEVER_ENDS.format(send.target))
+    if run.status.is_open:
+        outbox.relations.add_watcher((slot_of(run.workflow_id), run.run_id), watcher, era)
+    else:
+        outbox.reply(run, watcher, outcome_of(run))
+    return Done()

@@ -1,0 +1,27 @@
+"""The time for which a schedule has started a run. It is recorded in ``RunStarted``."""
+
+from flowactor.identity import SCHEDULE_TYPE, actor_of
+from flowactor.machine.events import RunStarted
+from flowactor.machine.level import SCHEDULED_TIMES
+
+__all__ = ["time_of_new_run", "time_of_run"]
+
+
+def time_of_new_run(parent_id: str, workflow_id: str, level: int) -> str:
+    """The time to record for a new child; empty unless its parent is a schedule.
+
+    A schedule names each run after its time, and its message has no other field for it. So the
+    message is the same at every level, and schedules keep working during an upgrade.
+    """
+    is_scheduled = level >= SCHEDULED_TIMES and actor_of(parent_id)[0] == SCHEDULE_TYPE
+    return _time_in_id(workflow_id) if is_scheduled else ""
+
+
+def time_of_run(started: RunStarted, workflow_id: str) -> str:
+    """The time of a run, or an empty string. Runs of earlier levels have it only in their id."""
+    return started.scheduled if started.level >= SCHEDULED_TIMES else _time_in_id(workflow_id)
+
+
+def _time_in_id(workflow_id: str) -> str:
+    text = workflow_id.partition("@")[2].partition("~")[0]
+    return text if text[:4].isdecimal() else ""
