@@ -360,6 +360,8 @@ BULK_KEPT_SECONDS: Final = 30 * 86_400
 
 FORK_BYTES_MAX: Final = OPERATION_BYTES_MAX - PAYLOAD_BYTES_MAX - 64 * 1024
 """The history that a fork keeps. It is one operation, together with the input of the run."""
+FORK_READS_MAX: Final = 5
+"""How often a client reads an open run again that continued as new while it was read for a fork."""
 IMPORT_PIECE_ROWS: Final = 256
 IMPORT_PIECE_BYTES: Final = 1024 * 1024
 """One operation of an import. A larger row is a piece of its own."""
