@@ -1,11 +1,14 @@
 """``Node``: a node in a program without an event loop."""
 
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Final, Self
+from typing import Final, Self, TypeVar
 
 from flowactor.actors import single_error
 from flowactor.bridge import OwnThread
+from flowactor.errors import CallerError, FlowactorError
 from flowactor.node import Node as AsyncNode
 from flowactor.node_config import NodeConfig, World
 from flowactor.sync.client import Client
@@ -13,6 +16,9 @@ from flowactor.sync.request_sender import BlockingSender
 from flowactor.workflow import App
 
 __all__ = ["Node"]
+
+A = TypeVar("A")
+R = TypeVar("R")
 
 
 class Node:
@@ -46,6 +52,22 @@ class Node:
     def cluster_id(self) -> str:
         return self._node.cluster_id
 
+    @property
+    def leave_error(self) -> FlowactorError | None:
+        """After the end of the block: why ``NodeConfig.leave`` did not succeed."""
+        return self._node.leave_error
+
+    def drain(self, timeout: float | None = None) -> bool:
+        """Start no more steps, and wait for the running ones; see ``flowactor.Node.drain``."""
+        node = self._node
+        return self._call(node._drain, node._drain_seconds(timeout))  # noqa: SLF001  # its other half
+
+    def _call(self, function: Callable[[A], Awaitable[R]], argument: A) -> R:
+        """Call a function in the event loop of the node."""
+        home = self._node._home  # noqa: SLF001  # its other half
+        assert home is not None, "a node in a thread of its own has a home"
+        return home.call_blocking(function, argument)
+
     def __enter__(self) -> Self:
         self._thread = OwnThread(partial(self._node.serve, None), "flowactor node")
         try:
@@ -65,9 +87,13 @@ class Node:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if error is not None:
-            self._end_now()
         try:
+            if self._node.config.winds_down:
+                # CallerError: the node has failed, or this is a forked child.
+                with suppress(CallerError):
+                    self._call(self._node._wind_down, error)  # noqa: SLF001  # its other half
+            if error is not None:
+                self._end_now()
             self._thread.leave()
             self._thread.ended.wait_blocking()
         except BaseException:

@@ -1,0 +1,278 @@
+"""What the end of an embedded node does to running steps: draining, leaving, cancelled tasks."""
+
+import asyncio
+import math
+import os
+import threading
+import time
+from contextlib import suppress
+
+import anyio
+import pytest
+import trio
+
+import flowactor as fa
+from tests.cluster.harness import InlineDisk, TrioClock
+from tests.cluster.wires import Wires
+
+pytestmark = pytest.mark.long
+
+attempts: list[int] = []
+began = threading.Event()
+ONE_ATTEMPT = fa.RetryPolicy(maximum_attempts=1)
+
+
+@pytest.fixture(autouse=True)
+def _no_attempts():
+    attempts.clear()
+    began.clear()
+
+
+def begin() -> bool:
+    """Note an attempt, and return True if it is the first."""
+    attempts.append(fa.step_info().attempt)
+    began.set()
+    return len(attempts) == 1
+
+
+@fa.step
+def plain() -> str:
+    begin()
+    time.sleep(0.2)
+    return "done"
+
+
+@fa.step
+async def waiting(seconds: float) -> str:
+    if begin():
+        await anyio.sleep(seconds)
+    return "done"
+
+
+@fa.step(retry=ONE_ATTEMPT)
+async def cancelled_once(wraps: bool) -> str:
+    try:
+        if begin():
+            await asyncio.sleep(60)
+    except asyncio.CancelledError:
+        if wraps:
+            raise ConnectionError("the request was aborted") from None
+        raise
+    return "done"
+
+
+@fa.step(retry=ONE_ATTEMPT)
+async def cancels_itself() -> None:
+    begin()
+    asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+    await asyncio.sleep(60)
+
+
+@fa.step(at_most_once=True)
+async def never_twice() -> None:
+    begin()
+    await asyncio.sleep(60)
+
+
+@fa.step(at_most_once=True, process=True)
+def kills_its_process(path: str) -> None:
+    with open(path, "a") as starts:  # noqa: PTH123
+        starts.write("x")
+    os._exit(3)
+
+
+def app(loop="asyncio"):
+    steps = [plain, waiting, cancelled_once, cancels_itself, never_twice, kills_its_process]
+    return fa.App(steps, loop=loop)
+
+
+def config(folder, **settings):
+    settings.setdefault("bootstrap", "join" not in settings)
+    return fa.NodeConfig(data=folder, listen="127.0.0.1:0", **settings)
+
+
+async def start(node, step, *args):
+    run = await node.client.start(step.run, *args, id="job")
+    assert await anyio.to_thread.run_sync(began.wait, 20)
+    return run
+
+
+def result_after_a_restart(folder):
+    with fa.sync.Node(app(), config(folder)) as node:
+        return node.client.get_handle("job").result(timeout=20)
+
+
+# -- draining --------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+@pytest.mark.parametrize("end", ["return", "raise", "cancel", "drain()"])
+def test_a_running_step_finishes_however_the_block_ends(tmp_path, backend, end):
+    """Its result is recorded, so it does not run again after the restart."""
+
+    async def main():
+        drain = 0 if end == "drain()" else 20
+        with anyio.CancelScope() as scope, suppress(KeyError):
+            async with fa.Node(app(backend), config(tmp_path, drain=drain)) as node:
+                await start(node, waiting, 0.2)
+                if end == "raise":
+                    raise KeyError
+                if end == "cancel":
+                    scope.cancel()
+                    await anyio.sleep_forever()
+                if end == "drain()":
+                    async with anyio.create_task_group() as both:
+                        both.start_soon(node.drain)
+                        both.start_soon(node.drain)
+        assert scope.cancelled_caught == (end == "cancel")
+
+    anyio.run(main, backend=backend)
+    assert (result_after_a_restart(tmp_path), attempts) == ("done", [1])
+
+
+@pytest.mark.parametrize("end", ["return", "Ctrl-C", "drain()"])
+def test_a_node_without_an_event_loop_drains(tmp_path, end):
+    """``fa.sync.Node`` has the same setting and the same method."""
+    settings = config(tmp_path, drain=0 if end == "drain()" else 20)
+    with suppress(KeyboardInterrupt), fa.sync.Node(app(), settings) as node:
+        node.client.start(plain.run, id="job")
+        assert began.wait(20)
+        if end == "Ctrl-C":
+            raise KeyboardInterrupt
+        if end == "drain()":
+            assert node.drain()
+    assert (result_after_a_restart(tmp_path), attempts) == ("done", [1])
+
+
+def test_a_drain_ends_at_its_time_limit(tmp_path, caplog):
+    """The step is cancelled then, and runs again after the restart."""
+    with fa.sync.Node(app(), config(tmp_path, drain=0.05)) as node:
+        node.client.start(waiting.run, 60, id="job")
+        assert began.wait(20)
+        assert not node.drain(timeout=0.01)
+    assert "still running after a drain of 0.05 s" in caplog.text
+    assert (result_after_a_restart(tmp_path), attempts) == ("done", [1, 2])
+
+
+async def test_a_cancellation_aborts_a_drain(tmp_path):
+    """A deadline around the block still holds while the node drains."""
+    with trio.CancelScope() as scope:
+        async with fa.Node(app("trio"), config(tmp_path, drain=math.inf)) as node:
+            await start(node, waiting, math.inf)
+            scope.deadline = trio.current_time() + 0.1
+    assert scope.cancelled_caught
+
+
+async def test_a_node_drains_in_simulated_time(tmp_path, autojump_clock):
+    """With a mock clock the node runs in the event loop of the test."""
+    world = fa.World(clock=TrioClock(), transport=Wires().transport("memory:1"), disk=InlineDisk)
+    settings = fa.NodeConfig(
+        data=tmp_path, listen="memory:1", bootstrap=True, insecure=True, drain=60
+    )
+    async with fa.Node(app("trio"), settings, world) as node:
+        await node.client.start(waiting.run, 30, id="job")
+        await trio.sleep(1)
+    assert 30 < trio.current_time() < 60
+
+
+def test_drain_needs_a_running_node(tmp_path):
+    """Before and after the block it raises a clear error."""
+    node = fa.sync.Node(app(), config(tmp_path))
+    with pytest.raises(fa.CallerError, match="is not running"):
+        node.drain()
+    with node, pytest.raises(fa.InvalidInput, match="number of seconds"):
+        node.drain("1")
+    with pytest.raises(fa.CallerError, match="is not running"):
+        node.drain()
+
+
+@pytest.mark.parametrize(
+    "setting", [{"drain": -1}, {"drain": True}, {"drain": "30"}, {"drain": math.nan}, {"leave": 1}]
+)
+def test_wrong_settings_are_refused(tmp_path, setting):
+    """The error names the setting."""
+    with pytest.raises(fa.ConfigurationError, match=f"{next(iter(setting))} must be"):
+        fa.Node(app(), config(tmp_path, **setting))
+
+
+# -- leaving ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "sync"])
+def test_a_node_leaves_its_cluster(tmp_path, caplog, kind):
+    """The block ends without an error, and the other node continues. The last one cannot leave."""
+
+    async def join_and_leave(settings):
+        async with fa.Node(app(), settings) as node:
+            await node.client.execute(waiting.run, 0, id="job")
+        return node
+
+    with fa.sync.Node(app(), config(tmp_path / "1", leave=True)) as last:
+        settings = config(tmp_path / "2", join=(last.address,), leave=True, drain=5)
+        if kind == "sync":
+            with fa.sync.Node(app(), settings) as node:
+                node.client.execute(waiting.run, 0, id="job")
+        else:
+            node = asyncio.run(join_and_leave(settings))
+        assert node.leave_error is None
+        assert last.client.execute(waiting.run, 0, id="another", timeout=20) == "done"
+        with pytest.raises(fa.FlowactorError), fa.sync.Node(app(), settings):
+            pass
+    assert isinstance(last.leave_error, fa.FlowactorError)
+    assert "node 1 has not left its cluster" in caplog.text
+
+
+# -- cancelled tasks -------------------------------------------------------------------------------
+
+
+def cancel_all_tasks(folder, step, *args):
+    """Shut down as many asyncio programs do: cancel all other tasks, wait for them, clean up."""
+
+    async def main():
+        async with fa.Node(app(), config(folder)) as node:
+            await start(node, step, *args)
+            others = asyncio.all_tasks() - {asyncio.current_task()}
+            for task in others:
+                task.cancel()
+            await asyncio.gather(*others, return_exceptions=True)
+            await asyncio.sleep(0.2)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("wraps", [False, True])
+def test_cancelling_all_tasks_does_not_use_up_an_attempt(tmp_path, wraps):
+    """That holds also if the body turns the cancellation into another error."""
+    cancel_all_tasks(tmp_path, cancelled_once, wraps)
+    assert (result_after_a_restart(tmp_path), attempts) == ("done", [1, 2])
+
+
+def test_cancelling_all_tasks_interrupts_an_at_most_once_step(tmp_path):
+    """Its outcome is unknown."""
+    cancel_all_tasks(tmp_path, never_twice)
+    with pytest.raises(fa.WorkflowFailed, match="StepOutcomeUnknown"):
+        result_after_a_restart(tmp_path)
+    assert attempts == [1]
+
+
+def test_a_body_that_cancels_its_own_task_uses_up_an_attempt(tmp_path):
+    """Otherwise it would be retried without a limit."""
+
+    async def main():
+        async with fa.Node(app(), config(tmp_path)) as node:
+            await node.client.execute(cancels_itself.run, timeout=20)
+
+    with pytest.raises(fa.WorkflowFailed, match="cancelled its task"):
+        asyncio.run(main())
+    assert attempts == [1]
+
+
+def test_a_process_that_dies_interrupts_an_at_most_once_step(tmp_path):
+    """Its outcome is unknown, and no other process starts it."""
+    starts = tmp_path / "starts"
+    with (
+        fa.sync.Node(app(), config(tmp_path / "node")) as node,
+        pytest.raises(fa.WorkflowFailed, match="StepOutcomeUnknown"),
+    ):
+        node.client.execute(kills_its_process.run, str(starts))
+    assert starts.read_text() == "x"
