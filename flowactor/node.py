@@ -351,7 +351,7 @@ class Node:
                 self._clocks = WallClocks(self.node_id, self._world.clock, self._observe)
                 steps = partial(open_steps, nursery, self.config.slots, self.app.loop)
                 self.steps = closing.enter_context(
-                    steps(self._world.clock, self._observe, host=host)
+                    steps(self._world.clock, self._observe, host, self.config.processes)
                 )
                 self.steps = self.metrics.measured(self.steps)
                 code = partial(self._world.code, nursery, self._world.clock)

@@ -17,11 +17,13 @@ from typing import Any, Final
 import click
 import trio
 
+from flowactor.bridge import refuse_green_threads
 from flowactor.cli.early_signals import (
     SIGNALS,
     ended_by_signals,
     hold_signals,
     release_signals,
+    reset_signals_in_forks,
 )
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.forced_end import ForcedEnd
@@ -30,9 +32,9 @@ from flowactor.cli.options import (
     ADDRESSES_METAVAR,
     DEFAULT_ADDRESS,
     Seconds,
+    call_to_exit,
     check_addresses,
     json_option,
-    run_to_exit,
 )
 from flowactor.cli.output import Output
 from flowactor.client.connect import parse_addresses
@@ -40,6 +42,7 @@ from flowactor.errors import ConfigurationError, Refused, Unavailable
 from flowactor.limits import IDLE_RUNS_MAX, STEPS_RUNNING_MAX, STOP_SECONDS
 from flowactor.node import Node, NodeConfig
 from flowactor.placement import NodeState
+from flowactor.steps import early_asyncio_loop
 from flowactor.workflow import App
 
 __all__ = ["HASH_SEED", "fix_hash_seed", "load_app", "load_attribute", "node"]
@@ -147,6 +150,12 @@ Example:
     help="Number of step bodies that run at once on this node.",
 )
 @click.option(
+    "--processes",
+    type=click.IntRange(min=1),
+    show_default="the number of usable CPUs",
+    help="Number of worker processes for steps with process=True.",
+)
+@click.option(
     "--idle-runs",
     type=click.IntRange(min=0),
     default=IDLE_RUNS_MAX,
@@ -184,6 +193,7 @@ def node(
     leave: bool,
     drain: float,
     slots: int,
+    processes: int | None,
     idle_runs: int,
     insecure: bool,
     web: str | None,
@@ -210,7 +220,9 @@ def node(
     if sys.platform != "linux":
         logging.getLogger("flowactor").warning(OTHER_SYSTEM, sys.platform)
 
-    async def body() -> Exit:
+    def body() -> Exit:
+        # The app is imported before Trio starts: libraries such as anyio would bind the objects
+        # that it creates at module level to the node's own event loop.
         with ended_by_signals():
             refuse_optimized(sys.flags.optimize)
             config = NodeConfig(
@@ -222,6 +234,7 @@ def node(
                 advertise=advertise,
                 insecure=insecure,
                 slots=slots,
+                processes=processes,
                 idle_runs=idle_runs,
                 web=web,
                 web_prefix=web_prefix,
@@ -231,10 +244,12 @@ def node(
                 **security,
             )
             app = load_app(app_path)
+            refuse_green_threads()
+        reset_signals_in_forks()
         keep_logging(handler, level)
         forced_end = ForcedEnd(as_json=as_json)
         try:
-            code = await serve(app, config, output, forced_end)
+            code = trio.run(partial(serve, app, config, output, forced_end))
         except BaseException:
             forced_end.at_exit(Exit.NODE_FAILED)
             raise
@@ -243,7 +258,8 @@ def node(
         forced_end.at_exit(code)
         return code
 
-    run_to_exit(body, output)
+    with early_asyncio_loop():
+        call_to_exit(body, output)
 
 
 async def serve(app: App, config: NodeConfig, output: Output, forced_end: ForcedEnd) -> Exit:

@@ -1,8 +1,16 @@
 """Steps that run in worker processes."""
 
+import contextvars
+import decimal
+import logging
+import multiprocessing
 import os
+import subprocess
 import sys
+import threading
 import time
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
 
 import flowactor as fa
 
@@ -37,6 +45,70 @@ def computes(path: str) -> None:
         time.monotonic()
 
 
+SLEEPS = [sys.executable, "-S", "-c", "import time; time.sleep(60)"]
+
+
+@fa.step(process=True, retry=ONCE, start_to_close=1)
+def starts_programs(path: str, then: str) -> None:
+    """Starts a child, a child in a new session, a fork, and a grandchild without a parent."""
+    pids = [subprocess.Popen(SLEEPS, start_new_session=apart).pid for apart in (False, True)]
+    forked = multiprocessing.get_context("fork").Process(target=time.sleep, args=(60,))
+    forked.start()
+    orphan = subprocess.check_output(["/bin/sh", "-c", "sleep 60 >/dev/null & echo $!"], text=True)
+    Path(path).write_text(" ".join(map(str, [*pids, forked.pid, orphan])))
+    if then == "crashes":
+        os._exit(7)
+    if then == "waits":
+        time.sleep(60)
+
+
+@fa.step(process=True, retry=ONCE)
+def uses_pools() -> list[int]:
+    results = []
+    for method in ("fork", "spawn"):
+        with ProcessPoolExecutor(1, multiprocessing.get_context(method)) as pool:
+            results.append(pool.submit(abs, -7).result())
+    if (child := os.fork()) == 0:
+        fa.logger.warning("from a fork")
+        return [-1]
+    return [*results, os.waitpid(child, 0)[1]]
+
+
+TENANT = contextvars.ContextVar("tenant", default="none")
+decimal.getcontext()  # it exists before the first attempt, as in a module that configures it
+
+
+@fa.step(process=True, retry=ONCE)
+def changes_context() -> str:
+    found = f"{os.getpid()} {TENANT.get()} {decimal.getcontext().prec}"
+    TENANT.set("somebody")
+    decimal.getcontext().prec = 3
+    return found
+
+
+log = logging.getLogger("computing")
+if multiprocessing.current_process().name == "flowactor worker":
+    log.addHandler(logging.StreamHandler(sys.stdout))  # as if the module configured logging
+    log.propagate = False
+
+
+@fa.step(process=True, retry=ONCE)
+def logs() -> None:
+    log.debug("too low")
+    log.info("%d items", 3, extra={"lock": threading.Lock(), "tags": ["a"]})
+    log.info("%s", Path("x" * 100_000))
+    try:
+        raise LookupError("not there")  # noqa: TRY301
+    except LookupError:
+        fa.logger.exception("failed")
+
+
+@fa.step(process=True, retry=ONCE)
+def naps() -> int:
+    time.sleep(0.1)
+    return os.getpid()
+
+
 @fa.workflow
 class ProcessId:
     async def run(self) -> list[int]:
@@ -66,4 +138,4 @@ class Computes:
         return "nothing"
 
 
-app = fa.App([Computes, Fails, ProcessId])
+app = fa.App([Computes, Fails, ProcessId, changes_context, logs, naps, starts_programs, uses_pools])

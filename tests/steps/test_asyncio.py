@@ -199,7 +199,7 @@ async def test_a_blocking_step_delays_only_asyncio_steps(node_of, events):
         assert await waiting.result()
         assert await node.client.execute(notes_its_loop.run)
         await trio.sleep(0.5)  # the watch looks again
-    assert LOOPS == [LOOPS[0]] * 3
+    assert [LOOPS[0]] * 3 == LOOPS
     [blocked] = [event for event in events if isinstance(event, StepBlocked)]
     assert blocked.place == f"{__file__}:{blocks.function.__code__.co_firstlineno + 2}"
 
@@ -211,7 +211,7 @@ async def test_the_loop_survives_a_step_that_cancels_all_tasks(node_of):
     async with node_of(app, embedded=False) as node:
         await node.client.execute(cancels_other_tasks.run)
         assert await node.client.execute(notes_its_loop.run)
-    assert LOOPS == [LOOPS[0]] * 3
+    assert [LOOPS[0]] * 3 == LOOPS
 
 
 async def test_steps_run_in_the_loop_that_was_current_at_import(node_of):
@@ -222,7 +222,7 @@ async def test_steps_run_in_the_loop_that_was_current_at_import(node_of):
         app = fa.App([notes_its_loop], loop="asyncio", lifespan=lifespan)
         async with node_of(app, embedded=False) as node:
             await node.client.execute(notes_its_loop.run)
-    assert LOOPS == [at_import] * 2  # noqa: SIM300  # the list is what is tested
+    assert [at_import] * 2 == LOOPS
 
 
 async def test_an_asyncio_lifespan_that_fails_ends_the_start(node_of):

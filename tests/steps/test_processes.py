@@ -1,11 +1,17 @@
 """Steps in worker processes: killed when their time is up, and never missed."""
 
+import logging
 import os
+import select
 from pathlib import Path
 
 import pytest
 
+import flowactor as fa
 from flowactor.observability.events import StepAbandoned
+from flowactor.steps.cpu_limit import usable_cpus
+from flowactor.steps.process_reports import Report, ReportReader, ReportWriter
+from tests.steps import computing
 from tests.steps.computing import Computes, Fails, ProcessId, app
 
 pytestmark = pytest.mark.processes
@@ -51,3 +57,111 @@ async def test_a_process_is_killed_when_its_time_is_up(node_of, events, tmp_path
         assert not runs(int(path.read_text()))
         assert node.steps.slots.taken == 0
     assert not [event for event in events if isinstance(event, StepAbandoned)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("then", "error"),
+    [("waits", fa.StepTimedOut), ("crashes", fa.Unavailable), ("returns", type(None))],
+)
+async def test_programs_end_with_the_step_that_started_them(node_of, tmp_path, then, error):
+    """However the attempt ends, its descendants are gone before the run learns the outcome."""
+    path, cause = tmp_path / "pids", None
+    async with node_of(app, embedded=True) as node:
+        try:
+            await node.client.execute(computing.starts_programs.run, str(path), then)
+        except fa.WorkflowFailed as failed:
+            cause = failed.__cause__
+        assert isinstance(cause, error)
+        assert [runs(int(pid)) for pid in path.read_text().split()] == [False] * 4
+
+
+@pytest.mark.long
+async def test_a_process_step_can_use_multiprocessing(node_of, caplog):
+    """Pools work, and a fork that leaves the body can log but reports no outcome of its own."""
+    async with node_of(app, embedded=True) as node:
+        assert await node.client.execute(computing.uses_pools.run) == [7, 7, 0]
+    assert "from a fork" in caplog.messages
+
+
+@pytest.mark.long
+async def test_attempts_share_a_limited_pool_but_no_context(node_of):
+    """One worker runs all steps if the pool has size 1, each with fresh context variables."""
+    async with node_of(app, embedded=True, processes=1) as node:
+        naps = [await node.client.start(computing.naps.run) for _ in range(3)]
+        [worker] = {await nap.result() for nap in naps}
+        for _ in range(2):
+            assert await node.client.execute(computing.changes_context.run) == f"{worker} none 28"
+
+
+@pytest.mark.long
+async def test_log_records_reach_the_handlers_of_the_node(node_of, caplog, capfd):
+    """They arrive once and before the outcome, at the host's levels, with their attributes."""
+    caplog.set_level(logging.INFO, "computing")
+    async with node_of(app, embedded=True) as node:
+        await node.client.execute(computing.logs.run, id="w")
+        names = ("computing", "flowactor.run")
+        items, long, failed = [record for record in caplog.records if record.name in names]
+    assert (items.msg, items.args, items.tags, items.funcName) == ("%d items", (3,), ["a"], "logs")
+    assert "lock" in items.lock
+    assert long.getMessage() == "x" * 100_000
+    assert (failed.workflow_id, failed.step, failed.attempt) == ("w", "logs", 1)
+    assert logging.Formatter().format(failed).endswith("LookupError: not there")
+    assert "3 items" not in capfd.readouterr().out
+
+
+def test_reports_of_several_writers_stay_whole():
+    """A writer that is killed in the middle of a message does not damage the next message."""
+    reading, writing = os.pipe()
+    writer = ReportWriter(writing)
+    writer.write(Report.LOG, b"a" * 3 * select.PIPE_BUF)
+    unfinished = os.read(reading, 1 << 16)[: select.PIPE_BUF]
+    writer.write(Report.OUTCOME, b"b" * 2 * select.PIPE_BUF)
+    data, reader = unfinished + os.read(reading, 1 << 16), ReportReader()
+    os.close(reading)
+    os.close(writing)
+    found = [each for at in range(0, len(data), 99) for each in reader.feed(data[at : at + 99])]
+    assert found == [(Report.OUTCOME, b"b" * 2 * select.PIPE_BUF)]
+
+
+V1 = "37 36 0:33 {} /sys/fs/cgroup/cpu,cpuacct rw shared:1 - cgroup cgroup rw,cpu,cpuacct\n"
+V2 = "46 36 0:42 / /sys/fs/cgroup rw,relatime - cgroup2 cgroup2 rw\n"
+
+
+def quota(directory: str, microseconds: int) -> dict[str, str]:
+    """The files of a quota in cgroup v1."""
+    return {
+        f"cpu,cpuacct/{directory}/cpu.cfs_quota_us": f"{microseconds}\n",
+        f"cpu,cpuacct/{directory}/cpu.cfs_period_us": "100000\n",
+    }
+
+
+@pytest.mark.parametrize(
+    ("cgroup", "mounts", "files", "cpus"),
+    [
+        ("0::/", V2, {"cpu.max": "250000 100000\n"}, 3),
+        ("0::/", V2, {"cpu.max": "10000 100000\n"}, 1),
+        ("0::/", V2, {"cpu.max": "max 100000\n"}, 8),
+        ("0::/", V2, {"cpu.max": "6400000 100000\n"}, 8),
+        ("0::/pod/a", V2, {"pod/a/cpu.max": "max 100000", "pod/cpu.max": "200000 100000"}, 2),
+        ("3:cpuset:/b\n2:cpu,cpuacct:/docker/a", V1.format("/docker/a"), quota(".", 200_000), 2),
+        ("2:cpu,cpuacct:/a\n0::/", V1.format("/") + V2, quota("a", 400_000) | quota(".", -1), 4),
+        ("2:cpu,cpuacct:/", V1.format("/"), quota(".", -1), 8),
+        ("nonsense", "", {}, 8),
+    ],
+)
+def test_the_pool_follows_the_cpu_limit(tmp_path, monkeypatch, cgroup, mounts, files, cpus):
+    """The lowest of the affinity and all quotas counts, in both versions of cgroups."""
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)), raising=False)
+    texts = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    for name, text in (texts | {"proc/self/cgroup": cgroup, "proc/self/mountinfo": mounts}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert usable_cpus(tmp_path) == cpus
+
+
+@pytest.mark.parametrize("wrong", [0, 1.5, "2", True])
+def test_a_wrong_pool_size_is_refused(tmp_path, wrong):
+    """The error names the setting."""
+    with pytest.raises(fa.ConfigurationError, match="processes must be"):
+        fa.NodeConfig(data=tmp_path, processes=wrong).check()
