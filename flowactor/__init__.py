@@ -22,6 +22,7 @@ from flowactor.client import (
     connect,
 )
 from flowactor.client.version_uses import VersionUse
+from flowactor.cluster.protocol.calls import FailedMessage
 from flowactor.errors import (
     AlreadyClosed,
     AlreadyExists,
@@ -134,6 +135,7 @@ from flowactor.workflow import (
     workflow,
     workflow_info,
 )
+from flowactor.workflow.reminders import delete_actor
 
 __all__ = [
     "ActorHandle",
@@ -154,6 +156,7 @@ __all__ = [
     "DeadlineExceeded",
     "DeterminismViolation",
     "EndlessLoop",
+    "FailedMessage",
     "FlowStalled",
     "FlowactorError",
     "Forbidden",
@@ -222,6 +225,7 @@ __all__ = [
     "compute",
     "connect",
     "continue_as_new",
+    "delete_actor",
     "deprecate_patch",
     "execute_child",
     "fail_after",

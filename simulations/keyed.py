@@ -1,7 +1,9 @@
-"""Workloads with keyed actors. The checkers I70 to I72 watch them."""
+"""Workloads with keyed actors. The checkers I70 to I73 watch them."""
 
+import logging
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from enum import IntEnum
 from random import Random
 from typing import Final
 
@@ -9,10 +11,10 @@ import trio
 
 import flowactor as fa
 from flowactor.simulation.failure import CheckFailed
-from flowactor.simulation.scenario import Act, AskQuery, Signal, Start, Update
+from flowactor.simulation.scenario import Act, AskQuery, Redeliver, Signal, Start, Update
 from flowactor.simulation.world import World
 
-__all__ = ["WORKFLOWS", "check_accounts", "draw_accounts"]
+__all__ = ["WORKFLOWS", "check_accounts", "draw_accounts", "draw_mailrooms"]
 
 
 @fa.step
@@ -99,7 +101,66 @@ class StandingOrder:
         assert balance == sum(bookings)
 
 
-WORKFLOWS: Final = (Account, StandingOrder, Cheque)
+_JAMMED: Final = "the sorter is jammed"
+
+
+class Route(IntEnum):
+    """How a letter reaches the handler that sorts it."""
+
+    SIGNAL = 0
+    SLOW_SIGNAL = 1
+    REMINDER = 2
+    CHILD = 3
+
+
+@fa.actor(idle=0.3)
+@dataclass
+class Mailroom:
+    """Every kind of message fails while it is jammed. It deletes itself when it is closed."""
+
+    is_jammed: bool = True
+    letters: fa.Map[Route, int] = field(default_factory=fa.Map)
+
+    @fa.update
+    def jam(self, is_jammed: bool) -> int:
+        self.is_jammed = is_jammed
+        return sum(self.letters.values())
+
+    @fa.update
+    def close(self) -> int:
+        fa.delete_actor()
+        return sum(self.letters.values())
+
+    @fa.signal
+    async def post(self, route: Route) -> None:
+        if route is Route.REMINDER:
+            fa.remind(self.sort, route, after=0.2, key=str(fa.uuid4()))
+        elif route is Route.CHILD:
+            await fa.start_child(Cheque.run, 1, on_end=self.returned)
+        else:
+            if route is Route.SLOW_SIGNAL:
+                await clear_cheque(len([key for key in self.letters if isinstance(key, Route)]))
+            self.sort(route)
+
+    @fa.signal
+    def returned(self, _: fa.RunHandle[int]) -> None:
+        self.sort(Route.CHILD)
+
+    @fa.signal
+    def sort(self, route: Route) -> None:
+        self.letters[route] = self.letters.get(route, 0) + 1
+        if self.is_jammed:
+            raise OSError(_JAMMED)
+
+
+def _is_news(line: logging.LogRecord) -> bool:
+    """Mailrooms fail on purpose, and their tracebacks would bury the report of a campaign."""
+    return not (line.exc_info and str(line.exc_info[1]) == _JAMMED)
+
+
+logging.getLogger("flowactor.run").addFilter(_is_news)
+
+WORKFLOWS: Final = (Account, StandingOrder, Cheque, Mailroom)
 
 
 def draw_accounts(chance: Random, seconds: float) -> Iterator[Act]:
@@ -118,6 +179,28 @@ def draw_accounts(chance: Random, seconds: float) -> Iterator[Act]:
         yield Signal(round(moments[0], 3), account, "tidy")
         order = (str(key), chance.choice((1, 2, 3, 3, 3, 3, 3, 200)))
         yield Start(round(moments[1], 3), "StandingOrder", f"keyed/{key}", order)
+
+
+def draw_mailrooms(chance: Random, seconds: float) -> Iterator[Act]:
+    """Bursts of messages that fail, and operators who redeliver and discard them meanwhile."""
+
+    def moment() -> float:
+        return round(chance.uniform(0, seconds - 0.1), 3)
+
+    for key in chance.sample(range(100), chance.choice((1, 2))):
+        room = f"Mailroom/{key}"
+        for _ in range(3):
+            at = round(moment() / 2, 3)
+            for _ in range(chance.choice((1, 3, 8))):
+                yield Signal(at, room, "post", (chance.randrange(4),), chance.randint(1, 4))
+        for number in range(chance.choice((0, 2))):
+            yield Update(moment(), room, "jam", (chance.random() < 0.4,), f"jam{number}")
+        if chance.random() < 0.3:
+            yield Update(moment(), room, "close", (), "close")
+        for at in [moment() for _ in range(3)]:
+            for client in chance.sample(range(1, 5), chance.choice((1, 2))):
+                which = chance.choice((None, None, chance.randint(1, 8)))
+                yield Redeliver(at, room, which, chance.random() < 0.25, client)
 
 
 def check_accounts(world: World) -> None:

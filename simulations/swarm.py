@@ -52,7 +52,7 @@ from simulations.careless import with_careless
 from simulations.continuing import draw_tallies
 from simulations.families import with_families
 from simulations.filings import with_filings
-from simulations.keyed import draw_accounts
+from simulations.keyed import draw_accounts, draw_mailrooms
 from simulations.payouts import with_payouts
 from simulations.queued import app_path, with_queued
 from simulations.repairs import with_repairs
@@ -68,6 +68,8 @@ with quiet groups or a fixed cluster would become rare. The shares below are of 
 """
 ACCOUNTS_SHARE = 0.45
 """Share of runs that also have workloads of ``simulations.keyed`` or ``continuing``."""
+MAILROOMS_SHARE = 0.1
+"""Share of runs with actors whose messages fail and are redelivered."""
 CALLS_SHARE = 0.35
 """Share of runs that also have workloads of ``simulations.calls``."""
 FAMILIES_SHARE = 0.35
@@ -151,6 +153,9 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
             scenario = evolve(scenario, direct_messages=keyed.choice((1, 2)))
     if Random(f"has payouts {seed}").random() < PAYOUTS_SHARE:
         scenario = with_payouts(scenario, depth)
+    if (failing := Random(f"mailrooms {seed}")).random() < MAILROOMS_SHARE:
+        acts = (*scenario.acts, *draw_mailrooms(failing, scenario.seconds))
+        scenario = evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
     if Random(f"has repairs {seed}").random() < REPAIRS_SHARE:
         scenario = with_repairs(scenario, depth)
     if Random(f"has careless {seed}").random() < CARELESS_SHARE:

@@ -59,6 +59,13 @@ groups:
         annotations:
           summary: "{{ $value }} runs are parked"
           description: "flowactor list --status parked shows them, and show ID the reason."
+      - alert: FlowactorFailedMessages
+        expr: sum by (job, type) (flowactor_actor_failed_messages) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Actors of type {{ $labels.type }} have {{ $value }} failed messages"
+          description: "flowactor list --failing shows the actors. Fix the cause, then redeliver or discard the messages."
       - alert: FlowactorUndoFails
         expr: >-
           sum by (job, step) (increase(flowactor_undo_attempts_total{outcome=~"failed|timed_out"}[15m])) > 0

@@ -1,6 +1,6 @@
 """Commands about runs: start, result, show, signal, query, and those that control a run."""
 
-from typing import get_args
+from typing import Any, Final, get_args
 
 import attrs
 import click
@@ -13,7 +13,7 @@ from flowactor.cli.graph_drawing import draw_graph, graph_of
 from flowactor.cli.options import Seconds, arguments, client_command, run_option
 from flowactor.cli.output import Output, to_json
 from flowactor.cli.queue_commands import place_options
-from flowactor.client import Client, WorkflowHandle
+from flowactor.client import ActorHandle, Client, WorkflowHandle
 from flowactor.client.family import read_tree
 from flowactor.client.search_terms import parse_span
 from flowactor.client.start_policy import IfClosed, IfRunning
@@ -38,8 +38,17 @@ __all__ = [
     "workflow_id",
 ]
 
+_FAILED_SHOWN: Final = 100
+"""``show`` lists this many failed messages of an actor."""
+
 workflow_id = click.argument("workflow_id", metavar="ID")
 reason = click.option("--reason", default="", help="A reason for the run's history.")
+message_number = click.option(
+    "--message",
+    "number",
+    type=click.IntRange(min=1),
+    help="The number of one failed message, as 'show' lists it. Default: all of them.",
+)
 wait_seconds = click.option(
     "--timeout",
     type=Seconds(),
@@ -187,9 +196,22 @@ def show_end(output: Output, handle: WorkflowHandle[object], ended: Ended) -> Ex
     help="Number of events to show, newest ones.",
 )
 @click.option("--graph", is_flag=True, help="Draw how far each node of a graph is.")
+@click.option(
+    "--failed-after",
+    metavar="NUMBER",
+    type=click.IntRange(min=0),
+    default=0,
+    help="List the failed messages of an actor that come after this one.",
+)
 @client_command
 async def show(
-    client: Client, output: Output, workflow_id: str, run_id: str, limit: int, graph: bool
+    client: Client,
+    output: Output,
+    workflow_id: str,
+    run_id: str,
+    limit: int,
+    graph: bool,
+    failed_after: int,
 ) -> None:
     """Show a run in detail: owner, steps, timers, children, history."""
     handle = client.get_handle(workflow_id, run_id)
@@ -203,12 +225,21 @@ async def show(
     failure = (await handle.wait(0)).failure if has_failed else None
     history = await handle.history(limit) if limit else ()
     tree = await read_tree(client, view)
+    failed = []
+    if view.failed_messages:
+        actor = ActorHandle[Any](handle)
+        failed = await actor.failed_messages(after=failed_after, limit=_FAILED_SHOWN)
     if output.as_json:
         document = run_views.run_in_full(view, failure, tree)
+        if view.version == ACTOR_VERSION:
+            document["failed_message_count"] = view.failed_messages
+            document["failed_messages"] = list(map(run_views.failed_message, failed))
         document |= {"history": [run_views.event(event) for event in history]}
         output.document(document if nodes is None else document | {"graph": nodes})
         return
     run_tables.print_run(output, view, failure)
+    if failed:
+        run_tables.print_failed_messages(output, view, failed)
     print_family(output, view, tree)
     if history:
         output.table("history", run_tables.EVENT_COLUMNS, map(run_tables.event_row, history))
@@ -267,11 +298,13 @@ def control_command(control: type[RunControl]) -> click.Command:
         run_id: str,
         where: str | None,
         yes: bool,
-        **given: str,
+        **given: Any,
     ) -> Exit:
         if where is not None:
             if run_id:
                 raise InvalidInput("--run is for one run, not for --where")
+            if given.pop("number", None):
+                raise InvalidInput("--message is for one actor, not for --where")
             return await act_on_all(client, output, control.command, where, yes, **given)
         handle, (name, key) = client.get_handle(workflow_id, run_id), actor_of(workflow_id)
         if control is DeleteRun and key and (await handle.describe()).version == ACTOR_VERSION:
@@ -285,5 +318,7 @@ def control_command(control: type[RunControl]) -> click.Command:
         return Exit.OK
 
     made = client_command(command)
+    if "number" in attrs.fields_dict(control):
+        made = message_number(made)
     made = one_or_all(reason(made) if takes_reason else made)
     return click.command(name=control.command, help=control.__doc__)(made)

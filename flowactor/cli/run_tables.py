@@ -6,7 +6,7 @@ from textwrap import indent
 from typing import Final
 
 from flowactor.cli.output import Output
-from flowactor.cluster.protocol.calls import CallsView
+from flowactor.cluster.protocol.calls import CallsView, FailedMessage
 from flowactor.cluster.protocol.requests import EventView, RunView, StepView
 from flowactor.identity import ACTOR_VERSION, describe_version
 from flowactor.limits import NANOSECONDS
@@ -14,7 +14,7 @@ from flowactor.machine.events import Failure
 from flowactor.machine.filing import describe_attributes
 from flowactor.machine.replies import RunStatus
 from flowactor.views.json_shapes import payload, time
-from flowactor.views.runs import failure_line
+from flowactor.views.runs import failed_count, failure_line
 from flowactor.workflow import failure_lines
 
 __all__ = [
@@ -27,6 +27,7 @@ __all__ = [
     "event_row",
     "failing_rows",
     "one_line",
+    "print_failed_messages",
     "print_run",
     "run_row",
 ]
@@ -64,7 +65,9 @@ def run_row(view: RunView) -> Sequence[object]:
 
 
 def failing_rows(view: RunView) -> Iterator[Sequence[object]]:
-    """A row for each step of a run that fails."""
+    """A row for each step of a run that fails, and one for the failed messages of an actor."""
+    if view.failed_messages:
+        yield view.workflow_id, view.workflow_type, "-", "-", "-", failed_count(view)
     for step in view.steps:
         why = "-" if step.last_failure is None else one_line(failure_line(step.last_failure))
         yield (
@@ -155,6 +158,30 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
         rows = [(name, day_and_time(due_ns)) for name, due_ns in view.timers]
         output.table("timers", ("timer", "due"), rows)
     print_calls(output, view.calls)
+
+
+def print_failed_messages(output: Output, view: RunView, messages: Sequence[FailedMessage]) -> None:
+    """Print failed messages of an actor, the traceback of the first one, and what to do."""
+    rows = [
+        (
+            each.number,
+            f"{each.kind} {each.name} {each.key}".rstrip(),
+            shortened(each.payload) if each.payload else "-",
+            day_and_time(each.failed_ns),
+            one_line(failure_line(each.failure)),
+        )
+        for each in messages
+    ]
+    output.table("failed messages", ("number", "message", "arguments", "failed", "error"), rows)
+    output.text(f"failure of message {messages[0].number}")
+    for line in failure_lines(messages[0].failure):
+        output.text(indent(line, "  "))
+    if len(messages) < view.failed_messages:
+        output.text(
+            f"{len(messages)} of {failed_count(view)}; later ones with --failed-after"
+            f" {messages[-1].number}"
+        )
+    output.text("Fix the cause and run `flowactor redeliver`, or give up with `flowactor discard`.")
 
 
 def print_calls(output: Output, calls: CallsView) -> None:

@@ -40,7 +40,7 @@ Example:
 @click.argument("terms", nargs=-1)
 @click.option("--status", type=click.Choice([status.value for status in RunStatus]))
 @click.option("--type", "workflow_type", help="Only runs of this type.")
-@click.option("--failing", is_flag=True, help="Only open runs with a step that fails.")
+@click.option("--failing", is_flag=True, help="Only runs with a failing step or a failed message.")
 @click.option("--limit", type=click.IntRange(1, 1000), default=50, show_default=True)
 @click.option("--offset", type=click.IntRange(min=0), default=0, show_default=True)
 @click.option("--after", metavar="PLACE", help="The next page of a search, as the last one says.")

@@ -4,10 +4,14 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 
 from flowactor.client.handle import WorkflowHandle
+from flowactor.client.request_sender import expect
 from flowactor.client.streams import StreamReader
+from flowactor.cluster.protocol.calls import FailedMessage, FailedMessagePage, ReadFailedMessages
 from flowactor.cluster.protocol.requests import RunView
+from flowactor.errors import InvalidInput
 from flowactor.identity import actor_of
-from flowactor.machine.requests import SkipMessage
+from flowactor.limits import PAGE_ITEMS_MAX
+from flowactor.machine.requests import DiscardMessages, RedeliverMessages, SkipMessage
 from flowactor.workflow import Span, Stream
 from flowactor.workflow.keyed.definition import delete
 
@@ -97,7 +101,8 @@ class ActorHandle(Generic[A]):
 
     async def delete(self) -> bool:
         """Remove its attributes and reminders, after all earlier messages. The next message finds a
-        new actor. Returns False if it had no state.
+        new actor. Returns False if it had no state. Failed messages stay until they are redelivered
+        or discarded.
         """
         return await self._run.update(delete)
 
@@ -108,7 +113,7 @@ class ActorHandle(Generic[A]):
         return self._run.stream(stream, after=after, follow=follow)
 
     async def describe(self) -> RunView:
-        """Its status, attributes, reminders and current message.
+        """Its status, attributes, reminders, current message and number of failed messages.
 
         Raises:
             NotFound: it has never had a message, or was deleted and has expired.
@@ -124,3 +129,43 @@ class ActorHandle(Generic[A]):
         False if there is none.
         """
         return await self._run.control(SkipMessage, reason=reason)
+
+    async def failed_messages(
+        self, *, after: int = 0, limit: int | None = None
+    ) -> list[FailedMessage]:
+        """The signals, reminders and ends of children whose handler raised, oldest first.
+
+        Args:
+            after: only messages with a higher ``number``.
+            limit: at most this many; by default all.
+
+        Raises:
+            NotFound: as for ``describe``.
+        """
+        if limit is not None and (type(limit) is not int or limit < 1):
+            raise InvalidInput(f"limit is {limit!r:.80}, it must be 1 or more, or None for all")
+        run, found = self._run, list[FailedMessage]()
+        while wanted := PAGE_ITEMS_MAX if limit is None else limit - len(found):
+            body = ReadFailedMessages(run.id, run.run_id, after, wanted)
+            page = expect(await run._sender.read(body), FailedMessagePage)  # noqa: SLF001
+            if not page.messages:
+                break
+            found += page.messages
+            after = found[-1].number
+        return found
+
+    async def redeliver(self, message: FailedMessage | int | None = None) -> bool:
+        """Put a failed message, or by default all of them, at the end of the actor's inbox. Its
+        handler starts from the beginning. Returns False if there is no such failed message.
+        """
+        return await self._run.control(RedeliverMessages, number=_number_of(message))
+
+    async def discard(self, message: FailedMessage | int | None = None) -> bool:
+        """Delete a failed message, or by default all of them, without handling it. Returns False
+        if there is no such failed message.
+        """
+        return await self._run.control(DiscardMessages, number=_number_of(message))
+
+
+def _number_of(message: FailedMessage | int | None) -> int | None:
+    return message.number if isinstance(message, FailedMessage) else message

@@ -2,7 +2,8 @@
 
 An actor is *active* while it is among the open runs. Otherwise it is *idle*: it has no owner, and
 takes no memory on any node. A *deleted* one has a ``closed_ns`` until it gets state again. It is
-in no list, and expires when it has been idle for as long as its answers are kept.
+in no list, and expires when it has been idle for as long as its answers are kept, unless it has
+failed messages.
 """
 
 from hashlib import blake2b
@@ -23,7 +24,7 @@ from flowactor.limits import (
     REMINDERS_AT_ONCE_MAX,
 )
 from flowactor.machine.actor_rows import PAST_ALL, REMINDER, ActorRows, reminder_key
-from flowactor.machine.advance import commit_advance
+from flowactor.machine.advance import apply_advance, commit_advance
 from flowactor.machine.commands import (
     AnswerUpdate,
     BeginMessage,
@@ -35,12 +36,14 @@ from flowactor.machine.commands import (
 from flowactor.machine.events import (
     Failure,
     Reminder,
+    RunEvent,
     UpdateReceived,
     handler_name,
     is_actor_message,
 )
+from flowactor.machine.failed_messages import FailedMessages
 from flowactor.machine.filing import Filing
-from flowactor.machine.level import KEYED_ACTORS, LONG_LIVES
+from flowactor.machine.level import FAILED_MESSAGES, KEYED_ACTORS, LONG_LIVES
 from flowactor.machine.library_counts import SCHEDULE_COUNTS, new_outcomes
 from flowactor.machine.live_state import INTEGER_MAX, LiveState
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
@@ -118,6 +121,7 @@ class KeyedActors:
 
     Attributes:
         rows: their attributes and reminders.
+        failed: their failed messages.
         active: the active ones, read-only.
     """
 
@@ -125,6 +129,7 @@ class KeyedActors:
         self, rows: RowOverlay, slots: Slots, live: LiveState, ownership: Ownership
     ) -> None:
         self.rows: Final = ActorRows(rows, live.records)
+        self.failed: Final = FailedMessages(rows, slots, live)
         self.active: Final[dict[RunId, ActorState]] = {}
         self._live: Final = live
         self._ownership: Final = ownership
@@ -230,11 +235,11 @@ class KeyedActors:
 
     def _may_idle(self, run: RunState) -> bool:
         """If not, the activation that ends its last message lets it rest again."""
-        is_clearing = run.run_id in self.rows.cleared.by_run
+        is_clearing = run.run_id in self.rows.cleared.by_run or run.run_id in self.failed.backlogs
         return not (run.inbox or self._live.hold_of(run.run_id) or is_clearing)
 
     def resumed(self, run: RunState) -> None:
-        """Let an actor rest after a pause or a clearing, in case that no message follows."""
+        """Let an actor rest after a pause, a clearing or a backlog, in case no message follows."""
         if state := self.active.get(run.run_id):
             self._put(run, state, rests=state.current is None)
 
@@ -244,12 +249,38 @@ class KeyedActors:
         self._live.suspect(run, 0)
         run.status, run.parking, run.reason = RunStatus.RUNNING, Parking.NOT, IDLE
         run.epoch += 1
-        if run.closed_ns and not self._live.outbox.relations.of((run.slot, run.run_id)).children:
+        if run.closed_ns and self._may_expire(run):
             self._live.archive.expire(run, Filing(), self._live.clock_ns + ANSWER_NS)
         self._live.unload_run(run)
         self._live.notices.append(ActorIdled(run.run_id, run.epoch))
 
+    def _may_expire(self, run: RunState) -> bool:
+        children = self._live.outbox.relations.of((run.slot, run.run_id)).children
+        return not (children or self.failed.count(run.run_id))
+
     # -- messages ---------------------------------------------------------------------------------
+
+    def apply(self, advance: Advance, kept: bytes | None) -> None:
+        """Like ``apply_advance``, for an active actor."""
+        run = self._live.open[advance.run_id]
+        failed = self._failed_in(run, advance)  # before the activation takes them from the inbox
+        if row := apply_advance(self._live, advance, kept):
+            self.advanced(advance, row)
+            for number, event, failure in failed:
+                self.failed.keep(run, number, event, failure)
+
+    def _failed_in(self, run: RunState, advance: Advance) -> list[tuple[int, RunEvent, Failure]]:
+        """The messages that fail in an activation without a caller who gets the error."""
+        failed: list[tuple[int, RunEvent, Failure]] = []
+        current = self.active[run.run_id].current
+        for end in advance.commands if self._live.level >= FAILED_MESSAGES else ():
+            if isinstance(end, EndMessage) and end.failure is not None:
+                event = run.inbox.get(end.number)
+                if current is not None and current.number == end.number:
+                    event = current.event
+                if event is not None:  # otherwise the activation is stale, and will be refused
+                    failed.append((end.number, event, end.failure))
+        return failed
 
     def advanced(self, advance: Advance, row: int) -> None:
         """Store what the messages of an activation have changed. It is history row ``row``."""

@@ -173,12 +173,12 @@ class Machine:
         self._exchange.begin()
         self._fire_due()
         for operation, kept in zip(batch.operations, batch.kept, strict=True):
-            if isinstance(operation, Advance):
-                row = apply_advance(self._live, operation, kept)
-                if row and operation.run_id in self.actors.active:
-                    self.actors.advanced(operation, row)
-            else:
+            if not isinstance(operation, Advance):
                 self._perform(operation, term)
+            elif operation.run_id in self.actors.active:
+                self.actors.apply(operation, kept)
+            else:
+                apply_advance(self._live, operation, kept)
             if self.outbox.new:
                 self._exchange.handle_new()
         # An activation that was recorded late may have set timers that are already due. The leader

@@ -26,7 +26,9 @@ __all__ = [
     "HoldChanged",
     "InboxGrew",
     "MessageHandled",
+    "MessageRedelivered",
     "MessageSent",
+    "MessagesDiscarded",
     "MoveWentOn",
     "NodeAnnounced",
     "Notice",
@@ -262,6 +264,24 @@ class ActorHandled:
     outcome: str
 
 
+@frozen
+class MessageRedelivered:
+    """The failed message ``number`` of a keyed actor is in its inbox again, as ``new_number``."""
+
+    run_id: RunId
+    number: int
+    new_number: int
+
+
+@frozen
+class MessagesDiscarded:
+    """A keyed actor no longer has its failed messages from number ``first`` to ``last``."""
+
+    run_id: RunId
+    first: int
+    last: int
+
+
 Notice = (
     RunOpened
     | Advanced
@@ -288,6 +308,8 @@ Notice = (
     | ActorIdled
     | ActorWoke
     | ActorHandled
+    | MessageRedelivered
+    | MessagesDiscarded
 )
 
 

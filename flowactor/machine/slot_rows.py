@@ -13,6 +13,7 @@ from flowactor.identity import RunId, Slot
 from flowactor.machine.messages import tables as message_tables
 from flowactor.machine.tables import (
     EXPIRIES,
+    FAILED_TOTALS,
     REMINDERS,
     RESIDENT_RECORDS,
     STORED_RECORDS,
@@ -33,7 +34,9 @@ _Values = tuple[Any, ...] | None
 _RUN: Final = 0
 _VARIABLE: Final = 1
 _PAST_RUN: Final = 2
-_BY_SLOT: Final = tuple(enumerate((*message_tables.BY_SLOT, REMINDERS, EXPIRIES), 10))
+_BY_SLOT: Final = tuple(
+    enumerate((*message_tables.BY_SLOT, REMINDERS, EXPIRIES, FAILED_TOTALS), 10)
+)
 """Other tables whose keys begin with the slot, each with its kind."""
 _HEAD_FIRST: Final = 0
 _INBOX, _STEPS, _TIMERS, _VARIABLES, _HISTORY = range(1, 6)
@@ -51,9 +54,19 @@ _SCANNED: Final = (
 )
 
 _RECORDS: Final = sorted(
-    (*RESIDENT_RECORDS, *STORED_RECORDS, "actor_state", "attributes", "history_starts")
+    (
+        *RESIDENT_RECORDS,
+        *STORED_RECORDS,
+        "actor_state",
+        "attributes",
+        "failed_messages",
+        "history_starts",
+    )
 )
 """Their rows follow the history, by table and key."""
+
+_LOWEST: Final = {"actor_state": b"", "failed_messages": 0}
+"""The lowest key of those whose keys are not strings."""
 
 _MOVED: Final = {"runs", "history", *_RECORDS} | {table for _, table in _SCANNED}
 _RESET: Final = {"refused_ends", "suspicion"}
@@ -160,7 +173,7 @@ def _history_numbers(rows: RowReader, run_id: RunId, first: int, last: int) -> I
 
 def _records(rows: RowReader, table: str, run_id: RunId, begun: _Key) -> Iterator[_Key]:
     """The rows of a run in one of ``_RECORDS``, at least from ``begun`` on."""
-    start = b"" if table == "actor_state" else ""
+    start = _LOWEST.get(table, "")
     if begun[:1] == (_RECORD,) and begun[1][0] == table:
         start = begun[1][1]
     elif begun > (_RECORD, (table,)):

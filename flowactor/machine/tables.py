@@ -24,6 +24,7 @@ from flowactor.ports import Table
 
 __all__ = [
     "EXPIRIES",
+    "FAILED_TOTALS",
     "LISTED",
     "META_KEY",
     "REMINDERS",
@@ -89,6 +90,7 @@ RESIDENT_RECORDS: Final = (
     "old_histories",
     "clearings",
     "answer_ranges",
+    "failed_backlogs",
 )
 STORED_RECORDS: Final = (
     "actors",
@@ -101,6 +103,7 @@ STORED_RECORDS: Final = (
     "origins",
     "fresh_entries",
     "answer_ages",
+    "failed_counts",
 )
 """The tables of ``run_records``."""
 
@@ -111,6 +114,10 @@ REMINDERS: Final = Table(
 )
 
 EXPIRIES: Final = Table("expiries", REMINDERS.key, ())
+
+FAILED_TOTALS: Final = Table(  # since level 6
+    "failed_totals", (("slot", "INTEGER"), ("type", "TEXT")), (("count", "INTEGER"),)
+)
 
 TABLES: Final[tuple[Table, ...]] = (
     Table(
@@ -209,6 +216,9 @@ TABLES: Final[tuple[Table, ...]] = (
     Table("timers", (("run_id", "TEXT"), ("timer", "BLOB")), (("due_ns", "INTEGER"),)),
     Table("actor_state", (("run_id", "TEXT"), ("name", "BLOB")), (("value", "BLOB"),)),
     REMINDERS,
+    # Since level 6.
+    Table("failed_messages", (("run_id", "TEXT"), ("number", "INTEGER")), (("record", "BLOB"),)),
+    FAILED_TOTALS,
     Table("run_variables", (("run_id", "TEXT"), ("name", "TEXT")), (("value", "BLOB"),)),
     Table(
         "history",

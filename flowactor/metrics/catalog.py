@@ -31,6 +31,7 @@ _ALL: Final = (
     _counter("flowactor_runs_continued_total", "Histories that began anew.", "type"),
     _counter("flowactor_patches_total", "Uses of the new code of a patch.", "type", "patch"),
     _counter("flowactor_actor_messages_total", "Messages that actors handled.", "type", "outcome"),
+    _gauge("flowactor_actor_failed_messages", "Failed messages that wait for an operator.", "type"),
     _counter("flowactor_messages_total", "Handled messages between runs.", "kind", "outcome"),
     _gauge("flowactor_messages_undelivered", "Messages between runs that have no answer."),
     _gauge("flowactor_message_delay_seconds", "How long the oldest of them has waited."),

@@ -239,6 +239,7 @@ def _run_readings(
 ) -> Iterator[tuple[str, tuple[str, ...], float]]:
     """The runs of all groups together."""
     types: Multiset[str] = Multiset()
+    failed: Multiset[str] = Multiset()
     parked = owned = undelivered = waited_ns = delay_ns = 0
     queued: dict[tuple[str, str], int] = {}
     waiting = {"updates": 0, "promises": 0}
@@ -250,6 +251,7 @@ def _run_readings(
         owned += 0 if known is None else known.owned
         if replica.group.is_leader:
             types.update(probe.open)
+            failed.update(machine.actors.failed.totals())
             parked += len(probe.parked)
             undelivered += machine.outbox.unanswered
             waited_ns = max(waited_ns, machine.outbox.waited_ns(replica.group.clock.now_ns()))
@@ -269,6 +271,8 @@ def _run_readings(
     yield "flowactor_timer_delay_seconds", (), delay_ns / NANOSECONDS
     for labels, count in queued.items():
         yield "flowactor_queue_runs", labels, count
+    for actor_type, count in failed.items():
+        yield "flowactor_actor_failed_messages", (actor_type,), count
     for workflow_type, count in types.items():
         yield "flowactor_runs_open", (workflow_type,), count
 

@@ -42,6 +42,7 @@ __all__ = [
     "Invariant",
     "Pause",
     "Read",
+    "Redeliver",
     "Reimport",
     "Resolve",
     "Resume",
@@ -173,6 +174,19 @@ class Resume:
 
 
 @frozen
+class Redeliver:
+    """Redeliver the failed messages of a keyed actor, or ``discard`` them. With a ``number``, only
+    that message.
+    """
+
+    at: float
+    id: str
+    number: int | None = None
+    discard: bool = False
+    client: int = 1
+
+
+@frozen
 class Fork:
     """Fork a run before a step, or before its failure. An open run needs a ``new_id``."""
 
@@ -250,6 +264,7 @@ Act = (
     | Fork
     | Bulk
     | Reimport
+    | Redeliver
     | Write
     | CompareAndSet
     | Read

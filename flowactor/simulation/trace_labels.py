@@ -20,6 +20,7 @@ from flowactor.simulation.scenario import (
     Fork,
     Pause,
     Read,
+    Redeliver,
     Reimport,
     Resolve,
     Resume,
@@ -69,7 +70,7 @@ def word_of_act(act: Act) -> str:
             return f"cancel {workflow_id}"
         case Terminate(id=workflow_id):
             return f"terminate {workflow_id}"
-        case Pause() | Resume() | Fork() | Bulk() | Reimport():
+        case Pause() | Resume() | Fork() | Bulk() | Reimport() | Redeliver():
             return f"{type(act).__name__.lower()} {act.id}"
         case Write(name=name, value=value):
             return f"write {name} {value}"

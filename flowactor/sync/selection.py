@@ -72,6 +72,7 @@ class Selection:
     def reached_by(self, action: str) -> "Selection":
         """The runs that an action reaches. Without ``status`` these are the failed ones for
         ``"fork"``, the closed ones for ``"delete"``, and the open ones for all others.
+        ``"redeliver"`` and ``"discard"`` reach only failing ones.
         """
         return Selection(self._sender, reached_by(self._criteria, action))
 
@@ -118,6 +119,14 @@ class Selection:
     def retry_now(self, *, progress: Progress | None = None) -> int:
         """End the back-off of their steps."""
         return self._act("retry-now", progress)
+
+    def redeliver(self, *, progress: Progress | None = None) -> int:
+        """Redeliver the failed messages of the keyed actors. Returns the number of actors."""
+        return self._act("redeliver", progress)
+
+    def discard(self, *, progress: Progress | None = None) -> int:
+        """Discard the failed messages of the keyed actors. Returns the number of actors."""
+        return self._act("discard", progress)
 
     def delete(self, *, progress: Progress | None = None) -> int:
         """Delete the runs, which must have ended."""

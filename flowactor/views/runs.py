@@ -5,6 +5,7 @@ from datetime import datetime
 from textwrap import indent
 from typing import Final
 
+from flowactor.cluster.protocol.calls import FailedMessage
 from flowactor.cluster.protocol.requests import Ended, EventView, RunView, StepView
 from flowactor.machine.events import Failure
 from flowactor.machine.replies import Started
@@ -17,6 +18,8 @@ __all__ = [
     "ended",
     "ended_text",
     "event",
+    "failed_count",
+    "failed_message",
     "failing_run",
     "failure",
     "failure_line",
@@ -87,7 +90,9 @@ def failure_line(value: Failure) -> str:
 
 def run(view: RunView) -> Json:
     """A run as an entry of a list."""
-    document = shape(view, _RENAMED, without=(*_PENDING, "filing"))
+    document = shape(view, _RENAMED, without=(*_PENDING, "filing", "failed_messages"))
+    if view.failed_messages:
+        document["failed_message_count"] = view.failed_messages
     if view.repair.queued_in:
         document["queued_in"] = view.repair.queued_in
     if view.paused:
@@ -125,6 +130,17 @@ def run_in_full(
         **shape(view.repair, {"note": "pause_note"}),
         "failure": failure(ended_with),
     }
+
+
+def failed_count(view: RunView) -> str:
+    """The number of an actor's failed messages in words."""
+    return f"{view.failed_messages:,} failed message{'s' * (view.failed_messages != 1)}"
+
+
+def failed_message(message: FailedMessage) -> Json:
+    """A message of a keyed actor whose handler raised."""
+    document = shape(message, without=("payload", "failure"))
+    return document | {"arguments": message.arguments, "failure": failure(message.failure)}
 
 
 def step(view: StepView) -> Json:

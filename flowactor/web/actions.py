@@ -2,6 +2,7 @@
 list of runs then offer it. Requests of ``machine.requests.control`` are there on their own.
 """
 
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -19,7 +20,9 @@ from flowactor.machine.requests import (
     CONTROLS,
     CancelRun,
     DeleteRun,
+    DiscardMessages,
     PauseRun,
+    RedeliverMessages,
     ResumeRun,
     RetryRun,
     RunControl,
@@ -138,11 +141,18 @@ FORK: Final = Action(
     statuses=(RunStatus.FAILED,),
 )
 
-_TITLES: Final[Mapping[type, str]] = {RetryRun: "Retry now", SkipMessage: "Skip message"}
+_TITLES: Final[Mapping[type, str]] = {
+    RetryRun: "Retry now",
+    SkipMessage: "Skip message",
+    RedeliverMessages: "Redeliver failed messages",
+    DiscardMessages: "Discard failed messages",
+}
 _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
     CancelRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
     TerminateRun: lambda run: run.status.is_open and run.version != ACTOR_VERSION,
     SkipMessage: lambda run: run.version == ACTOR_VERSION and run.reason not in ("", IDLE, DELETED),
+    RedeliverMessages: lambda run: run.failed_messages > 0,
+    DiscardMessages: lambda run: run.failed_messages > 0,
     DeleteRun: lambda run: not run.status.is_open,
     PauseRun: lambda run: run.status.is_open and not run.paused,
     ResumeRun: lambda run: run.status is RunStatus.PARKED or run.paused,
@@ -154,12 +164,16 @@ _REACHES: Final[Mapping[type, tuple[RunStatus, ...]]] = {
     SkipMessage: (RunStatus.PARKED,),
     DeleteRun: tuple(status for status in RunStatus if not status.is_open),
 }
-_HARSH: Final = frozenset({CancelRun, DeleteRun, TerminateRun, SkipMessage})
+_HARSH: Final = frozenset({CancelRun, DeleteRun, TerminateRun, SkipMessage, DiscardMessages})
 _REASON: Final = Field("reason", "Reason", "for the history of the run")
 
 
 async def _control(control: type[RunControl], handle: WorkflowHandle[Any], form: Form) -> bool:
-    given = {"reason": form.get("reason", "")} if _takes_reason(control) else {}
+    given: dict[str, object] = {"reason": form.get("reason", "")} if _takes_reason(control) else {}
+    if "number" in attrs.fields_dict(control) and "message" in form:
+        if not re.fullmatch("[0-9]{1,18}", form["message"]):
+            raise InvalidInput(f"{form['message']!r:.80} is not the number of a failed message")
+        given["number"] = int(form["message"])
     return await handle.control(control, **given)
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from attrs import field, frozen
 
-from flowactor.client import WorkflowHandle
+from flowactor.client import ActorHandle, WorkflowHandle
 from flowactor.client.family import read_tree
 from flowactor.cluster.protocol.requests import Ended, EventView, RunView
 from flowactor.errors import NotFound
@@ -44,6 +44,8 @@ class RunPage:
 _STREAMS_SHOWN: Final = 5
 _VALUES_SHOWN: Final = 20
 """The page has so many of the newest values of the first streams."""
+_FAILED_SHOWN: Final = 10
+"""Failed messages of an actor in one page."""
 _FIRST_EVENTS: Final = 5
 """The input of a run is among them."""
 
@@ -107,6 +109,19 @@ async def _failure(page: RunPage) -> Values | None:
     return None if failure is None else {"failure": failure}
 
 
+async def _failed(page: RunPage) -> Values | None:
+    if not page.run.failed_messages:
+        return None
+    after, actor = page.visit.number("failed_after"), ActorHandle[Any](page.handle)
+    messages = await actor.failed_messages(after=after, limit=_FAILED_SHOWN + 1)
+    return {
+        "messages": messages[:_FAILED_SHOWN],
+        "after": after,
+        "has_more": len(messages) > _FAILED_SHOWN,
+        "may_act": page.visit.user.may(Role.OPERATOR, page.run.workflow_type),
+    }
+
+
 async def _timeline(page: RunPage) -> Values | None:
     timeline = build_timeline(page.events, page.visit.site.clock.now_ns())
     if timeline is None or not timeline.rows:
@@ -154,6 +169,7 @@ PANELS: Final = (
     Panel("promises", "Open promises", _promises),
     Panel("updates", "Pending updates", _updates),
     Panel("failure", "Failure", _failure),
+    Panel("failed", "Failed messages", _failed),
     Panel("awaited", "Waits for other runs", _awaited),
     Panel("messages", "Undelivered messages", _messages),
     Panel("family", "Parent and children", _family),

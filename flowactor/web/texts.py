@@ -11,8 +11,10 @@ from flowactor.cluster.protocol.requests import RunView
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import Failure
 from flowactor.machine.filing import text_of
+from flowactor.machine.replies import RunStatus
 from flowactor.views.group_health import node_state
 from flowactor.views.json_shapes import payload
+from flowactor.views.runs import failed_count
 from flowactor.workflow import failure_lines, summary
 
 __all__ = ["FILTERS", "ago", "date_time", "duration", "pretty"]
@@ -113,6 +115,8 @@ def note(run: RunView) -> str:
     for step in run.steps:
         if step.last_failure is not None:
             return f"{step.key}, attempt {step.attempt}: {summary(step.last_failure)}"
+    if run.failed_messages and run.status is RunStatus.RUNNING:
+        return failed_count(run)
     return " ".join(run.reason.split())
 
 

@@ -9,6 +9,7 @@ from attrs import evolve
 from flowactor.cluster.runs.actor_service import ActorService
 from flowactor.machine import continuation, history_rows, slot_rows
 from flowactor.machine.cleared_entries import ClearedEntries
+from flowactor.machine.failed_messages import FailedMessages
 from flowactor.machine.keyed_actors import KeyedActors
 from flowactor.machine.reminders import Reminders
 from flowactor.machine.updates import Updates
@@ -17,12 +18,13 @@ from flowactor.workflow import Interpreter
 from flowactor.workflow.keyed.rows import StateRows
 from simulations import swarm
 from simulations.continuing import check_tallies, draw_tallies
-from simulations.keyed import check_accounts, draw_accounts
+from simulations.keyed import check_accounts, draw_accounts, draw_mailrooms
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import CHANGING_CLUSTER, Workload
 from simulations.workflows import app
 
 _RULE: Final = "actor_is_linearizable"
+_KEPT: Final = "failed_message_is_kept"
 
 
 def _with_accounts(scenario: Scenario) -> Scenario:
@@ -38,6 +40,20 @@ ACCOUNTS: Final = Workload(lambda seed: _with_accounts(swarm.draw(seed)))
 SMALL_PIECES: Final = Workload(lambda seed: evolve(ACCOUNTS.draw(seed), direct_messages=1))
 MOVING_ACCOUNTS: Final = Workload(
     lambda seed: _with_accounts(CHANGING_CLUSTER.draw(seed)), Depth.NODE
+)
+
+
+def _with_mailrooms(scenario: Scenario) -> Scenario:
+    acts = draw_mailrooms(Random(f"only mailrooms {scenario.seed}"), scenario.seconds)
+    in_time = tuple(sorted(acts, key=lambda act: act.at))
+    return evolve(scenario, app=app, acts=in_time, old=(), invariants=())
+
+
+MAILROOMS: Final = Workload(
+    lambda seed: evolve(_with_mailrooms(swarm.draw(seed)), direct_messages=1)
+)
+MOVING_MAILROOMS: Final = Workload(
+    lambda seed: _with_mailrooms(CHANGING_CLUSTER.draw(seed)), Depth.NODE
 )
 
 
@@ -80,6 +96,24 @@ def restart_forgets_reminders(original: Original, reminders: Any) -> None:
 def reminders_stay_behind(original: Original, rows: Any, slots: Any, after: Any) -> Iterator[Any]:
     """An actor moves to another group, which does not remind it."""
     return (item for item in original(rows, slots, after) if item[1].table != "reminders")
+
+
+@mutant(KeyedActors._failed_in, rule=_KEPT, workload=MAILROOMS)
+def waiting_message_fails_unseen(original: Original, actors: Any, run: Any, advance: Any) -> Any:
+    """A message that fails after it has waited for a step is not kept."""
+    return [each for each in original(actors, run, advance) if each[0] in run.inbox]
+
+
+@mutant(FailedMessages._discarded, rule=_KEPT, workload=MAILROOMS)
+def discarded_messages_linger(original: Original, failed: Any, run_id: Any) -> int:
+    """Discarded messages can be listed and redelivered until their rows are deleted."""
+    return 0
+
+
+@mutant(slot_rows.copies, rule=_KEPT, workload=MOVING_MAILROOMS)
+def failed_messages_stay_behind(original: Original, rows: Any, slots: Any, after: Any) -> Any:
+    """An actor moves to another group without its failed messages."""
+    return (item for item in original(rows, slots, after) if item[1].table != "failed_messages")
 
 
 @mutant(continuation._unread, rule="message_once_and_in_order", workload=ACCOUNTS)

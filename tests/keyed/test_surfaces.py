@@ -11,6 +11,7 @@ from flowactor.simulation.scenario import Depth, Scenario, Signal
 from tests.cli.conftest import Commands
 from tests.keyed import shop
 from tests.keyed.shop import TEA, Cart
+from tests.web.conftest import Visitor
 
 
 @pytest.fixture(scope="module")
@@ -48,6 +49,58 @@ def test_the_dashboard_and_the_metrics_show_them(node):
     metrics = httpx.get(f"http://{node.web_address}/metrics", timeout=30).text
     assert 'flowactor_actor_messages_total{type="Cart",outcome="completed"} 2' in metrics
     assert 'flowactor_actor_messages_total{type="Cart",outcome="failed"} 1' in metrics
+
+
+@pytest.fixture
+def failing(node):
+    """An actor of its own with eleven failed signals."""
+    cart = node.client.get_actor(Cart, "bob")
+    for _ in range(11):
+        cart.signal(Cart.note, "")
+    cart.query(Cart.total)
+    yield cart
+    cart.discard()
+
+
+def test_the_command_line_shows_and_repairs_failed_messages(node, failing):
+    """As text and as JSON, one of them or all."""
+    command, (first, second, *_, last) = Commands(node.address), failing.failed_messages()
+    text = command("show", "Cart/bob").stdout
+    assert re.search(rf"{first.number} +signal note +\[''\].*ValueError: an empty note", text)
+    assert 'raise ValueError("an empty note")' in text
+    assert re.search("Cart/bob .* 11 failed messages", command("list", "--failing").stdout)
+    shown = command.json("show", "Cart/bob", "--failed-after", str(last.number - 1))
+    (message,) = shown["failed_messages"]
+    assert (shown["failed_message_count"], message["number"]) == (11, last.number)
+    assert (message["arguments"], message["failure"]["message"]) == ([""], "an empty note")
+    assert command.json("discard", "Cart/bob", "--message", str(first.number))["changed"]
+    assert command.json("redeliver", "Cart/bob", "--message", str(second.number))["changed"]
+    assert "no such failed message" in command("discard", "Cart/bob", "--message", "999").stdout
+    assert command("discard", "--where", "type=Cart", "--message", "1").exit_code
+    failing.query(Cart.total)
+    numbers = [each.number for each in failing.failed_messages()]
+    assert numbers == list(range(second.number + 1, last.number + 2))
+    assert command("discard", "Cart/bob").stdout == "Cart/bob: discarded\n"
+    assert failing.failed_messages() == []
+
+
+def test_the_dashboard_shows_and_repairs_failed_messages(node, failing):
+    """Page by page, with buttons for each. The gauge counts those of both carts."""
+    first, *_, before_last, last = (each.number for each in failing.failed_messages())
+    with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+        assert 'flowactor_actor_failed_messages{type="Cart"} 12' in visitor.get("/metrics").text
+        assert "11 failed messages" in visitor.get("/?status=failing").text
+        page = "/run?id=Cart/bob"
+        text = visitor.get(page).text
+        assert "ValueError: an empty note" in text
+        assert (f'"failed-{last}"' in text, f"failed_after={before_last}" in text) == (False, True)
+        assert f'"failed-{last}"' in visitor.get(f"{page}&failed_after={before_last}").text
+        assert visitor.send_form(page, action="discard", message="").status_code == 400
+        assert "discarded" in visitor.send_form(page, action="discard", message=str(first)).text
+        assert failing.describe().failed_messages == 10
+        assert "redelivered" in visitor.send_form(page, action="redeliver").text
+        failing.query(Cart.total)
+        assert [each.number > last for each in failing.failed_messages()] == [True] * 10
 
 
 def check_counted(world):

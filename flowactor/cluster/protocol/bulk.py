@@ -10,7 +10,7 @@ from flowactor.errors import InvalidInput
 from flowactor.identity import RunId
 from flowactor.machine.level import REPAIR
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.requests import CONTROLS
+from flowactor.machine.requests import CONTROLS, DiscardMessages, RedeliverMessages
 from flowactor.security import Role
 
 __all__ = ["BULK_SESSION", "BULK_TYPE", "StartBulk", "reached_by"]
@@ -35,7 +35,6 @@ class StartBulk:
     """
 
     needs = Role.OPERATOR
-    level = REPAIR
 
     workflow_id: str
     run_id: RunId
@@ -46,6 +45,11 @@ class StartBulk:
     payload: bytes = b""
     arguments: str = "[]"
     version: int = 0
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group whose nodes can all carry out the action."""
+        return max([REPAIR, *(each.level for each in CONTROLS if each.command == self.action)])
 
     def check(self) -> None:
         """Raise ``InvalidInput`` if no run could accept the action."""
@@ -62,4 +66,6 @@ def reached_by(criteria: Criteria, action: str) -> Criteria:
     statuses = [each for each in RunStatus if each.is_open != (action in ("fork", "delete"))]
     if action == "fork":
         statuses = [RunStatus.FAILED]  # others have ended as somebody wanted
+    if action in (RedeliverMessages.command, DiscardMessages.command):
+        criteria = evolve(criteria, failing=True)  # this includes deleted actors
     return evolve(criteria, statuses=criteria.statuses or tuple(each.value for each in statuses))

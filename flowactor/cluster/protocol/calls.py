@@ -1,11 +1,15 @@
 """Requests and answers about updates, promises and streams that do not enter the log."""
 
+from typing import Any
+
 from attrs import frozen
 
+from flowactor.codec.payloads import payload_to_json
 from flowactor.codec.records import record
 from flowactor.identity import RunId
 from flowactor.machine.commands import AnswerUpdate
-from flowactor.machine.level import CHECKED_CALLS, UPDATES
+from flowactor.machine.events import Failure
+from flowactor.machine.level import CHECKED_CALLS, FAILED_MESSAGES, UPDATES
 from flowactor.security import Role
 
 __all__ = [
@@ -14,10 +18,13 @@ __all__ = [
     "CallRead",
     "CallsView",
     "CheckCall",
+    "FailedMessage",
+    "FailedMessagePage",
     "GetUpdate",
     "HeartbeatView",
     "PromiseView",
     "ReadActorRows",
+    "ReadFailedMessages",
     "ReadStream",
     "SettlePromiseJson",
     "StreamPage",
@@ -184,6 +191,59 @@ class ActorRowsPage:
     end: bytes
 
 
+@record(915)
+@frozen
+class ReadFailedMessages:
+    """At most ``limit`` failed messages of a keyed actor after number ``after``. It does not wake
+    the actor.
+    """
+
+    needs = Role.READER
+    level = FAILED_MESSAGES
+
+    workflow_id: str
+    run_id: str
+    after: int
+    limit: int
+
+
+@record(916)
+@frozen
+class FailedMessage:
+    """A message of a keyed actor whose handler raised.
+
+    Attributes:
+        number: identifies it for ``redeliver`` and ``discard``. It changes with each delivery.
+        kind: ``"signal"``, ``"reminder"``, or ``"child"`` for the end of a child.
+        name: the name of its handler.
+        key: the key of a reminder, or the workflow id of a child.
+        payload: its encoded arguments.
+        failure: the error, with its type, message and traceback.
+        failed_ns: when it failed, in nanoseconds since the epoch.
+    """
+
+    number: int
+    kind: str
+    name: str
+    key: str
+    payload: bytes
+    failure: Failure
+    failed_ns: int
+
+    @property
+    def arguments(self) -> list[Any]:
+        """Its arguments as JSON values, so reading them needs none of the app's classes."""
+        return list(payload_to_json(self.payload)) if self.payload else []
+
+
+@record(917)
+@frozen
+class FailedMessagePage:
+    """Oldest first. It is empty only if there are no more."""
+
+    messages: tuple[FailedMessage, ...]
+
+
 @record(850)
 @frozen
 class CheckCall:
@@ -200,5 +260,5 @@ class CheckCall:
     arguments: str = ""
 
 
-CallRead = CheckCall | GetUpdate | ReadStream | ReadActorRows
-CallAnswer = UpdateState | StreamPage | ActorRowsPage
+CallRead = CheckCall | GetUpdate | ReadStream | ReadActorRows | ReadFailedMessages
+CallAnswer = UpdateState | StreamPage | ActorRowsPage | FailedMessagePage

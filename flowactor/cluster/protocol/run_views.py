@@ -42,6 +42,7 @@ class RunView:
         large: variables whose values do not fit into this answer, with their sizes in bytes. Each
             can be read on its own.
         replayed, replay_total: history rows, while the run is being replayed.
+        failed_messages: how many failed messages a keyed actor has.
     """
 
     workflow_id: str
@@ -67,6 +68,7 @@ class RunView:
     filing: Filing | None = since(4, default=None)  # noqa: RUF009  # a field
     replayed: int = since(4, default=0)
     replay_total: int = since(4, default=0)
+    failed_messages: int = since(6, default=0)
 
     @property
     def attributes(self) -> dict[str, Attribute]:

@@ -28,7 +28,8 @@ class Criteria:
     """Runs that are all of this. An empty field matches every run.
 
     Attributes:
-        failing: open runs with a step that has failed and is tried again.
+        failing: open runs with a step that has failed and is tried again, and keyed actors with
+            failed messages.
         id_prefix: the beginning of the workflow id.
         started_since_ns, started_before_ns: log time; the first is included, the second is not.
         closed_since_ns, closed_before_ns: likewise; either one excludes open runs.

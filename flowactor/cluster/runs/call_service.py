@@ -21,6 +21,7 @@ from flowactor.cluster.protocol.calls import (
     CheckCall,
     GetUpdate,
     ReadActorRows,
+    ReadFailedMessages,
     ReadStream,
     SettlePromiseJson,
     StreamPage,
@@ -28,6 +29,7 @@ from flowactor.cluster.protocol.calls import (
     UpdateState,
 )
 from flowactor.cluster.protocol.requests import Answer, DescribeRun, PayloadAnswer, Request, RunView
+from flowactor.cluster.runs.actor_views import failed_page
 from flowactor.cluster.runs.call_waiters import STREAMS
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.codec import records
@@ -109,6 +111,10 @@ class CallService:
                 return await self._read(request, body)
             case ReadActorRows():
                 return await self._actor_rows(request, body)
+            case ReadFailedMessages():
+                await self._parts.barrier(request)
+                run = await self._parts.locate(body.workflow_id, body.run_id, request)
+                return failed_page(run.run_id, body, self._group.machine.actors)
             case GetUpdate():
                 return await self._state(request, body, body.wait_ms / 1000)
             case SettlePromise() | SettlePromiseJson():

@@ -52,9 +52,10 @@ _DELETED: Final = (
 _BY_ATTRIBUTE: Final = "attributes INDEXED BY attributes_by_name_value_type_phase_started_ns"
 _TO_RUNS: Final = f"CROSS JOIN {_BY_START} USING (run_id, type, started_ns)"
 _FAILING: Final = """(
-    SELECT DISTINCT run_id FROM steps INDEXED BY steps_with_failure WHERE failure IS NOT NULL
+    SELECT run_id FROM steps INDEXED BY steps_with_failure WHERE failure IS NOT NULL
+    UNION SELECT run_id FROM failed_counts
 ) CROSS JOIN runs USING (run_id)"""
-"""Only open runs have rows in ``steps``."""
+"""Only open runs have rows in ``steps``, and only actors with failed messages have a count."""
 _SORTED_MAX: Final = 1000
 """So many entries of each index are counted to choose one, and sorted if need be."""
 _FILING: Final = "(SELECT record FROM filings WHERE filings.run_id = runs.run_id)"
@@ -201,7 +202,7 @@ class _Listing:
 
     def _deleted_actors(self, cells: Counter[_Cell], listed: str) -> Counter[_Cell]:
         counts = Counter[_Cell]()
-        for name, status in cells:
+        for name, status in () if self._criteria.failing else cells:  # their failed messages stay
             if status == RunStatus.RUNNING.value:
                 ((count,),) = self._select(_DELETED + listed, {"type": name, "status": status})
                 counts[name, status] = count

@@ -184,6 +184,8 @@ class RunActors:
                     | notices.RunDeleted()
                     | notices.RunImported()
                     | notices.ActorHandled()
+                    | notices.MessageRedelivered()
+                    | notices.MessagesDiscarded()
                 ):
                     pass
                 case notices.MessageSent() | notices.MessageHandled():

@@ -29,7 +29,7 @@ from flowactor.cluster.protocol.requests import (
     SelectedRuns,
 )
 from flowactor.cluster.protocol.selection import Criteria, SelectRuns
-from flowactor.cluster.runs.actor_views import actor_view
+from flowactor.cluster.runs.actor_views import actor_view, listed_view
 from flowactor.cluster.runs.call_views import calls_view
 from flowactor.cluster.runs.listing import check_selection, select_runs
 from flowactor.cluster.runs.message_views import family_view
@@ -168,7 +168,9 @@ class RunQueries:
         found = await promise.wait()
         if isinstance(found, BaseException):
             raise found
-        return evolve(found, runs=tuple(with_hold(self._group.machine, run) for run in found.runs))
+        machine = self._group.machine
+        runs = (listed_view(with_hold(machine, run), machine.actors) for run in found.runs)
+        return evolve(found, runs=tuple(runs))
 
     def _with_steps(self, runs: tuple[RunView, ...]) -> tuple[RunView, ...]:
         live = self._group.machine.runs

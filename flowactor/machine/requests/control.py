@@ -11,10 +11,11 @@ from attrs import frozen
 
 from flowactor.codec.records import record
 from flowactor.identity import ACTOR_VERSION
+from flowactor.limits import INBOX_ITEMS_MAX
 from flowactor.machine import holds
 from flowactor.machine.events import CancelRequested
 from flowactor.machine.keyed_actors import NEVER_ENDS
-from flowactor.machine.level import FILINGS, KEYED_ACTORS, REPAIR
+from flowactor.machine.level import FAILED_MESSAGES, FILINGS, KEYED_ACTORS, REPAIR
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.state import RunState, StepState
@@ -25,7 +26,9 @@ __all__ = [
     "CONTROLS",
     "CancelRun",
     "DeleteRun",
+    "DiscardMessages",
     "PauseRun",
+    "RedeliverMessages",
     "ResumeRun",
     "RetryRun",
     "RunControl",
@@ -189,6 +192,70 @@ class SkipMessage(_Control):
         return run.version == ACTOR_VERSION and state.actors.skip(run, self.reason)
 
 
+@record(913)
+@frozen
+class RedeliverMessages(_Control):
+    """Let a keyed actor handle its failed messages again, after the messages that are waiting."""
+
+    command = "redeliver"
+    done = "redelivered"
+    otherwise = "no such failed message"
+    level = FAILED_MESSAGES
+
+    number: int | None = None
+
+    def apply(self, state: MachineState) -> Reply:
+        """Without a ``number`` it is about all of them, and these wait for room in the inbox."""
+        run = _with_failed_message(self, state)
+        if not isinstance(run, RunState):
+            return run
+        if self.number is not None and len(run.inbox) >= INBOX_ITEMS_MAX:
+            return Rejected(
+                "Overloaded", f"{INBOX_ITEMS_MAX} items wait in the inbox of {run.workflow_id!r}"
+            )
+        return Done(changed=self.change(run, state))
+
+    def change(self, run: RunState, state: MachineState) -> bool:
+        """Move the messages to the inbox."""
+        state.actors.failed.redeliver(run, self.number)
+        state.actors.resumed(run)  # a backlog may have kept it active
+        return True
+
+
+@record(914)
+@frozen
+class DiscardMessages(_Control):
+    """Delete failed messages of a keyed actor permanently, without handling them."""
+
+    command = "discard"
+    done = "discarded"
+    otherwise = "no such failed message"
+    level = FAILED_MESSAGES
+
+    number: int | None = None
+
+    def apply(self, state: MachineState) -> Reply:
+        """Without a ``number`` it is about all of them."""
+        run = _with_failed_message(self, state)
+        return Done(changed=self.change(run, state)) if isinstance(run, RunState) else run
+
+    def change(self, run: RunState, state: MachineState) -> bool:
+        """Delete the messages."""
+        state.actors.failed.discard(run, self.number)
+        state.actors.resumed(run)  # a backlog may have kept it active
+        return True
+
+
+def _with_failed_message(
+    request: RedeliverMessages | DiscardMessages, state: MachineState
+) -> RunState | Done | Rejected:
+    """The actor, or the reply if it has no such message. An idle actor then stays idle."""
+    found = state.live.find(request.workflow_id, request.run_id)
+    if found is not None and not state.actors.failed.has(found.run_id, request.number):
+        return Done(changed=False)
+    return state.open_run(request.workflow_id, request.run_id)
+
+
 @record(704)
 @frozen
 class DeleteRun(_Control):
@@ -217,7 +284,17 @@ class DeleteRun(_Control):
         return False
 
 
-RunControl = DeleteRun | CancelRun | TerminateRun | PauseRun | ResumeRun | RetryRun | SkipMessage
+RunControl = (
+    DeleteRun
+    | CancelRun
+    | TerminateRun
+    | PauseRun
+    | ResumeRun
+    | RetryRun
+    | SkipMessage
+    | RedeliverMessages
+    | DiscardMessages
+)
 CONTROLS: Final[tuple[type[RunControl], ...]] = get_args(RunControl)
 
 _named = {control.__name__ for control in CONTROLS}

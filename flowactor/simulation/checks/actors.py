@@ -1,4 +1,4 @@
-"""The checker of keyed actors (I70, I71). It keeps the state of each actor by itself.
+"""The checker of keyed actors (I70, I71, I73). It keeps the state of each actor by itself.
 
 Actors have no standbys that would compare their commands. So each activation is repeated here, by a
 new interpreter and from the checker's state.
@@ -6,9 +6,10 @@ new interpreter and from the checker's state.
 
 from bisect import bisect_left
 from collections import Counter
+from collections.abc import Callable
 from typing import Any, Final
 
-from attrs import Factory, define
+from attrs import Factory, define, evolve
 
 from flowactor.codec import records
 from flowactor.errors import FlowactorError
@@ -17,10 +18,10 @@ from flowactor.machine import Machine
 from flowactor.machine.actor_rows import PAST_ALL, REMINDER, StatePage, subject_of
 from flowactor.machine.advance import level_of
 from flowactor.machine.commands import AnswerUpdate, BeginMessage, EndMessage
-from flowactor.machine.events import SignalReceived, is_actor_message
+from flowactor.machine.events import Reminder, RunEvent, SignalReceived, is_actor_message
 from flowactor.machine.history import Arrived, HistoryRecord
 from flowactor.machine.keyed_actors import SKIPPED
-from flowactor.machine.notices import Advanced
+from flowactor.machine.notices import Advanced, MessageRedelivered, MessagesDiscarded
 from flowactor.machine.operations import InboxRef
 from flowactor.simulation.failure import CheckFailed
 from flowactor.workflow import RunInfo, compare
@@ -29,7 +30,7 @@ from flowactor.workflow.keyed.interpreter import ActorInterpreter
 from flowactor.workflow.keyed.message import object_at_rest
 from flowactor.workflow.keyed.rows import StateRows
 
-__all__ = ["ActorBook", "check_activation", "check_state", "state_rows"]
+__all__ = ["ActorBook", "check_activation", "check_removal", "check_state", "state_rows"]
 
 _PAGE_ROWS: Final = 3
 """Fewer than nodes read, so that an outcome that depends on pages is noticed."""
@@ -46,6 +47,8 @@ class ActorBook:
         current: the history of the message that waits.
         last: the number of the last message that has begun.
         consumed: how many inbox items it has consumed.
+        failed: by number, the messages whose handler raised and that an operator has not removed.
+        redelivered: by their new number, the failed messages that are in its inbox again.
     """
 
     info: RunInfo
@@ -56,6 +59,8 @@ class ActorBook:
     current: list[HistoryRecord] = Factory(list)
     last: int = 0
     consumed: int = 0
+    failed: dict[int, RunEvent] = Factory(dict)
+    redelivered: dict[int, RunEvent] = Factory(dict)
 
     @property
     def rows(self) -> dict[bytes, bytes]:
@@ -83,9 +88,10 @@ def state_rows(state: dict[bytes, bytes]) -> StateRows:
     return StateRows(page)
 
 
-def check_activation(book: ActorBook, fact: Advanced) -> None:
+def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], bool]) -> None:
     """I70: messages are handled one at a time and in order, each from the state that the one before
-    left. Handling one again gives the same answer and the same changes.
+    left. Handling one again gives the same answer and the same changes. ``keeps`` tells whether
+    the group's level lets it keep the failed message with a number.
     """
     advance = fact.advance
     pairs = zip(advance.consumed, fact.events, strict=True)
@@ -98,6 +104,15 @@ def check_activation(book: ActorBook, fact: Advanced) -> None:
     book.last = max([book.last, *messages])
     if not any(end.failure and end.failure.error_type == SKIPPED for end in ends):
         _repeat(book, fact)
+        events = {
+            each.number: each.event
+            for each in (*book.current, *arrived)
+            if isinstance(each, Arrived)
+        }
+        book.failed |= {e.number: events[e.number] for e in ends if e.failure and keeps(e.number)}
+    for each in arrived:
+        if book.redelivered.pop(each.number, each.event) != each.event:
+            raise book.failure("I73", f"gets another message {each.number} than had failed")
     book.signals.update(event.name for event in fact.events if isinstance(event, SignalReceived))
     for each in advance.commands:
         if isinstance(each, AnswerUpdate):
@@ -137,10 +152,35 @@ def _repeat(book: ActorBook, fact: Advanced) -> None:
         raise book.failure("I70", f"acts differently if it gets a message again: {problem}")
 
 
+def check_removal(book: ActorBook | None, notice: MessageRedelivered | MessagesDiscarded) -> None:
+    """I73: a failed message is redelivered at most once, and not after it was discarded."""
+    assert book is not None, "only actors have failed messages"
+    if isinstance(notice, MessagesDiscarded):
+        gone = range(notice.first, notice.last + 1)
+        book.failed = {number: each for number, each in book.failed.items() if number not in gone}
+    elif event := book.failed.pop(notice.number, None):
+        again = evolve(event, redelivered=True) if isinstance(event, Reminder) else event
+        book.redelivered[notice.new_number] = again
+    else:
+        raise book.failure("I73", f"gets message {notice.number} again, which is not a failed one")
+
+
+def _check_failed(book: ActorBook, machine: Machine) -> None:
+    """I73: an actor has, and counts, exactly the failed messages that no operator removed."""
+    run_id, failed = book.info.run_id, machine.actors.failed
+    kept = {each.number: each.event for each in failed.after(run_id, 0)}
+    while kept and (more := [*failed.after(run_id, max(kept))]):
+        kept |= {each.number: each.event for each in more}
+    if kept != book.failed or failed.count(run_id) != len(kept):
+        text = f"has failed messages {sorted(kept)} and counts {failed.count(run_id)}"
+        raise book.failure("I73", f"{text}, but {sorted(book.failed)} have failed")
+
+
 def check_state(book: ActorBook, machine: Machine) -> None:
     """I71: an actor has all rows that its messages wrote, and all messages that it has not
     consumed, also after it was idle or has moved. Its reminders will fall due, or are in its inbox.
     """
+    _check_failed(book, machine)
     run, fired = machine.runs.get(book.info.run_id), []
     rows = dict(machine.actors.rows.between(book.info.run_id, b"", PAST_ALL))
     for key, _ in sorted(rows.items() ^ book.rows.items()):

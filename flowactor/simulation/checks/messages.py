@@ -29,6 +29,7 @@ from flowactor.machine.message_kinds import (
     id_of_message,
 )
 from flowactor.machine.messages.operations import Lane
+from flowactor.machine.operations import InboxRef
 from flowactor.machine.replies import Rejected
 from flowactor.simulation.failure import CheckFailed
 
@@ -56,6 +57,7 @@ class MessagesChecker:
         self._open: Final[set[str]] = set()
         self._cancelled: Final[set[str]] = set()
         self._held: Final[set[str]] = set()
+        self._redelivered: Final[set[tuple[RunId, int]]] = set()
 
     def look(self, notice: notices.Notice) -> None:
         """Check the next notice."""
@@ -67,6 +69,8 @@ class MessagesChecker:
                 self._check_policy(lane, send)
             case notices.MessageHandled():
                 self._handled(notice)
+            case notices.MessageRedelivered():
+                self._redelivered.add((notice.run_id, notice.new_number))
             case notices.RunForked():
                 self._forked(notice)
             case notices.HoldChanged(run_id, is_held):
@@ -95,7 +99,9 @@ class MessagesChecker:
                 self._asked[run_id, event.key].answers -= 1
 
     def _advanced(self, fact: notices.Advanced) -> None:
-        for event in fact.events:
+        for item, event in zip(fact.advance.consumed, fact.events, strict=True):
+            if isinstance(item, InboxRef) and (fact.run_id, item.number) in self._redelivered:
+                continue  # an operator has asked for it again, see I73
             if isinstance(event, CancelRequested):
                 self._cancelled.add(fact.run_id)
             elif isinstance(event, MessageAnswered | ReplyReceived):

@@ -31,12 +31,18 @@ from flowactor.machine.commands import (
 )
 from flowactor.machine.events import Reminder, StepCompleted, StepEnded, TimerFired
 from flowactor.machine.filing import Filing, Keep
+from flowactor.machine.level import FAILED_MESSAGES
 from flowactor.machine.old_answers import ANSWER_NS
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.raft import Configuration, Entry, EntryKind
-from flowactor.simulation.checks.actors import ActorBook, check_activation, check_state
+from flowactor.simulation.checks.actors import (
+    ActorBook,
+    check_activation,
+    check_removal,
+    check_state,
+)
 from flowactor.simulation.checks.admissions import AdmissionsChecker
 from flowactor.simulation.checks.clients import RepliedOnce
 from flowactor.simulation.checks.messages import MessagesChecker
@@ -273,10 +279,7 @@ class RunsChecker:
             case notices.RunOpened(run_id=run_id):
                 self._opened(node, index, run_id, machine)
             case notices.OwnerChanged(run_id=run_id, owner=owner, epoch=epoch):
-                book = self.runs[run_id]
-                if epoch != book.epoch + 1:
-                    raise CheckFailed("I21", f"run {run_id}: epoch {epoch} after {book.epoch}")
-                book.epoch, book.owner = epoch, owner
+                self._owner_changed(notice)
                 self._told(node, "owner", (run_id, owner, epoch, index))
             case notices.RunLeft(run_id=run_id, epoch=epoch):
                 self._left(run_id, epoch, machine)
@@ -307,6 +310,8 @@ class RunsChecker:
                 self.books.admissions.held(notice.run_id, machine)
             case notices.RunForked():
                 self._forked(notice)
+            case notices.MessageRedelivered() | notices.MessagesDiscarded():
+                check_removal(self.runs[notice.run_id].actor, notice)
             case notices.RunResumed(run_id=run_id):
                 self.runs[run_id].status = RunStatus.RUNNING
             case notices.StepsDue(run_id=run_id, steps=steps):
@@ -346,6 +351,12 @@ class RunsChecker:
         self.books.schedules.opened(run_id, run.workflow_id)
         self._told(node, "opened", (run_id, run.workflow_id, run.workflow_type, run.owner, index))
 
+    def _owner_changed(self, notice: notices.OwnerChanged) -> None:
+        book, epoch = self.runs[notice.run_id], notice.epoch
+        if epoch != book.epoch + 1:
+            raise CheckFailed("I21", f"run {notice.run_id}: epoch {epoch} after {book.epoch}")
+        book.epoch, book.owner = epoch, notice.owner
+
     def _idled(self, book: RunBook, epoch: int, machine: Machine) -> None:
         book.epoch, book.owner = epoch, 0
         book.status, book.idle_ns = RunStatus.RUNNING, machine.clock_ns
@@ -354,7 +365,8 @@ class RunsChecker:
         """I80: a run is deleted once, after its end, and unasked only after its retention."""
         book, name = self.runs[notice.run_id], f"run {notice.run_id}"
         if book.actor and not book.is_deleted:
-            if book.actor.rows or book.owner or machine.clock_ns < book.idle_ns + ANSWER_NS:
+            in_use = book.actor.rows or book.actor.failed or book.owner
+            if in_use or machine.clock_ns < book.idle_ns + ANSWER_NS:
                 raise CheckFailed("I80", f"{name} is an actor that is deleted while it is in use")
             book.status = RunStatus.COMPLETED
         elif book.status.is_open or book.is_deleted:
@@ -437,7 +449,9 @@ class RunsChecker:
             Activated(advance.now_ns, fact.events, advance.commands, advance.last_turn)
         )
         if book.actor is not None:
-            check_activation(book.actor, fact)
+            # If this entry raises the level, the activation may have come before or after that.
+            is_on, has = self._level >= FAILED_MESSAGES, machine.actors.failed.has
+            check_activation(book.actor, fact, lambda number: is_on or has(fact.run_id, number))
             book.past.clear()
         self.books.admissions.advanced(fact, book.actor)
         self.books.schedules.advanced(fact, book.actor)

@@ -367,6 +367,7 @@ class CoreClient:
                 | scenario.Fork()
                 | scenario.Bulk()
                 | scenario.Reimport()
+                | scenario.Redeliver()
             ):
                 return repairs.request_of(life, act, RunId(request.run_id))
             case scenario.Cancel():

@@ -7,11 +7,17 @@ from flowactor.codec import records
 from flowactor.errors import NotFound, Refused
 from flowactor.identity import RunId
 from flowactor.machine.history_rows import kept_rows
-from flowactor.machine.level import REPAIR
-from flowactor.machine.requests import ClientRequest, PauseRun, ResumeRun
+from flowactor.machine.level import FAILED_MESSAGES, REPAIR
+from flowactor.machine.requests import (
+    ClientRequest,
+    DiscardMessages,
+    PauseRun,
+    RedeliverMessages,
+    ResumeRun,
+)
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.simulation.core.node_process import NodeProcess
-from flowactor.simulation.scenario import Bulk, Fork, Pause, Reimport, Resume, Start
+from flowactor.simulation.scenario import Bulk, Fork, Pause, Redeliver, Reimport, Resume, Start
 from flowactor.workflow.starting.queues import place_of
 
 __all__ = ["policy_of", "request_of"]
@@ -27,12 +33,15 @@ def policy_of(life: NodeProcess, act: Start) -> StartPolicy | None:
 
 
 def request_of(
-    life: NodeProcess, act: Pause | Resume | Fork | Bulk | Reimport, new_id: RunId
+    life: NodeProcess, act: Pause | Resume | Fork | Bulk | Reimport | Redeliver, new_id: RunId
 ) -> ClientRequest:
     """The request. Raises like the client, if there is none."""
     _check_level(life)
     if isinstance(act, Bulk | Reimport):
         raise Refused("bulk operations and imports need node depth")
+    if isinstance(act, Redeliver):
+        _check_level(life, FAILED_MESSAGES)
+        return (DiscardMessages if act.discard else RedeliverMessages)(act.id, "", act.number)
     if not isinstance(act, Fork):
         return PauseRun(act.id, "", "") if isinstance(act, Pause) else ResumeRun(act.id, "")
     run = life.group.machine.find(act.id, "")
@@ -44,6 +53,6 @@ def request_of(
     return fork_request(origin, act.before or "", act.new_id or act.id, new_id, 0)
 
 
-def _check_level(life: NodeProcess) -> None:
-    if life.group.machine.level < REPAIR:
+def _check_level(life: NodeProcess, level: int = REPAIR) -> None:
+    if life.group.machine.level < level:
         raise Refused("the level of the group is too low")

@@ -12,7 +12,7 @@ import trio
 
 from flowactor.client import Client, connect
 from flowactor.errors import AlreadyExists, FlowactorError, NotFound, Unavailable
-from flowactor.identity import NodeId, RunId, SessionId
+from flowactor.identity import NodeId, RunId, SessionId, actor_of
 from flowactor.placement.operations import ManagementBody, RemoveNode
 from flowactor.simulation.checks.answers import Observed, ObservedQuery
 from flowactor.simulation.checks.checkers import Checkers
@@ -32,6 +32,7 @@ from flowactor.simulation.scenario import (
     Fork,
     Pause,
     Read,
+    Redeliver,
     Reimport,
     Resolve,
     Resume,
@@ -70,6 +71,7 @@ _RunAct = (
     | Fork
     | Bulk
     | Reimport
+    | Redeliver
 )
 _Known = Held | Wrote | Deleted | Mismatched
 
@@ -337,6 +339,9 @@ class _Client:
                 return str(await handle.pause())
             case Resume():
                 return str(await handle.resume())
+            case Redeliver():
+                actor = self._client.get_actor(*actor_of(act.id))
+                return str(await (actor.discard if act.discard else actor.redeliver)(act.number))
             case Bulk():
                 selection = self._client.select(id_prefix=act.id)
                 return (await selection.begin(act.action, name=act.name)).id

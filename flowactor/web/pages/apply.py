@@ -31,6 +31,7 @@ async def confirm(visit: Visit) -> Response:
     newest = await visit.client.select().page(1)
     until_ns = max((run.started_ns for run in newest.runs), default=1)
     selection = wanted.select(visit, action.statuses, until_ns)
+    selection = selection.reached_by(action.name)
     found = await selection.page(_SHOWN, count_max=REQUEST_NUMBER_MAX)
     choice = wanted.describe(found, _kind_of(action))
     return visit.page(

@@ -85,7 +85,7 @@ class ActorRef(Generic[A]):
         """
         scheduler, handling = current("delete"), HANDLING.get(None)
         if handling and scheduler.info.workflow_id == self.id and scheduler.level >= SELF_DELETION:
-            delete_actor()  # a message would wait for the handler that awaits it
+            delete_actor()  # a message to itself would wait for this handler
             return handling.has_state()
         return await self.update(delete)
 
