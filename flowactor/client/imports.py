@@ -47,8 +47,8 @@ class ImportPlan:
             for data in map(encode, self._rows):
                 digest.update(data)
                 self._sizes.append(len(data))
-        except UnicodeEncodeError as error:
-            raise MalformedDataError(f"run {info.run_id} has an invalid text: {error}") from None
+        except InvalidInput as error:
+            raise MalformedDataError(f"run {info.run_id} has an invalid value: {error}") from None
         self._end: Final = past[-1].commands[-1] if past and past[-1].commands else None
         self._empty: Final = ImportRun(
             info.workflow_id,

@@ -22,7 +22,7 @@ from flowactor.codec import record_layouts
 from flowactor.codec.cbor import load_one
 from flowactor.codec.record_code import DECODERS, ENCODERS, MISFITS
 from flowactor.codec.record_layouts import record, since
-from flowactor.errors import MalformedDataError
+from flowactor.errors import InvalidInput, MalformedDataError
 
 __all__ = [
     "as_string",
@@ -74,8 +74,22 @@ def from_plain(plain: Sequence[Any]) -> Any:
 
 
 def encode(value: Any) -> bytes:
-    """Encode a record canonically."""
-    return cbor2.dumps(to_plain(value))
+    """Encode a record canonically.
+
+    Raises:
+        InvalidInput: a string in it, such as an id from a caller, is not valid Unicode.
+    """
+    try:
+        return cbor2.dumps(to_plain(value))
+    except UnicodeEncodeError as error:
+        raise _invalid_unicode(error) from error
+
+
+def _invalid_unicode(error: UnicodeEncodeError) -> InvalidInput:
+    return InvalidInput(
+        f"{error.object!r:.80} is not valid Unicode: it has a lone surrogate at position"
+        f" {error.start}. Decode the original bytes with their correct encoding"
+    )
 
 
 def decode(data: bytes) -> Any:
@@ -88,8 +102,11 @@ def decode(data: bytes) -> Any:
 
 
 def encode_plain(value: Any) -> bytes:
-    """Encode plain values canonically. Mappings are sorted by key."""
-    return cbor2.dumps(value, canonical=True)
+    """Encode plain values canonically. Mappings are sorted by key. Raises as ``encode``."""
+    try:
+        return cbor2.dumps(value, canonical=True)
+    except UnicodeEncodeError as error:
+        raise _invalid_unicode(error) from error
 
 
 def decode_plain(data: bytes) -> Any:
