@@ -12,6 +12,7 @@ import attrs
 
 from flowactor.cli.background_output import replace_streams
 from flowactor.cluster.system_clock import SystemClock
+from flowactor.codec.escaping import escaped, escaped_json, escaped_message
 from flowactor.steps import WORKER_SETUP
 from flowactor.views.json_shapes import time
 from flowactor.workflow import is_repeated, run_context
@@ -42,9 +43,9 @@ class NodeFormatter(logging.Formatter):
             text = super().format(record).rstrip()
             if is_event:
                 return f"{when} {level:7} {text}"
-            first, *more = text.splitlines() or [""]
-            pairs = "".join(f" {name}={value}" for name, value in context.items())
-            return "\n".join([f"{when} {level:7} {record.name}: {first}{pairs}", *more])
+            first, *more = escaped_message(f"{escaped(record.name)}: {text}").split("\n")
+            pairs = escaped("".join(f" {name}={value}" for name, value in context.items()))
+            return "\n".join([f"{when} {level:7} {first}{pairs}", *more])
         document = {"time": when, "level": level}
         if is_event:
             document |= {"event": type(event).__name__} | attrs.asdict(event)
@@ -55,7 +56,7 @@ class NodeFormatter(logging.Formatter):
                 document["traceback"] = self.formatException(record.exc_info)
             elif record.exc_text:  # from a worker process
                 document["traceback"] = record.exc_text
-        return json.dumps(document, ensure_ascii=False, default=str)
+        return escaped_json(json.dumps(document, ensure_ascii=False, default=str))
 
 
 def _add_context(record: logging.LogRecord) -> bool:
@@ -128,12 +129,12 @@ def _as_json(stream: str, line: bytes) -> bytes:
     text = line.decode(errors="replace")
     try:
         if text.startswith("{") and isinstance(json.loads(text), dict):
-            return line
+            return escaped_json(text).encode()
     except ValueError:
         pass
     when = time(SystemClock().now_ns())
     document = {"time": when, "level": "info", "event": "output", "stream": stream, "message": text}
-    return json.dumps(document, ensure_ascii=False).encode()
+    return escaped_json(json.dumps(document, ensure_ascii=False)).encode()
 
 
 def _log_uncaught(

@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from flowactor.codec.escaping import CONTINUATION, escaped_block
 from flowactor.limits import OUTPUT_FLUSH_SECONDS
 from flowactor.observability.audit_file import AuditFile
 from flowactor.observability.background import BackgroundQueue
@@ -95,8 +96,12 @@ def level_of(event: ObservedEvent) -> int:
 
 
 def event_text(event: ObservedEvent) -> str:
-    """The event in one line, and its traceback below it."""
-    return "\n".join([describe(event), *getattr(event, "traceback", "").splitlines()])
+    """The event in one line, and its traceback below it. Only the event begins in the first
+    column, so that an error message cannot forge one.
+    """
+    lines = escaped_block(getattr(event, "traceback", "")).splitlines()
+    below = (line if line.startswith(" ") else CONTINUATION + line for line in lines)
+    return "\n".join([describe(event), *below])
 
 
 class EventSink:

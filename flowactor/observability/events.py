@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 import attrs
 from attrs import frozen
 
+from flowactor.codec.escaping import escaped
 from flowactor.identity import GroupId, NodeId, RunId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.notices import OwnerChanged, RunParked
@@ -438,6 +439,7 @@ def ignore(_: ObservedEvent) -> None:
 def describe(event: ObservedEvent) -> str:
     """One line for a log: ``leader changed: group=1 term=2 leader=3``. A text of several lines,
     such as why a run was parked, is folded, and a traceback is left out. Points in time are in UTC.
+    Control characters are escaped.
     """
     name = type(event).__name__
     words = "".join(f" {letter.lower()}" if letter.isupper() else letter for letter in name).strip()
@@ -446,7 +448,7 @@ def describe(event: ObservedEvent) -> str:
         for field in attrs.fields(type(event))
         if field.name != "traceback"
     )
-    return " ".join(f"{words}: {' '.join(fields)}".split())
+    return escaped(" ".join(f"{words}: {' '.join(fields)}".split()))
 
 
 def _field(name: str, value: object) -> str:
@@ -455,4 +457,6 @@ def _field(name: str, value: object) -> str:
         return f"{name.removesuffix('_ns')}={at:%Y-%m-%dT%H:%M:%SZ}"
     if isinstance(value, float):
         return f"{name}={value:g}"
+    if name.endswith("_id"):  # folding would make it look like another id
+        return f"{name}={escaped(str(value))}"
     return f"{name}={value}"

@@ -4,6 +4,7 @@ import logging
 from collections.abc import MutableMapping
 from typing import TYPE_CHECKING, Any, Final
 
+from flowactor.codec.escaping import escaped
 from flowactor.workflow.context import ACTIVE
 from flowactor.workflow.step_calls import StepInfo, current_step
 
@@ -15,15 +16,30 @@ else:
     _Adapter = logging.LoggerAdapter
 
 
+class _ShownEscaped(str):
+    """Equal to the original string, also in JSON, but a format such as ``%(workflow_id)s`` shows
+    its control characters escaped.
+    """
+
+    __slots__ = ()
+
+    def __str__(self) -> str:
+        return escaped(super().__str__())
+
+
+def _for_logs(text: str) -> str:
+    return text if text.isprintable() else _ShownEscaped(text)
+
+
 def run_context() -> dict[str, Any]:
     """For log records: the run whose code is calling, and the step and its attempt."""
     scheduler = ACTIVE.scheduler
     info = current_step() if scheduler is None else scheduler.info
     if info is None:
         return {}
-    ids = {"workflow_id": info.workflow_id, "run_id": info.run_id}
+    ids = {"workflow_id": _for_logs(info.workflow_id), "run_id": info.run_id}
     if isinstance(info, StepInfo):
-        return {**ids, "step": info.name, "attempt": info.attempt}
+        return {**ids, "step": _for_logs(info.name), "attempt": info.attempt}
     return ids
 
 

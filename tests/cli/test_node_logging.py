@@ -96,7 +96,7 @@ def test_records_of_users_have_their_run():
     record = record_of(text="charging\nmore", workflow_id="w", step="charge", attempt=2)
     assert NodeFormatter(as_json=False).format(record).splitlines() == [
         f"{STAMP} info    shop: charging workflow_id=w step=charge attempt=2",
-        "more",
+        "  | more",
     ]
 
 
