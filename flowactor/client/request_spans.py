@@ -10,6 +10,7 @@ from typing import Final
 
 from flowactor.client.system import SystemEntropy
 from flowactor.cluster.protocol.requests import Body
+from flowactor.codec.escaping import escaped
 from flowactor.observability.tracing import client_span, is_tracing
 from flowactor.ports import Entropy
 
@@ -30,4 +31,6 @@ def request_span(body: Body, entropy: Entropy) -> AbstractContextManager[str]:
     if not (name and is_tracing() and isinstance(entropy, SystemEntropy)):
         return _NO_SPAN
     values = {key: getattr(body, field, "") for field, key in _ATTRIBUTES.items()}
-    return client_span(name.format(body), {key: value for key, value in values.items() if value})
+    # The request is not validated yet, and an exporter loses a whole batch to invalid Unicode.
+    attributes = {key: escaped(str(value)) for key, value in values.items() if value}
+    return client_span(escaped(name.format(body)), attributes)

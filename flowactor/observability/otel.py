@@ -17,7 +17,14 @@ from opentelemetry import trace
 from opentelemetry.context import Context
 
 from flowactor.machine.traces import TraceContext
-from flowactor.observability.spans import CANCELLED, Attributes, EndedSpan, SpanError, SpanPlan
+from flowactor.observability.spans import (
+    CANCELLED,
+    Attributes,
+    EndedSpan,
+    SpanError,
+    SpanPlan,
+    stack_text,
+)
 
 __all__ = ["below", "body_span", "client_span", "record"]
 
@@ -164,20 +171,32 @@ def _ending(span: trace.Span) -> Iterator[None]:
 def _error_of(error: BaseException) -> SpanError:
     if not isinstance(error, Exception):
         return CANCELLED
-    kind = f"{type(error).__module__}.{type(error).__qualname__}"
-    return SpanError(kind, str(error), "".join(traceback.format_exception(error)))
+    return SpanError(_name_of(error), _stack_of(error, set()))
+
+
+def _name_of(error: BaseException) -> str:
+    return f"{type(error).__module__}.{type(error).__qualname__}"
+
+
+def _stack_of(error: BaseException, seen: set[int]) -> str:
+    seen.add(id(error))
+    inner = [error.__cause__ if error.__suppress_context__ else error.__context__]
+    if isinstance(error, BaseExceptionGroup):
+        inner += error.exceptions
+    frames = [
+        (frame.f_code.co_filename, line, frame.f_code.co_name)
+        for frame, line in traceback.walk_tb(error.__traceback__)
+    ]
+    stacks = (_stack_of(each, seen) for each in inner if each is not None and id(each) not in seen)
+    return stack_text(_name_of(error), frames, stacks)
 
 
 def _fail(span: trace.Span, error: SpanError, at_ns: int | None = None) -> None:
     kind = error.kind.removeprefix("builtins.")
-    span.set_status(trace.StatusCode.ERROR, error.message)
+    span.set_status(trace.StatusCode.ERROR, kind)
     span.set_attribute("error.type", kind)
     if error.traceback:
-        details = {
-            "exception.type": kind,
-            "exception.message": error.message,
-            "exception.stacktrace": error.traceback,
-        }
+        details = {"exception.type": kind, "exception.stacktrace": error.traceback}
         span.add_event("exception", details, at_ns)
 
 

@@ -1,13 +1,13 @@
 """Spans as plain values, which can be passed to another thread or process."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from attrs import frozen
 
 from flowactor.machine.traces import TraceContext
 
-__all__ = ["CANCELLED", "Attributes", "EndedSpan", "SpanError", "SpanPlan"]
+__all__ = ["CANCELLED", "Attributes", "EndedSpan", "SpanError", "SpanPlan", "stack_text"]
 
 Attributes = Mapping[str, str | int]
 
@@ -29,11 +29,30 @@ class SpanPlan:
 
 @frozen
 class SpanError:
-    """Why the work of a span did not succeed."""
+    """Why the work of a span did not succeed.
+
+    It never has the message of an exception or a line of source code: both may quote arguments.
+
+    Attributes:
+        kind: the type of the exception, or how the run was ended.
+        traceback: from ``stack_text``.
+    """
 
     kind: str
-    message: str = ""
     traceback: str = ""
+
+
+def stack_text(kind: str, frames: Iterable[tuple[str, int, str]], inner: Iterable[str]) -> str:
+    """The traceback of an exception, without messages and source code.
+
+    Args:
+        kind: its type.
+        frames: the file, line number and function of each frame.
+        inner: the tracebacks of its cause, and of the members of an exception group.
+    """
+    lines = [f'  File "{file}", line {line}, in {function}' for file, line, function in frames]
+    own = "\n".join(["Traceback (most recent call last):", *lines, kind.removeprefix("builtins.")])
+    return "\n\nwhich led to:\n\n".join([*inner, own])
 
 
 @frozen
@@ -47,4 +66,4 @@ class EndedSpan:
     error: SpanError | None
 
 
-CANCELLED: Final = SpanError("cancelled", "cancelled, or out of time")
+CANCELLED: Final = SpanError("cancelled")

@@ -118,7 +118,7 @@ def test_each_kind_of_client_passes_its_trace_on(spans, tmp_path, loop):
     assert spans.paths() == sorted(ORDER + expected)
     failed = spans.named("step charge")[0]
     assert failed.attributes["error.type"] == "ValueError"
-    assert "the card reader is busy" in failed.events[0].attributes["exception.stacktrace"]
+    assert failed.events[0].attributes["exception.stacktrace"].endswith("in charge\nValueError")
     assert spans.named("step ship")[0].attributes["parcels"] == 2
 
 

@@ -21,12 +21,20 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import StartRun
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.machine.traces import TRACES, TraceContext
-from flowactor.observability.spans import CANCELLED, Attributes, EndedSpan, SpanError, SpanPlan
+from flowactor.observability.spans import (
+    CANCELLED,
+    Attributes,
+    EndedSpan,
+    SpanError,
+    SpanPlan,
+    stack_text,
+)
 from flowactor.observability.tracing import SpanRecorder, below, body_span, is_tracing
 from flowactor.ports import Clock
 from flowactor.steps import Outcome, StepExecutor
 from flowactor.steps.reports import AttemptReports
-from flowactor.workflow import StepCall, StepInfo, error_texts
+from flowactor.workflow import StepCall, StepInfo
+from flowactor.workflow.failures import members_of
 
 __all__ = ["RunSpans"]
 
@@ -181,7 +189,7 @@ class RunSpans:
         }
         error = _error_of(run.failure)
         if run.status in _ENDED_BY_FORCE:
-            error = SpanError(run.status.value, run.reason)
+            error = SpanError(run.status.value)
         return EndedSpan(self._plan(run), run.started_ns, run.closed_ns, attributes, error)
 
     def _record(self, span: EndedSpan) -> None:
@@ -232,4 +240,10 @@ def _totals(info: StepInfo) -> Attributes:
 def _error_of(outcome: Outcome | None) -> SpanError | None:
     if not isinstance(outcome, Failure):
         return None
-    return SpanError(outcome.error_type, outcome.message, "\n".join(error_texts(outcome)))
+    return SpanError(outcome.error_type, _stack_of(outcome))
+
+
+def _stack_of(failure: Failure) -> str:
+    frames = [(frame.file, frame.line, frame.function) for frame in failure.traceback if frame.file]
+    inner = filter(None, (failure.cause, *members_of(failure)))
+    return stack_text(failure.error_type, frames, map(_stack_of, inner))
