@@ -10,8 +10,8 @@ from typing import Any, TypeVarTuple, Unpack, overload
 from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
 from flowactor.identity import NodeId, RunId
+from flowactor.limits import LEVEL
 from flowactor.machine.events import Failure
-from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import StartRun
 from flowactor.machine.start_policy import StartPolicy
@@ -97,7 +97,8 @@ def workflow_call(workflow: Callable[..., Any] | type | str, args: tuple[Any, ..
         return _untyped(workflow, args, f"arguments of {workflow}")
     definition = definition_of(workflow)
     signature = definition.run
-    return Call(definition.name, signature.encode(args, {}), signature.returns, definition.version)
+    arguments = payloads.for_request(signature.encode, args, {})
+    return Call(definition.name, arguments, signature.returns, definition.version)
 
 
 def handler_call(
@@ -111,7 +112,8 @@ def handler_call(
     if isinstance(handler, str):
         return _untyped(handler, args, f"arguments of {kind.value} {handler}")
     found = handler_of(handler, kind)
-    return Call(found.name, found.signature.encode(args, {}), found.signature.returns)
+    arguments = payloads.for_request(found.signature.encode, args, {})
+    return Call(found.name, arguments, found.signature.returns)
 
 
 def rejection(error: object) -> Failure:
@@ -124,7 +126,7 @@ def rejection(error: object) -> Failure:
         raise InvalidInput(
             f"reject takes an exception, such as ValueError('no'), not {error!r:.80}"
         )
-    return encode_failure(error, level=UPDATES)
+    return payloads.for_request(encode_failure, error, (), LEVEL)
 
 
 def decoder_of(stream: object) -> Callable[[bytes], Any]:
@@ -158,4 +160,4 @@ def workflow_name(workflow: Callable[..., Any] | type | str) -> str:
 
 def _untyped(name: str, args: tuple[Any, ...], where: str) -> Call:
     """Encode a call by name. The types are unknown here, so the node checks the arguments."""
-    return Call(name, payloads.encode_payload(list(args), Any, where), Any)
+    return Call(name, payloads.for_request(payloads.encode_payload, list(args), Any, where), Any)

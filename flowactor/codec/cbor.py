@@ -2,10 +2,12 @@
 
 ``cbor2.loads`` ignores bytes after the item. One value would then have many encodings, and a
 damaged or duplicated message would be accepted. Both codecs therefore decode with ``load_one``.
+
+It also refuses the CBOR tags with which a few bytes can stand for a large value.
 """
 
 import io
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import cbor2
 
@@ -21,6 +23,17 @@ _SIZES: Final = {
     **dict.fromkeys((0xF4, 0xF5, 0xF6), 1),  # False, True, None
 }
 """The sizes of items that their first byte determines."""
+
+
+def _refuse_tag(_value: Any, _immutable: bool) -> NoReturn:
+    raise ValueError("this tag is not supported")
+
+
+_REFUSED_TAGS: Final = dict.fromkeys((5, 25, 28, 29, 30, 35, 36, 256), _refuse_tag)
+"""References to earlier strings and values (25, 28, 29, 256) double a value with every few bytes.
+``cbor2`` would compute powers and fractions (5, 30), compile regular expressions (35) and parse
+mail (36). flowactor writes none of these tags.
+"""
 
 
 def load_one(data: bytes, *, depth_max: int, immutable: bool = False) -> Any:
@@ -42,6 +55,7 @@ def load_one(data: bytes, *, depth_max: int, immutable: bool = False) -> Any:
         max_depth=depth_max + 1,
         allow_duplicate_keys=False,
         immutable=immutable,
+        semantic_decoders=_REFUSED_TAGS,
     )
     if mark != _MARK:
         raise ValueError("bytes follow the end of the item")
@@ -50,7 +64,13 @@ def load_one(data: bytes, *, depth_max: int, immutable: bool = False) -> Any:
 
 def _load_slowly(data: bytes, depth_max: int, *, immutable: bool) -> Any:
     file = io.BytesIO(data)
-    item = cbor2.load(file, max_depth=depth_max, allow_duplicate_keys=False, immutable=immutable)
+    item = cbor2.load(
+        file,
+        max_depth=depth_max,
+        allow_duplicate_keys=False,
+        immutable=immutable,
+        semantic_decoders=_REFUSED_TAGS,
+    )
     if file.tell() != len(data):
         raise ValueError("bytes follow the end of the item")
     return item

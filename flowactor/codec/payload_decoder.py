@@ -14,8 +14,25 @@ import cattrs
 from cattrs.gen import make_dict_structure_fn, override
 from cbor2 import CBORTag
 
+from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_fields import field_hints, layout_of, rebuild, text_hints
-from flowactor.codec.payload_forms import NO_FIRST_FORM, OBJECT_TAG, is_annotated, reordered
+from flowactor.codec.payload_forms import (
+    ARRAYS,
+    NO_FIRST_FORM,
+    OBJECT_TAG,
+    is_annotated,
+    reordered,
+)
+from flowactor.codec.payload_guard import (
+    OBJECT_HOOKS,
+    check_constructor,
+    check_expansion,
+    check_hashing,
+    check_methods,
+    check_rebuild,
+    needs_check,
+    refuse,
+)
 from flowactor.codec.payload_json import without_types
 from flowactor.codec.payload_kinds import (
     KINDS,
@@ -27,6 +44,7 @@ from flowactor.codec.payload_kinds import (
     kind_named,
     read_with_zone,
     rebuild_subclass,
+    set_attributes,
     with_zone,
 )
 from flowactor.codec.payload_models import model_from_input, model_from_parts
@@ -66,6 +84,7 @@ from flowactor.codec.payload_types import (
     type_name,
     untagged,
 )
+from flowactor.codec.truncation import shown
 
 __all__ = ["from_wire"]
 
@@ -86,7 +105,7 @@ def _from_base64(text: str) -> bytes:
 
 
 def _items(value: Any, hint: Any) -> Any:
-    if not isinstance(value, list | tuple):
+    if not isinstance(value, ARRAYS):
         raise expected(describe(hint), value)
     return value
 
@@ -106,6 +125,14 @@ def _plain_dict(value: CBORTag) -> dict[Any, Any] | None:
     if name != "dict" or not rest or list(rest) != ["order"]:
         return None
     return reordered(first, rest["order"])
+
+
+def _check_lookup(cls: Any, raw: Any) -> None:
+    """Call this before a caller's value is looked up among the members of an enum."""
+    check_hashing(raw)
+    if all(member._value_ != raw for member in cls.__members__.values()):
+        check_methods(cls, "_missing_")
+        check_hashing(raw, "__repr__")  # the enum puts it into its error
 
 
 class _Reader:
@@ -161,7 +188,10 @@ class _Reader:
                 if cls is not float or type(value) is not int:
                     raise expected(describe(cls), value)
                 value = float(value)
-            return value if target is cls else target(value)
+            if target is cls:
+                return value
+            check_methods(target, "__new__", "__init__", *OBJECT_HOOKS)
+            return target(value)
 
         return decode
 
@@ -192,8 +222,12 @@ class _Reader:
             value = untagged(value, name)
             if type(value) is cls:
                 return value
+            if self.json and cls is bytearray and type(value) is str:
+                value = _from_base64(value)
             try:
                 return read(value)
+            except TypeMismatch:
+                raise
             except (ValueError, TypeError, ArithmeticError):
                 raise expected(name, value) from None
 
@@ -206,10 +240,13 @@ class _Reader:
         kind = type(value)
         if kind in BUILTIN or kind in TEXTS:
             return value
-        if isinstance(value, list | tuple):
+        if isinstance(value, ARRAYS):
             return [self.any(item) for item in value]
-        if isinstance(value, Mapping):
-            return {self.any(key): self.any(item) for key, item in value.items()}
+        if kind is dict or (kind is not CBORTag and isinstance(value, Mapping)):
+            return {
+                key if type(key) is str else check_hashing(self.any(key)): self.any(item)
+                for key, item in value.items()
+            }
         if is_annotated(value):
             plain = _plain_dict(value)
             return self.exact(value, Any) if plain is None else self.any(plain)
@@ -246,6 +283,7 @@ class _Reader:
             _cattrs_detailed_validation=True,
             **lazy,
         )
+        has_code = needs_check(cls)
 
         def decode(value: Any, _: Any) -> Any:
             if isinstance(value, CBORTag):
@@ -260,6 +298,8 @@ class _Reader:
             if not isinstance(value, Mapping):
                 raise expected(type_name(cls), value)
             value = dict(value)
+            if has_code:
+                check_constructor(cls, value.keys() - others)
             if not (self.json and others):
                 return read(value, hint)
             given = self.fields({x: value.pop(x) for x in others & value.keys()}, others_hints)
@@ -330,11 +370,13 @@ class _Reader:
             raw = self.any(untagged(value, type_name(cls)))
             if isinstance(raw, enum.Enum) and all(member.value is not raw for member in cls):
                 raise expected(type_name(cls), value)  # an equal member of another enum
+            if CALL.source:
+                _check_lookup(cls, raw)
             try:
                 return cls(raw)
             except (ValueError, TypeError):
                 known = ", ".join(repr(member.value) for member in cls)
-                raise TypeMismatch(f"expected one of {known}, got {raw!r:.80}") from None
+                raise TypeMismatch(f"expected one of {known}, got {shown(raw)}") from None
 
         return decode
 
@@ -357,7 +399,9 @@ class _Reader:
                     result.append(hook(item, element))
                 except Exception as error:  # noqa: BLE001  # runs users' validators
                     raise inside(f"[{index}]", error) from None
-            return result if made is list else made(result)
+            if made is list:
+                return result
+            return made(map(check_hashing, result) if CALL.source and made in SETS else result)
 
         return decode
 
@@ -426,7 +470,9 @@ class _Reader:
                 return {"true": True, "false": False}[key] if hint is bool else hint(key)
             except (ValueError, KeyError):
                 raise expected(hint.__name__, key) from None
-        return self.hook(hint)(key, hint)
+        if hint is str and type(key) is str:
+            return key
+        return check_hashing(self.hook(hint)(key, hint))
 
     def union(self, hint: Any) -> Decode:
         members, optional = members_of(hint)
@@ -490,10 +536,13 @@ class _Reader:
         if is_fielded(cls):
             return self.exact_object(target, name, first, rest)
         if cls in KINDS:
-            return KINDS[cls].read(rest)
+            found = KINDS[cls].read(rest)
+            return found if is_any(hint) or hint is cls else check_expansion(found)
         if is_url(cls):
             return cls(rest)
         if cls is int:
+            if type(rest) is not int:
+                raise expected("int", rest)
             return rest
         if cls in TEXTS:
             return with_zone(self.hook(cls)(first, cls), rest)
@@ -517,7 +566,20 @@ class _Reader:
             initialize = False  # it was a model
         plain: Any = {} if first is NO_FIRST_FORM else untagged(first, name)
         values = self.fields({**plain, **others}, field_hints(hint))
-        return rebuild(origin_of(hint), values, initialize=initialize)
+        cls = origin_of(hint)
+        if (
+            initialize
+            and len(rest) == _WITH_ATTRIBUTES
+            and len(values) == len(layout_of(cls).fields)
+        ):
+            check_rebuild(cls, values)
+            made = rebuild(cls, values, initialize=False)
+            set_attributes(made, self.any(rest[2]))
+            return made
+        if initialize:
+            check_constructor(cls, values)
+        check_rebuild(cls, values)
+        return rebuild(cls, values, initialize=initialize)
 
     def with_own_types(self, made: Any, items: Any, hint: Any) -> Any:
         """Correct a named tuple that was written without a hint. Its items name their own types,
@@ -544,23 +606,46 @@ class _Reader:
             inner = hint if is_tuple(hint) else list[argument(hint, 0)]  # type: ignore[misc]
         if is_named_tuple(cls):
             made = self.hook(target)(first, target)
-            return self.with_own_types(made, first, target) if had_no_hint else made
-        if "order" in rest:
-            first = reordered(first, rest["order"])
-        content = self.any(rest["items"]) if "items" in rest else self.hook(inner)(first, inner)
-        if cls in (dict, list, tuple, set, frozenset):
-            return content if type(content) is cls else cls(content)
-        return rebuild_subclass(cls, content, {**rest, "state": self.any(rest.get("state"))})
+            made = self.with_own_types(made, first, target) if had_no_hint else made
+        else:
+            if "order" in rest:
+                first = reordered(first, rest["order"])
+            if "items" in rest and base is collections.deque:
+                content = self.any(_items(rest["items"], cls))
+            else:
+                content = self.hook(inner)(first, inner)
+            if CALL.source:
+                _check_content(base, content)
+            if cls in (dict, list, tuple, set, frozenset):
+                return content if type(content) is cls else cls(content)
+            state = self.any(rest.get("state"))
+            if state is not None and type(state) is not dict:
+                raise expected("attributes", rest["state"])
+            made = rebuild_subclass(cls, content, {**rest, "state": state})
+        if "attributes" in rest:
+            set_attributes(made, self.any(rest["attributes"]))
+        return made
+
+
+def _check_content(base: type, content: Any) -> None:
+    """Call this before a builtin or its subclass is filled with a caller's ``content``."""
+    if type(content) not in (*BUILTIN, dict, list, tuple):
+        refuse(f"the content of a {base.__name__} is malformed")
+    if base in SETS:
+        for item in content:
+            check_hashing(item)
 
 
 _MODEL_PARTS: Final = 4
+_WITH_ATTRIBUTES: Final = 3
+"""The parts of an object whose sender has added the attributes that its constructor sets."""
 _BUILT: Final = (set, frozenset, collections.deque)
 _READER: Final = _Reader()
 _STRICT_READER: Final = _Reader(strict=True)
 _JSON_READER: Final = _Reader(json=True, strict=True)
 
 
-def from_wire(plain: Any, hint: Any, *, json: bool = False, strict: bool = False) -> Any:
+def from_wire(plain: Any, hint: Any, json: bool = False, strict: bool = False) -> Any:
     """Decode ``plain`` as a value of type ``hint``. For ``json`` and ``strict`` see ``_Reader``.
 
     Raises:

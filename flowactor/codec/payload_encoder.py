@@ -6,15 +6,19 @@ Several threads may use an encoder for the first time. So each fills its list of
 import collections
 import datetime as dt
 import enum
+import math
 import pathlib
 import typing
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import cattrs
 from cattrs.gen import make_dict_unstructure_fn, override
 from cbor2 import CBORTag
 
+from flowactor.codec.declared_classes import is_declared, note_sent
+from flowactor.codec.payload_context import CALL, FAITHFUL_VALUES, level_in_effect
 from flowactor.codec.payload_fields import (
     Layout,
     field_hints,
@@ -32,7 +36,8 @@ from flowactor.codec.payload_forms import (
     is_annotated,
     sort_key,
 )
-from flowactor.codec.payload_kinds import KINDS, factory_name, is_rebuildable, zone_of
+from flowactor.codec.payload_guard import constructor_code
+from flowactor.codec.payload_kinds import KINDS, factory_name, is_rebuildable, slots_of, zone_of
 from flowactor.codec.payload_models import model_fields, model_parts
 from flowactor.codec.payload_types import (
     BUILTIN,
@@ -68,6 +73,7 @@ from flowactor.codec.payload_types import (
     type_name,
     unstorable,
 )
+from flowactor.codec.truncation import shown
 
 __all__ = ["locate", "to_wire"]
 
@@ -76,11 +82,49 @@ Encode = Callable[[Any], Any]
 _ATOMS: Final = (str, int, float, bytes)
 """A value of a subclass is encoded as the first matching type, and the name of its class."""
 _CONTENT: Final = (str, bytes, dict, list, tuple, set, frozenset)
+_COPIES: Final[dict[type, Encode]] = {
+    str: str.__str__,
+    int: int.__int__,
+    float: float.__float__,
+    bytes: bytes.__bytes__,
+}
+"""``str(value)`` would ask the subclass, which may answer with something else."""
+_STANDARD: Final = frozenset({dict, list, tuple, set, frozenset, collections.deque})
 _EXACT_FLOATS: Final = 2**53
 """Up to here, a float equals each integer."""
 
 
 # -- single values --------------------------------------------------------------------------------
+
+
+def _is_faithful() -> bool:
+    """False for a run that started before subclasses were stored faithfully."""
+    return level_in_effect(CALL.level) >= FAITHFUL_VALUES
+
+
+def _changed(value: Any, plain: Any) -> TypeMismatch:
+    base = type_name(type(plain))
+    return TypeMismatch(
+        f"{shown(value)} of type {type_name(type(value))} cannot be stored, because it would come"
+        f" back as {shown(plain)}, which is not equal: convert it to a {base}, or pass None for a"
+        " missing value",
+        unencodable=True,
+    )
+
+
+def _check_equal(value: Any, plain: Any) -> None:
+    """Refuse an object of a subclass that differs from the ``plain`` value that would arrive."""
+    if type(value).__eq__ is type(plain).__eq__ or (type(plain) is float and math.isnan(plain)):
+        return
+    with suppress(Exception):  # users' code; a value that cannot be compared is not equal
+        if value == plain:
+            return
+    raise _changed(value, plain)
+
+
+def _atom(value: Any, base: type) -> Any:
+    """The builtin value in an object of a subclass of ``base``."""
+    return _COPIES[base](value) if _is_faithful() else base(value)
 
 
 def _builtin_encoder(cls: type) -> Encode:
@@ -91,7 +135,7 @@ def _builtin_encoder(cls: type) -> Encode:
         if isinstance(value, enum.Enum) and isinstance(value, cls):
             return annotated(_findable(kind), _encode_any(value.value))
         if isinstance(value, cls) and kind is not bool:
-            return _with_class(value, cls, cls(value))
+            return _with_class(value, cls, _atom(value, cls))
         if cls is float and kind is int:
             return _as_float(value)
         raise unstorable(value) or expected(describe(cls), value)
@@ -115,11 +159,27 @@ def _text_encoder(cls: type) -> Encode:
 
     def encode(value: Any) -> Any:
         if type(value) is cls or (isinstance(value, cls) and cls is not dt.date):
+            if type(value) is not cls and _is_faithful():
+                value = _as_base(value, cls)
             rest = zone_of(value)
             return write(value) if rest is None else annotated(name, write(value), rest)
         raise unstorable(value) or expected(name, value)
 
     return encode
+
+
+def _as_base(value: Any, cls: Any) -> Any:
+    """The equal ``cls`` for an object of a subclass. ``pandas.NaT``, for example, has none."""
+    if cls is dt.timedelta:
+        plain = cls.__pos__(value)
+    elif cls is dt.datetime:
+        plain = cls.combine(cls.date(value), cls.timetz(value))
+    elif cls is dt.time:
+        plain = dt.datetime.combine(dt.date.min, value).timetz()
+    else:
+        plain = cls(cls.__str__(value))
+    _check_equal(value, plain)
+    return plain
 
 
 def _kind_encoder(cls: type) -> Encode:
@@ -148,6 +208,8 @@ def _findable(cls: type) -> str:
             "define it at the top of a module, or name it in a type hint",
             unencodable=True,
         )
+    if CALL.is_request:
+        note_sent(cls)
     return type_name(cls)
 
 
@@ -173,13 +235,14 @@ def _encode_any(value: Any) -> Any:
     if kind is list:
         return [_encode_any(item) for item in value]
     if kind is dict or (isinstance(value, dict) and not is_fielded(kind)):
-        plain = {freeze(_encode_any(key)): _encode_any(item) for key, item in value.items()}
+        pairs = (value if kind is dict else _content(value)).items()
+        plain = {freeze(_encode_any(key)): _encode_any(item) for key, item in pairs}
         return _with_class(value, dict, plain)
     if isinstance(value, enum.Enum):
         return _named(kind, _encode_member(value))
     if isinstance(value, (tuple, set, frozenset)):
         base = tuple if isinstance(value, tuple) else set if isinstance(value, set) else frozenset
-        items = [_encode_any(item) for item in value]
+        items = [_encode_any(item) for item in (value if kind is base else _content(value))]
         tagged = (base.__name__, items if base is tuple else _sorted(items))
         return _with_class(value, base, CBORTag(OBJECT_TAG, tagged))
     if kind in TEXTS:
@@ -208,11 +271,12 @@ def _encode_other(value: Any) -> Any:
         return annotated(type_name(kind), NO_FIRST_FORM, str(value))
     for base in _ATOMS:
         if isinstance(value, base):
-            return _with_class(value, base, _encode_any(base(value)))  # type: ignore[arg-type]
+            return _with_class(value, base, _encode_any(_atom(value, base)))
     if isinstance(value, list):
-        return _with_class(value, list, [_encode_any(item) for item in value])
+        return _with_class(value, list, [_encode_any(item) for item in _content(value)])
     if isinstance(value, collections.deque):
-        return _with_class(value, None, NO_FIRST_FORM, items=[_encode_any(x) for x in value])
+        items = [_encode_any(item) for item in _content(value)]
+        return _with_class(value, None, NO_FIRST_FORM, items=items)
     raise unstorable(value) or expected("a value that can be stored", value)
 
 
@@ -222,6 +286,19 @@ def _encode_other(value: Any) -> Any:
 def _sorted(items: list[Any]) -> list[Any]:
     """Set elements sorted by their bytes, because iteration order depends on the hash seed."""
     return sorted(items, key=sort_key)
+
+
+def _content(value: Any) -> Any:
+    """What a collection holds, which is what its copy is filled with. A subclass may show something
+    else: Django's ``QueryDict`` holds lists, and its ``items()`` are their last elements.
+    """
+    if type(value) in _STANDARD or not _is_faithful():
+        return value
+    if isinstance(value, dict):
+        base: Any = collections.OrderedDict if isinstance(value, collections.OrderedDict) else dict
+        return {key: dict.__getitem__(value, key) for key in base.__iter__(value)}
+    base = next(base for base in type(value).__mro__ if base in _STANDARD)
+    return list(base.__iter__(value))
 
 
 def _with_class(value: Any, declared: type | None, first: Any, **rest: Any) -> Any:
@@ -239,15 +316,47 @@ def _with_class(value: Any, declared: type | None, first: Any, **rest: Any) -> A
             rest["factory"] = factory_name(value.default_factory)
     elif isinstance(value, collections.deque) and value.maxlen is not None:
         rest["maxlen"] = value.maxlen
-    if kind is declared:
+    if kind is declared and (kind in _STANDARD or not _has_attributes(value)):
         return annotated(type_name(kind), first, rest) if rest else first
-    if not is_rebuildable(kind, value):
+    if kind not in _STANDARD and is_fielded(kind) and _is_faithful():
+        raise _has_fields_and_content(kind)
+    if kind is not declared and not is_rebuildable(kind, value):
         if isinstance(value, _ATOMS):
+            if _is_faithful():
+                _check_equal(value, first)
             return first  # numpy.float64 equals the float that arrives
         raise TypeMismatch(f"a value of type {type_name(kind)} cannot be stored", unencodable=True)
     if state := getattr(value, "__dict__", None):
         rest["state"] = {name: _encode_any(item) for name, item in state.items()}
+    if (attributes := _other_attributes(value)) and _is_faithful():
+        rest["attributes"] = {name: _encode_any(item) for name, item in attributes.items()}
+    if CALL.is_request:
+        note_sent(kind)
     return annotated(type_name(kind), first, rest or None)
+
+
+def _has_fields_and_content(cls: type) -> TypeMismatch:
+    return TypeMismatch(
+        f"{type_name(cls)} has fields and extends a builtin type: use one or the other",
+        unencodable=True,
+    )
+
+
+def _has_attributes(value: Any) -> bool:
+    """True for an object of a declared subclass that is more than its content."""
+    return bool(getattr(value, "__dict__", None) or _other_attributes(value)) and _is_faithful()
+
+
+def _other_attributes(value: Any) -> dict[str, Any]:
+    """The attributes that readers do not take from ``"state"``: slots, and those of a subclass of a
+    named tuple.
+    """
+    kind = type(value)
+    found = dict(getattr(value, "__dict__", ())) if is_named_tuple(kind) else {}
+    for name, slot in slots_of(kind).items():
+        with suppress(AttributeError):  # it is not set
+            found[name] = slot.__get__(value)
+    return found
 
 
 def _each_encoder(hint: Any, accepted: Any, declared: type, *, ordered: bool) -> Encode:
@@ -260,7 +369,7 @@ def _each_encoder(hint: Any, accepted: Any, declared: type, *, ordered: bool) ->
             raise unstorable(value) or expected(describe(hint), value)
         if hook is None:
             hook = to_wire(element)
-        items = list(map(hook, value))
+        items = list(map(hook, value if type(value) is declared else _content(value)))
         items = items if ordered else _sorted(items)
         is_plain = declared is list and type(value) is list
         return items if is_plain else _with_class(value, declared, items)
@@ -295,8 +404,10 @@ def _tuple_encoder(hint: Any, _: Any) -> Encode:
             raise unstorable(value) or expected(describe(hint), value)
         if not hooks:
             hooks[:] = list(map(to_wire, elements))
-        items = [hook(item) for hook, item in zip(hooks, value, strict=True)]
-        return items if type(value) is tuple else _with_class(value, tuple, items)
+        if type(value) is tuple:
+            return [hook(item) for hook, item in zip(hooks, value, strict=True)]
+        items = [hook(item) for hook, item in zip(hooks, _content(value), strict=True)]
+        return _with_class(value, tuple, items)
 
     return encode
 
@@ -313,7 +424,8 @@ def _mapping_encoder(hint: Any, _: Any) -> Encode:
             item_hint = int if declared is collections.Counter else argument(hint, 1)
             hooks[:] = to_wire(argument(hint, 0)), to_wire(item_hint)
         key_hook, hook = hooks
-        plain = {freeze(key_hook(key)): hook(item) for key, item in value.items()}
+        pairs = (value if type(value) is dict else _content(value)).items()
+        plain = {freeze(key_hook(key)): hook(item) for key, item in pairs}
         return _with_class(value, declared, plain)
 
     return encode
@@ -329,6 +441,8 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
     write = make_dict_unstructure_fn(hint, converter, **lazy)
     layout = layout_of(cls)
     has_content = issubclass(cls, _CONTENT)
+    is_deque = issubclass(cls, collections.deque)
+    has_code = layout.is_plain and constructor_code(cls) is not None
     is_strict = not any(field.allows_none for field in layout.fields)
     fields: dict[str, Encode] = {}
 
@@ -338,12 +452,9 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
             if is_fielded(kind) and isinstance(value, cls):
                 return _of_subclass(kind, cls, to_wire(kind)(value))
             raise unstorable(value) or expected(type_name(cls), value)
-        if has_content and value:
-            raise TypeMismatch(
-                f"{type_name(cls)} has fields and extends a builtin type: use one or the other",
-                unencodable=True,
-            )
-        if layout.is_plain:
+        if (has_content and value) or (is_deque and value and _is_faithful()):
+            raise _has_fields_and_content(cls)
+        if layout.is_plain and not (has_code and _is_undeclared_in_request(cls)):
             try:
                 return write(value)
             except TypeMismatch:
@@ -354,6 +465,11 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
         return _all_fields(value, layout, fields, write)
 
     return encode
+
+
+def _is_undeclared_in_request(cls: type) -> bool:
+    """True if the node will have to rebuild objects of this class without running its code."""
+    return CALL.is_request and not is_declared(cls)
 
 
 def _lazily(hint: Any) -> Encode:
@@ -378,28 +494,36 @@ def _all_fields(value: Any, layout: Layout, fields: Mapping[str, Encode], write:
     parameters.
     """
     initialize = has_own_state(value, layout)
-    if initialize:
-        _check_constructor(value, layout)
+    attributes = _constructed_attributes(value, layout) if initialize else []
     try:
         first = write(value)
         names = [field.name for field in layout.fields if not field.is_parameter]
     except (TypeMismatch, AttributeError):
         first, names = NO_FIRST_FORM, list(fields)
     others = {name: fields[name](getattr(value, name)) for name in names if hasattr(value, name)}
-    return annotated(type_name(type(value)), first, [others, initialize])
+    return annotated(type_name(type(value)), first, [others, initialize, *attributes])
 
 
-def _check_constructor(value: Any, layout: Layout) -> None:
-    """Check that an object can be rebuilt whose constructor sets attributes that are no fields."""
+def _constructed_attributes(value: Any, layout: Layout) -> list[Any]:
+    """Check that an object can be rebuilt whose constructor sets attributes that are not fields.
+
+    Returns:
+        A list with the wire form of these attributes if the node may not call the constructor, and
+        they can be stored. Otherwise an empty list.
+    """
     cls = type(value)
     try:
-        rebuild(cls, {name: getattr(value, name) for name in layout.names}, initialize=True)
+        made = rebuild(cls, {name: getattr(value, name) for name in layout.names}, initialize=True)
     except Exception as error:  # runs users' code
         raise TypeMismatch(
             f"{type_name(cls)} has attributes that are no fields, and its constructor does not"
             f" accept its own fields again ({first_mismatch(error)}): declare them as fields",
             unencodable=True,
         ) from error
+    if _is_undeclared_in_request(cls):
+        with suppress(TypeMismatch, RecursionError):  # the node asks for a declaration
+            return [_encode_any({k: x for k, x in vars(made).items() if k not in layout.names})]
+    return []
 
 
 def _typed_dict_encoder(hint: Any, _: Any) -> Encode:
@@ -415,7 +539,7 @@ def _typed_dict_encoder(hint: Any, _: Any) -> Encode:
             raise TypeMismatch(f"{type_name(cls)} has no field {min(unknown, key=repr)!r}")
         if missing := cls.__required_keys__ - value.keys():
             raise TypeMismatch(f"the field {min(missing)!r} is missing")
-        return _with_class(value, dict, {name: hooks[name](x) for name, x in value.items()})
+        return _with_class(value, dict, {k: hooks[k](x) for k, x in _content(value).items()})
 
     return encode
 
@@ -429,7 +553,8 @@ def _named_tuple_encoder(hint: Any, _: Any) -> Encode:
             raise unstorable(value) or expected(type_name(cls), value)
         if not hooks:
             hooks[:] = [to_wire(hints.get(name, Any)) for name in cls._fields]
-        return _with_class(value, cls, [hook(x) for hook, x in zip(hooks, value, strict=True)])
+        items = value if type(value).__iter__ is tuple.__iter__ else _content(value)
+        return _with_class(value, cls, [hook(x) for hook, x in zip(hooks, items, strict=True)])
 
     return encode
 

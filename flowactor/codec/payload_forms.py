@@ -17,6 +17,7 @@ from cbor2 import CBORTag, frozendict
 from flowactor.codec.cbor import load_one
 
 __all__ = [
+    "ARRAYS",
     "DEPTH_MAX",
     "EXACT_VALUES",
     "NO_FIRST_FORM",
@@ -55,6 +56,9 @@ UNDECLARED: Final = "typing.Any"
 defaults, and types such as ``PastDate`` exist only for validation.
 """
 
+ARRAYS: Final = (tuple, list)
+"""For ``isinstance``, where ``tuple | list`` would build a union at every call."""
+
 _ANNOTATION: Final = b"\xd8\x1b\x83"
 """Tag 27 of an array of three. Plain objects with a type name have two."""
 
@@ -68,7 +72,7 @@ def is_annotated(plain: Any) -> bool:
     if type(plain) is not CBORTag or plain.tag != OBJECT_TAG:
         return False
     parts = plain.value
-    return isinstance(parts, tuple | list) and len(parts) == 3 and isinstance(parts[0], str)
+    return isinstance(parts, ARRAYS) and len(parts) == 3 and isinstance(parts[0], str)
 
 
 def may_be_annotated(data: bytes) -> bool:

@@ -78,14 +78,14 @@ def _annotated_to_json(name: str, first: Any, rest: Any) -> Any:
         match rest:
             case [Mapping() as fields, [*_], extra, _]:  # a Pydantic model
                 return _typed_json(name, {**to_json_form(fields), **to_json_form(extra or {})})
-            case [Mapping() as fields, bool()]:
+            case [Mapping() as fields, bool(), *_]:
                 return _typed_json(name, to_json_form(fields))
         return _typed_json(name, to_json_form(rest))
     shown = to_json_form(first)
     match rest:
         case [str() as zone, int()] if isinstance(shown, str):
             return f"{shown}[{zone}]"
-        case [Mapping() as others, bool()] if isinstance(shown, dict):
+        case [Mapping() as others, bool(), *_] if isinstance(shown, dict):
             return {**shown, **to_json_form(others)}
         case {"order": order} if isinstance(shown, dict):
             return reordered(shown, order)
@@ -95,5 +95,16 @@ def _annotated_to_json(name: str, first: Any, rest: Any) -> Any:
 def _json_key(key: Any) -> str:
     if isinstance(key, str):
         return key
+    if _has_nested_keys(key):
+        return repr(key)  # each string inside a string would double the number of backslashes
     shown = to_json_form(key)
     return str(shown).lower() if isinstance(shown, bool) else str(shown)
+
+
+def _has_nested_keys(plain: Any) -> bool:
+    """True if it contains a mapping with a key that is not a string."""
+    if isinstance(plain, CBORTag):
+        return _has_nested_keys(plain.value)
+    if isinstance(plain, Mapping):
+        return any(type(key) is not str or _has_nested_keys(item) for key, item in plain.items())
+    return isinstance(plain, list | tuple) and any(map(_has_nested_keys, plain))

@@ -5,9 +5,11 @@ zones, paths, addresses, fractions, subclasses of builtins.
 import collections
 import datetime as dt
 import fractions
+import functools
 import ipaddress
 import pathlib
 import re
+import types
 import typing
 import zoneinfo
 from collections.abc import Callable, Mapping
@@ -15,6 +17,8 @@ from typing import Any, Final
 
 from attrs import frozen
 
+from flowactor.codec.payload_context import CALL, PATTERN_CHARACTERS_MAX
+from flowactor.codec.payload_guard import OBJECT_HOOKS, check_methods, has_large_exponent
 from flowactor.codec.payload_types import (
     TEXTS,
     TypeMismatch,
@@ -44,6 +48,8 @@ __all__ = [
     "kind_named",
     "read_with_zone",
     "rebuild_subclass",
+    "set_attributes",
+    "slots_of",
     "with_zone",
     "zone_of",
 ]
@@ -62,6 +68,27 @@ class Kind:
 def _complex(plain: Any) -> complex:
     real, imaginary = plain
     return complex(float(real), float(imaginary))
+
+
+def _fraction(plain: Any) -> fractions.Fraction:
+    if type(plain) not in (str, int, float) or has_large_exponent(plain):
+        raise ValueError(plain)
+    return fractions.Fraction(plain)
+
+
+def _bytearray(plain: Any) -> bytearray:
+    if not isinstance(plain, bytes | list | tuple):
+        raise TypeError(plain)  # ``bytearray(n)`` would allocate n bytes
+    return bytearray(plain)
+
+
+def _pattern(plain: Any) -> re.Pattern[Any]:
+    source, flags = (*plain, 0) if len(plain) == 1 else plain
+    if CALL.source and (len(source) > PATTERN_CHARACTERS_MAX or flags & re.DEBUG):
+        raise TypeMismatch(
+            f"a pattern may have at most {PATTERN_CHARACTERS_MAX} characters, and not re.DEBUG"
+        )
+    return re.compile(source, flags)
 
 
 def _timezone(plain: Any) -> dt.timezone:
@@ -96,11 +123,11 @@ def _zone_key(zone: zoneinfo.ZoneInfo) -> str:
 
 _POSIX, _WINDOWS = pathlib.PurePosixPath, pathlib.PureWindowsPath
 KINDS: Final[dict[type, Kind]] = {
-    fractions.Fraction: Kind(str, fractions.Fraction),
+    fractions.Fraction: Kind(str, _fraction),
     complex: Kind(lambda value: [value.real, value.imag], _complex),
     range: Kind(lambda value: [value.start, value.stop, value.step], lambda plain: range(*plain)),
-    bytearray: Kind(bytes, bytearray),
-    re.Pattern: Kind(lambda x: [x.pattern, x.flags], lambda plain: re.compile(*plain)),
+    bytearray: Kind(bytes, _bytearray),
+    re.Pattern: Kind(lambda x: [x.pattern, x.flags], _pattern),
     dt.timezone: Kind(_timezone_parts, _timezone),
     zoneinfo.ZoneInfo: Kind(_zone_key, _zone),
     **{
@@ -222,6 +249,7 @@ def rebuild_subclass(cls: Any, value: Any, rest: Mapping[str, Any]) -> Any:
     """
     if is_typed_dict(cls):
         return value  # its objects are plain dicts
+    check_methods(cls, *OBJECT_HOOKS)
     base = base_of(cls)
     if base in (*_ATOMS, tuple, frozenset):
         made = base.__new__(cls, value)
@@ -237,6 +265,32 @@ def rebuild_subclass(cls: Any, value: Any, rest: Mapping[str, Any]) -> Any:
     if state := rest.get("state"):
         made.__dict__.update(state)
     return made
+
+
+@functools.cache
+def slots_of(cls: type) -> dict[str, Any]:
+    """The descriptors of the ``__slots__`` of a class and its bases, by attribute name."""
+    return {
+        name: slot
+        for base in reversed(cls.__mro__)
+        if "__slots__" in vars(base)
+        for name, slot in vars(base).items()
+        if type(slot) is types.MemberDescriptorType
+    }
+
+
+def set_attributes(made: Any, attributes: Mapping[str, Any]) -> None:
+    """Put attributes into the slots or the ``__dict__`` of an object. Calls no code of its class.
+    Those that the class has no place for any more are dropped.
+    """
+    slots = slots_of(type(made))
+    for name, value in dict.items(attributes):  # type: ignore[arg-type]
+        if type(name) is not str:
+            raise TypeMismatch("the name of an attribute must be a string")
+        if name in slots:
+            slots[name].__set__(made, value)
+        elif type(made).__dictoffset__:
+            vars(made)[name] = value
 
 
 _BUILTINS: Final[dict[str, type]] = {
@@ -307,6 +361,7 @@ def fits(cls: type, hint: Any) -> bool:
 
 def complete_named_tuple(cls: Any, items: Mapping[str, Any]) -> Any:
     """A NamedTuple of the items that it has today. Missing ones get their defaults."""
+    check_methods(cls, "_make", "_replace", *OBJECT_HOOKS)
     values = {**cls._field_defaults, **items}
     missing = [name for name in cls._fields if name not in values]
     if missing:

@@ -4,6 +4,12 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from flowactor.codec.payload_forms import NO_FIRST_FORM, UNDECLARED, annotated, is_annotated
+from flowactor.codec.payload_guard import (
+    OBJECT_HOOKS,
+    check_methods,
+    check_model_input,
+    check_validation,
+)
 from flowactor.codec.payload_types import TypeMismatch, inside, type_name
 
 __all__ = ["model_fields", "model_from_input", "model_from_parts", "model_parts"]
@@ -89,10 +95,14 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
         except Exception as error:  # noqa: BLE001  # runs users' code
             raise inside(f".{name}", error) from None
     extra, private = any_from_wire(extra), any_from_wire(private)
+    if not all(part is None or type(part) is dict for part in (extra, private)):
+        raise TypeMismatch(f"the attributes of {type_name(cls)} are malformed")
+    check_methods(cls, "__new__", *OBJECT_HOOKS)
     if (
         values.keys() != declared.keys()
         or (private or {}).keys() < cls.__private_attributes__.keys()
     ):
+        check_validation(cls)
         newest = cls.model_construct(**values)
         missing = [name for name in declared if not hasattr(newest, name)]
         if missing:
@@ -117,6 +127,7 @@ def model_from_input(cls: Any, value: Any) -> Any:
     _declared(cls)
     if cls.__pydantic_root_model__ and isinstance(value, dict) and set(value) == {"root"}:
         value = value["root"]  # as it is shown
+    check_model_input(cls, value)
     try:
         try:
             return cls.model_validate(value, by_alias=True, by_name=True)

@@ -38,7 +38,9 @@ import attrs
 import cattrs
 from cbor2 import CBORTag
 
-from flowactor.codec.payload_forms import OBJECT_TAG, is_annotated
+from flowactor.codec.payload_context import CALL
+from flowactor.codec.payload_forms import ARRAYS, OBJECT_TAG, is_annotated
+from flowactor.codec.truncation import shown
 
 
 class TypeMismatch(ValueError):
@@ -64,9 +66,9 @@ def type_name(cls: Any) -> str:
 
 def expected(what: str, value: Any) -> TypeMismatch:
     """The error for a value of the wrong type."""
-    is_object = isinstance(value, CBORTag) and isinstance(value.value, tuple)
-    shown = f"an object {value.value[0]!r}" if is_object else f"{value!r:.80}"
-    return TypeMismatch(f"expected {what}, got {shown}")
+    is_object = isinstance(value, CBORTag) and isinstance(value.value, tuple) and value.value
+    text = f"an object {value.value[0]!r}" if is_object else shown(value)
+    return TypeMismatch(f"expected {what}, got {text}")
 
 
 _STORABLE: Final = "an attrs class, a dataclass, an enum or builtins"
@@ -121,7 +123,7 @@ def first_mismatch(error: BaseException) -> TypeMismatch:
                 return TypeMismatch(inner.text, f"[{note.index}]{inner.path}")
         return inner
     if isinstance(error, KeyError):
-        return TypeMismatch(f"the field {error.args[0]!r} is missing")
+        return TypeMismatch(f"the field {shown(error.args[0])} is missing")
     return TypeMismatch(str(error) or type(error).__name__)
 
 
@@ -353,7 +355,7 @@ def describe(hint: Any) -> str:
 
 
 def object_in(tag: CBORTag) -> tuple[str, Any]:
-    if tag.tag != OBJECT_TAG or not isinstance(tag.value, list | tuple) or len(tag.value) != 2:
+    if tag.tag != OBJECT_TAG or not isinstance(tag.value, ARRAYS) or len(tag.value) != 2:
         raise TypeMismatch(f"unknown kind of value: CBOR tag {tag.tag}")
     name, plain = tag.value
     if not isinstance(name, str):
@@ -379,14 +381,45 @@ def class_named(name: str) -> type:
 
 
 def find_imported(name: str) -> object | None:
-    """The object named ``module.Qualified.Name``, or None. Never imports a module."""
-    parts = name.split(".")
+    """The object named ``module.Qualified.Name``, or None. Never imports a module.
+
+    A name that a caller has chosen is refused if looking it up would run code, such as a lazy
+    import or a property.
+    """
+    parts = name.split(".", _NAME_PARTS_MAX)
+    is_from_caller = bool(CALL.source)
     for cut in range(len(parts) - 1, 0, -1):
         found: Any = sys.modules.get(".".join(parts[:cut]))
-        if found is None:
-            continue
         for part in parts[cut:]:
-            found = getattr(found, part, None)
+            if found is None:
+                break
+            found = _defined_in(found, part) if is_from_caller else getattr(found, part, None)
+            if found is _COMPUTED:
+                CALL.refusal = CALL.refusal or f"the type {name!r} is not known in this process"
+                return None
         if found is not None:
             return typing.cast("object", found)
     return None
+
+
+_NAME_PARTS_MAX: Final = 32
+"""No real name has more. The search takes quadratic time in their number."""
+_COMPUTED: Final = object()
+
+
+def _defined_in(owner: Any, name: str) -> Any:
+    """The class or module that a class or module contains. None if there is nothing of this name,
+    and ``_COMPUTED`` if there is something else, or only code could tell.
+    """
+    kind: Any = type(owner)
+    if issubclass(kind, type):
+        found = next((vars(x)[name] for x in owner.__mro__ if name in vars(x)), _COMPUTED)
+    elif kind.__getattribute__ is types.ModuleType.__getattribute__:
+        is_lazy = kind is not types.ModuleType or "__getattr__" in vars(owner)
+        found = vars(owner).get(name, _COMPUTED if is_lazy else None)
+    else:
+        return _COMPUTED
+    return found if found is None or issubclass(type(found), _NAMESPACES) else _COMPUTED
+
+
+_NAMESPACES: Final = (type, types.ModuleType)

@@ -7,12 +7,15 @@ bytes.
 """
 
 import json
-from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, TypeVar, TypeVarTuple
 
 import cbor2
 
 from flowactor.codec.cbor import load_one
+from flowactor.codec.declared_classes import declare
+from flowactor.codec.payload_context import ACTIVE, CALL, FAITHFUL_VALUES
 from flowactor.codec.payload_decoder import from_wire
 from flowactor.codec.payload_encoder import locate, to_wire
 from flowactor.codec.payload_forms import (
@@ -25,8 +28,10 @@ from flowactor.codec.payload_forms import (
     in_first_form,
     is_annotated,
 )
+from flowactor.codec.payload_guard import from_caller
 from flowactor.codec.payload_json import from_json_form, to_json_form
 from flowactor.codec.payload_types import TypeMismatch
+from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, UnencodableValue
 from flowactor.limits import LEVEL, PAYLOAD_BYTES_MAX
 
@@ -34,19 +39,24 @@ __all__ = [
     "LEFT_OUT",
     "at_level",
     "decode_arguments",
+    "decode_fields",
     "decode_payload",
     "encode_arguments",
     "encode_payload",
     "first_form",
+    "for_request",
+    "parse_json",
     "payload_from_json",
     "payload_to_json",
 ]
 
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 LEFT_OUT: Final = object()
 """An argument that was left out, although a later one is given."""
 _DEFAULT: Final = "default"
+_TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
 _OPENS_NOTHING: Final = bytes([*range(0x80), *range(0xE0, 0x100)])
 _FLAT: Final = frozenset({str, int, bool, bytes, type(None)})
 
@@ -70,11 +80,23 @@ def encode_payload(value: Any, hint: Any, where: str, *, level: int = LEVEL) -> 
         return _write(value, where)
     if hint is None:
         hint = Any
-    return _write(_encode_value(value, hint, "$", where), where, level)
+    return _write(_encode_value(value, hint, "$", where, level), where, level)
 
 
-def decode_payload(data: bytes, hint: Any, where: str) -> Any:
-    """Decode ``data`` to a new value that is not shared.
+def for_request(encode: Callable[[*Ts], T], /, *args: *Ts) -> T:
+    """Call ``encode`` for a client. Objects of undeclared classes get a form that the node can read
+    without running their code. In workflow code it changes nothing.
+    """
+    before, CALL.is_request = CALL.is_request, ACTIVE.scheduler is None
+    try:
+        return encode(*args)
+    finally:
+        CALL.is_request = before
+
+
+def decode_payload(data: bytes, hint: Any, where: str, *, is_from_caller: bool = False) -> Any:
+    """Decode ``data`` to a new value that is not shared. ``is_from_caller`` adds the checks of
+    ``payload_guard``.
 
     Raises:
         InvalidInput: the bytes are not a payload, or the value does not match the hint; names the
@@ -84,7 +106,35 @@ def decode_payload(data: bytes, hint: Any, where: str) -> Any:
     kind = type(plain)
     if kind in _FLAT and (hint is kind or hint is None or hint is Any):
         return plain
-    return _decode_value(plain, Any if hint is None else hint, "$", where)
+    source = "cbor" if is_from_caller else ""
+    return _decode_value(plain, Any if hint is None else hint, "$", where, source)
+
+
+def decode_fields(data: bytes, where: str) -> dict[str, Any]:
+    """Decode the fields of an exception. A field that this process cannot read, because it lacks
+    the class for example, is replaced by a description.
+
+    Raises:
+        InvalidInput: the bytes are not a payload of fields.
+    """
+    plain = _read(data, where)
+    with suppress(TypeMismatch):
+        fields: dict[str, Any] = from_wire(plain, dict[str, Any])
+        return fields
+    plain = plain.value[1] if is_annotated(plain) else plain
+    if not isinstance(plain, Mapping):
+        raise InvalidInput(f"{where}: expected a map, got {shown(plain)}")
+    return {
+        name: list(map(_readable, item)) if isinstance(item, list | tuple) else _readable(item)
+        for name, item in plain.items()
+    }
+
+
+def _readable(plain: Any) -> Any:
+    try:
+        return from_wire(plain, Any)
+    except TypeMismatch as error:
+        return f"<{error.text}>"
 
 
 def encode_arguments(
@@ -100,15 +150,16 @@ def encode_arguments(
         elif value is LEFT_OUT:
             plain.append(annotated(_DEFAULT, NO_FIRST_FORM))
         else:
-            plain.append(_encode_value(value, hint, f"$.{name}", where))
+            plain.append(_encode_value(value, hint, f"$.{name}", where, level))
     return _write(plain, where, level)
 
 
 def decode_arguments(
     data: bytes, hints: Mapping[str, Any], required: int, where: str, *, strict: bool = False
 ) -> tuple[Any, ...]:
-    """Decode arguments that ``encode_arguments`` encoded. ``strict`` refuses fields that their
-    class does not have, as for values that are handed over; those of recorded values are dropped.
+    """Decode arguments that ``encode_arguments`` encoded. ``strict`` is for arguments from a
+    caller. It adds the checks of ``payload_guard``, and refuses fields that their class does not
+    have; those of recorded values are dropped.
 
     Raises:
         InvalidInput: there are too few or too many, or one does not match its type; names the path,
@@ -135,20 +186,41 @@ def payload_from_json(
             the field.
     """
     if isinstance(source, str):
-        try:
-            source = json.loads(source)
-        except ValueError as error:
-            raise InvalidInput(f"{where}: not JSON: {error}") from None
-    plain = from_json_form(source if isinstance(source, list) else [source])
+        source = parse_json(source, where)
+    try:
+        plain = from_json_form(source if isinstance(source, list) else [source])
+    except RecursionError:
+        raise InvalidInput(f"{where}: {_TOO_DEEP}") from None
     count = len(hints) if required is None else required
     return encode_arguments(_arguments(plain, hints, count, where, from_json=True), hints, where)
+
+
+def parse_json(text: str, where: str) -> Any:
+    """Parse JSON from a caller.
+
+    Raises:
+        InvalidInput: it is not JSON, or is nested too deeply.
+    """
+    try:
+        return json.loads(text)
+    except ValueError as error:
+        raise InvalidInput(f"{where}: not JSON: {error}") from None
+    except RecursionError:
+        raise InvalidInput(f"{where}: {_TOO_DEEP}") from None
 
 
 def payload_to_json(data: bytes) -> Any:
     """Convert a payload to JSON without knowing its types: times become ISO 8601 text, bytes become
     base64, and objects of a union have their type name as ``"$type"``.
+
+    Raises:
+        InvalidInput: the bytes are not a payload.
     """
-    return to_json_form(_read(data, "payload"))
+    plain = _read(data, "payload")
+    try:
+        return to_json_form(plain)
+    except (ValueError, TypeError, LookupError) as error:
+        raise InvalidInput(f"payload: it is malformed: {error}") from error
 
 
 def at_level(value: T, level: int) -> T:
@@ -186,24 +258,31 @@ def _arguments(
     if type(plain) is list and not from_json and _are_flat(plain, hints):
         return tuple(plain)
     if not isinstance(plain, list | tuple):
-        raise InvalidInput(f"{where}: expected an array of arguments, got {plain!r:.80}")
+        raise InvalidInput(f"{where}: expected an array of arguments, got {shown(plain)}")
     if plain and not hints:
         raise InvalidInput(f"{where}: it takes no arguments, {len(plain)} given")
     if not required <= len(plain) <= len(hints):
         listed = ", ".join(hints)
         given = f"{len(plain)} argument{'s' * (len(plain) != 1)} given"
         raise InvalidInput(f"{where}: {given}, the parameters are: {listed}")
+    source = "json" if from_json else "cbor" if strict else ""
     return tuple(
         item
         if type(item) in _FLAT and hint is type(item) and not from_json
         else LEFT_OUT
         if is_annotated(item) and item.value[0] == _DEFAULT
-        else _decode_value(item, hint, f"$.{name}", where, from_json=from_json, strict=strict)
+        else _decode_value(item, hint, f"$.{name}", where, source, strict=strict)
         for item, (name, hint) in zip(plain, hints.items(), strict=False)
     )
 
 
-def _encode_value(value: Any, hint: Any, root: str, where: str) -> Any:
+def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> Any:
+    if level < FAITHFUL_VALUES:
+        before, CALL.level = CALL.level, level
+        try:
+            return _encode_value(value, hint, root, where, LEVEL)
+        finally:
+            CALL.level = before
     try:
         return to_wire(hint)(value)
     except TypeMismatch as error:
@@ -222,16 +301,14 @@ def _encode_value(value: Any, hint: Any, root: str, where: str) -> Any:
 
 
 def _decode_value(
-    plain: Any,
-    hint: Any,
-    root: str,
-    where: str,
-    *,
-    from_json: bool = False,
-    strict: bool = False,
+    plain: Any, hint: Any, root: str, where: str, source: str, *, strict: bool = False
 ) -> Any:
+    """Decode a wire form. ``source`` is that of ``from_caller``, or empty for a recorded value."""
     try:
-        return from_wire(plain, hint, json=from_json, strict=strict)
+        if not source:
+            return from_wire(plain, hint)
+        declare(hint)
+        return from_caller(source, from_wire, plain, hint, source == "json", strict)
     except TypeMismatch as error:
         raise InvalidInput(f"{where}: {root}{error.path}: {error.text}") from error.__cause__
 
@@ -258,9 +335,7 @@ def _write(plain: Any, where: str, level: int = LEVEL) -> bytes:
         try:
             load_one(data, depth_max=DEPTH_MAX)
         except Exception:  # noqa: BLE001  # cbor2 raises errors of several types
-            raise UnencodableValue(
-                f"{where}: it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
-            ) from None
+            raise UnencodableValue(f"{where}: {_TOO_DEEP}") from None
     return data
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
+from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, MalformedDataError
 
 __all__ = [
@@ -272,12 +273,12 @@ def to_plain(value: Any) -> tuple[Any, ...]:
 def from_plain(plain: Sequence[Any]) -> Any:
     """See ``records.from_plain``."""
     if type(plain) is not tuple or not plain or type(plain[0]) is not int:
-        raise MalformedDataError(f"not a record: {plain!r:.80}")
+        raise MalformedDataError(f"not a record: {shown(plain)}")
     layout = BY_TAG.get(plain[0])
     if layout is None:
         raise MalformedDataError(
-            f"no record has the tag {plain[0]!r:.40}: the data is damaged, or a newer flowactor has"
-            " written it"
+            f"no record has the tag {shown(plain[0]):.40}: the data is damaged, or a newer"
+            " flowactor has written it"
         )
     if not layout.resolved:
         layout.resolve()

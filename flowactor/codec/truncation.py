@@ -1,6 +1,6 @@
 """Truncates texts to a size that may be recorded."""
 
-__all__ = ["shortened"]
+__all__ = ["shortened", "shown"]
 
 
 def shortened(text: str, bytes_max: int) -> str:
@@ -15,3 +15,11 @@ def shortened(text: str, bytes_max: int) -> str:
         return data.decode()
     note = f"... ({len(text)} characters)"
     return data[: max(0, bytes_max - len(note))].decode("utf-8", "ignore") + note
+
+
+def shown(value: object) -> str:
+    """The beginning of a value's ``repr``, for an error message."""
+    try:
+        return f"{value!r:.80}"
+    except ValueError:  # Python does not print integers of thousands of digits
+        return f"a very large {type(value).__name__}"

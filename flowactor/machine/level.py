@@ -12,6 +12,7 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor.codec.payload_context import FAITHFUL_VALUES
 from flowactor.codec.payload_forms import EXACT_VALUES
 from flowactor.codec.records import record
 from flowactor.errors import StorageRefused
@@ -34,6 +35,7 @@ __all__ = [
     "EXACT_VALUES",
     "FAILED_MESSAGES",
     "FAITHFUL_FORKS",
+    "FAITHFUL_VALUES",
     "FILINGS",
     "FIRST_INPUTS",
     "IMPORTS",

@@ -407,7 +407,7 @@ class Client:
             AlreadyClosed: its run has ended without an answer.
         """
         workflow_id, key = parse_token(token)
-        payload = payloads.encode_payload(value, None, "value of the promise")
+        payload = payloads.for_request(payloads.encode_payload, value, None, "value of the promise")
         body = SettlePromise(workflow_id, "", key, payload)
         return expect(self._sender.change(body), Done).changed
 

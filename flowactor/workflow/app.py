@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
+from flowactor.codec.declared_classes import declare
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
 from flowactor.identity import BUILT_IN_TYPES, describe_types, describe_version
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
@@ -29,6 +30,17 @@ def built_in(cls: type) -> None:
     _BUILT_IN[definition.name, definition.version] = definition
 
 
+def _declare_values(values: object) -> None:
+    is_list = isinstance(values, Iterable) and not isinstance(values, type)
+    classes = list(values) if is_list else [None]  # type: ignore[call-overload]
+    if not all(isinstance(cls, type) for cls in classes):
+        raise ConfigurationError(
+            f"App: values is {values!r:.80}, it must be a list of classes: write values=[Order]"
+        )
+    for cls in classes:
+        declare(cls)
+
+
 class App:
     """The workflows of a service.
 
@@ -46,6 +58,8 @@ class App:
         schedules: they begin when the first node of the app is up.
         release: a queue or schedule that the cluster knows changes only with a higher release. So
             a restart undoes neither a deployment nor a change at run time.
+        values: classes that callers may pass although no type hint names them. A node runs no
+            constructor or validator of other classes for a caller.
 
     Raises:
         ConfigurationError: ``workflows`` is not a list, a class is not a workflow, a (type,
@@ -63,6 +77,7 @@ class App:
         queues: Iterable[Queue] = (),
         schedules: Iterable[Schedule] = (),
         release: int = 0,
+        values: Iterable[type] = (),
     ) -> None:
         given: object = workflows
         if isinstance(given, type) or not isinstance(given, Iterable):
@@ -86,6 +101,7 @@ class App:
             self.declarations = tuple(declarations_of(self.queues, self.schedules, release))
         except InvalidInput as error:
             raise ConfigurationError(f"App: {error}") from None
+        _declare_values(values)
         definitions: dict[tuple[str, int], WorkflowDefinition] = {}
         for cls in workflows:
             try:

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, TypeVarTuple
 
+from flowactor.codec import payload_context
 from flowactor.errors import WorkflowMisuse
 
 if TYPE_CHECKING:
@@ -35,11 +36,12 @@ def call_directly(function: Callable[[*Ts], T], /, *args: *Ts) -> T:
     return function(*args)
 
 
-class _Active(threading.local):
-    scheduler: "Scheduler | None" = None
+class _Active(Protocol):
+    scheduler: "Scheduler | None"
 
 
-ACTIVE: Final = _Active()
+ACTIVE: Final[_Active] = payload_context.ACTIVE
+"""Local to a thread. The codec holds it, because it follows the level of the active run."""
 
 
 def is_ctrl_c(error: BaseException) -> bool:

@@ -12,7 +12,7 @@ from attrs import frozen
 from flowactor.codec import records
 from flowactor.codec.payload_types import TypeMismatch, bare, expected, is_tuple, is_union
 from flowactor.machine.events import Failure
-from flowactor.workflow.failures import decode_failure, encode_failure
+from flowactor.workflow.failures import checked_failure, decode_failure, encode_failure
 
 __all__ = ["ErrorArgument", "error_argument"]
 
@@ -25,11 +25,13 @@ class ErrorArgument:
         hint: the type that is stored instead.
         write: converts the argument to that type.
         read: converts it back.
+        check: like ``read``, for an argument that comes from a caller.
     """
 
     hint: Any
     write: Callable[[Any], Any]
     read: Callable[[Any], Any]
+    check: Callable[[Any], Any]
 
 
 def error_argument(hint: Any) -> ErrorArgument | None:
@@ -37,10 +39,13 @@ def error_argument(hint: Any) -> ErrorArgument | None:
     contains them. Returns None for all others.
     """
     hint = bare(hint)
-    if _is_error(hint):
-        return ErrorArgument(bytes, _write, _read)
-    if is_union(hint) and all(_is_error(member) for member in typing.get_args(hint)):
-        return ErrorArgument(bytes, _write, _read)
+    if _is_error(hint) or (is_union(hint) and all(map(_is_error, typing.get_args(hint)))):
+        return ErrorArgument(
+            bytes,
+            _write,
+            lambda data: decode_failure(_failure_in(data)),
+            lambda data: checked_failure(_failure_in(data)),
+        )
     if is_tuple(hint):
         members = typing.get_args(hint)
         inner = [error_argument(member) for member in members]
@@ -59,11 +64,11 @@ def _write(error: Any) -> bytes:
     return records.encode(encode_failure(error))
 
 
-def _read(data: bytes) -> Exception:
+def _failure_in(data: bytes) -> Failure:
     failure = records.decode(data)
     if not isinstance(failure, Failure):
         raise TypeMismatch("expected an exception, got another record")
-    return decode_failure(failure)
+    return failure
 
 
 def _in_tuple(members: tuple[Any, ...], inner: list[ErrorArgument | None]) -> ErrorArgument:
@@ -82,4 +87,5 @@ def _in_tuple(members: tuple[Any, ...], inner: list[ErrorArgument | None]) -> Er
         tuple[tuple(stored)],  # type: ignore[misc]
         lambda value: convert(value, lambda form: form.write),
         lambda value: convert(value, lambda form: form.read),
+        lambda value: convert(value, lambda form: form.check),
     )

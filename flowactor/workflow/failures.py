@@ -4,24 +4,36 @@ A failure keeps the type's name, message, arguments, fields, notes and chain of 
 that code can catch and inspect. For people it also keeps the traceback.
 """
 
-import math
 import re
+import types
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 import attrs
 
-from flowactor.codec import payload_types, payloads, records
+from flowactor.codec import payload_guard, payload_types, payloads, records
+from flowactor.codec.declared_classes import note_sent
+from flowactor.codec.payload_context import CALL, FAITHFUL_VALUES, level_in_effect
 from flowactor.codec.payload_fields import rebuild
+from flowactor.codec.payload_kinds import set_attributes, slots_of
 from flowactor.codec.truncation import shortened
-from flowactor.errors import CallerError, InvalidInput, NonRetryableError, StepFailed
-from flowactor.limits import ERROR_TEXT_BYTES_MAX, FAILURE_BYTES_MAX, TEXT_BYTES_MAX
+from flowactor.errors import CallerError, NonRetryableError, StepFailed
+from flowactor.limits import (
+    ERROR_TEXT_BYTES_MAX,
+    FAILURE_BYTES_MAX,
+    LEVEL,
+    OPERATION_BYTES_MAX,
+    TEXT_BYTES_MAX,
+)
 from flowactor.machine.events import Failure, Frame
 from flowactor.machine.level import EXACT_VALUES, TRACEBACKS
-from flowactor.workflow import tracebacks
+from flowactor.workflow import failure_fields, tracebacks
+from flowactor.workflow.run_level import has_level
 
 __all__ = [
+    "checked_failure",
     "decode_failure",
     "encode_failure",
     "error_texts",
@@ -41,6 +53,12 @@ _MEMBERS_NAMED_MAX: Final = 3
 _HEAD_BYTES: Final = 64
 """Estimated size of a failure without its texts and fields."""
 _FRAME_HEAD_BYTES: Final = 12
+_FRAME_BYTES: Final = 1024
+"""The memory that a rebuilt frame of a traceback takes, roughly."""
+_LINE_BYTES: Final = 8
+"""To show a recorded line, a client makes a list of all lines before it."""
+_NESTING_MAX: Final = 64
+"""Causes and groups inside each other, in a failure from a caller."""
 _ARGS: Final = "args"
 _MEMBERS: Final = "exceptions"
 
@@ -110,15 +128,39 @@ def decode_failure(
     error = _rebuilt(failure, file_of)
     if failure.traceback:
         tracebacks.attach(error, failure.traceback, file_of)
-    for note in failure.notes:
-        error.add_note(note)
+    if failure.notes:
+        _set(error, "__notes__", [*vars(error).get("__notes__", ()), *failure.notes])
     if failure.cause is not None:
         cause = decode_failure(failure.cause, file_of)
-        if failure.was_handled:
-            error.__context__ = cause
-        else:
-            error.__cause__ = cause
+        _set(error, "__context__" if failure.was_handled else "__cause__", cause)
     return error
+
+
+def _set(error: Exception, name: str, value: Any) -> None:
+    BaseException.__setattr__(error, name, value)  # it may be frozen
+
+
+def checked_failure(failure: Failure) -> Exception:
+    """Like ``decode_failure``, for a failure that comes from a caller.
+
+    Raises:
+        TypeMismatch: decoding it would run code of an undeclared class, or take too much memory.
+    """
+    return payload_guard.from_caller("cbor", _decode_if_small, failure)
+
+
+def _decode_if_small(failure: Failure) -> Exception:
+    """Each group holds its members as bytes, so nested groups are copied once for each level."""
+    waiting, size = [(failure, 0)], 0
+    while waiting:
+        item, depth = waiting.pop()
+        size += len(item.details)
+        size += sum(_FRAME_BYTES + _LINE_BYTES * abs(frame.line) for frame in item.traceback)
+        if size > 2 * OPERATION_BYTES_MAX or depth > _NESTING_MAX:
+            payload_guard.refuse("the exception is too large, or is nested too deeply")
+        inner = (*members_of(item), *((item.cause,) if item.cause else ()))
+        waiting.extend((each, depth + 1) for each in inner)
+    return decode_failure(failure)
 
 
 def members_of(failure: Failure) -> tuple[Failure, ...]:
@@ -200,6 +242,7 @@ class _Encoder:
         self._left = FAILURE_BYTES_MAX
         self._level: Final = level
         self._keeps_tracebacks: Final = level >= TRACEBACKS
+        self._is_faithful: Final = level_in_effect(level) >= FAITHFUL_VALUES
 
     def failure(self, error: BaseException, *, retryable: bool, depth: int = 0) -> Failure:
         error_type, cause = _qualified(type(error)), error.__cause__
@@ -207,6 +250,8 @@ class _Encoder:
         if was_handled and isinstance(error.__context__, Exception):
             cause = error.__context__
         self._left -= len(error_type) + _HEAD_BYTES
+        if CALL.is_request:
+            note_sent(type(error))
         return Failure(
             error_type=error_type,
             message=self._text(_message(error)),
@@ -233,27 +278,35 @@ class _Encoder:
         return text
 
     def _notes(self, error: BaseException) -> Iterator[str]:
-        for note in getattr(error, "__notes__", ()):
+        own = vars(error).get("__notes__", ())  # ``getattr`` may call a ``__getattr__`` that fails
+        for note in own if self._is_faithful else getattr(error, "__notes__", ()):
             if self._left <= 0:
                 return
             yield self._text(str(note))
 
     def _details(self, error: BaseException, depth: int) -> bytes:
-        fields: dict[str, Any] = {
-            name: value
-            for name, value in _fields(error, self._level).items()
-            if not name.startswith("__")
-        }
+        found = _all_fields(error) if self._is_faithful else _fields(error, self._level)
+        fields = {name: value for name, value in found.items() if not name.startswith("__")}
         is_group = isinstance(error, BaseExceptionGroup)
-        if not (is_group or attrs.has(type(error))) and (args := _args(error)) != [_message(error)]:
+        if not (is_group or attrs.has(type(error))) and (args := self._args(error)) != [
+            _message(error)
+        ]:
             fields[_ARGS] = args
-        fields, size = _fitting(fields, max(0, self._left), self._level)
+        fit = failure_fields.fitting if self._is_faithful else failure_fields.fitting_or_none
+        fields, size = fit(fields, max(0, self._left), self._level)
         self._left -= size
         if isinstance(error, BaseExceptionGroup):
             fields[_MEMBERS] = list(self._members(error, depth))
         if not fields:
             return b""
         return payloads.encode_payload(fields, None, "fields", level=self._level)
+
+    def _args(self, error: BaseException) -> list[Any]:
+        # The ``args`` of an OSError lack its file names; ``__reduce__`` has them.
+        if not isinstance(error, OSError):
+            return list(error.args)
+        reduced = OSError.__reduce__(error) if self._is_faithful else error.__reduce__()
+        return list(reduced[1] if isinstance(reduced, tuple) else error.args)
 
     def _members(self, group: BaseExceptionGroup[Any], depth: int) -> Iterator[bytes]:
         for index, member in enumerate(group.exceptions):
@@ -285,13 +338,24 @@ def _message(error: BaseException) -> str:
     return _ADDRESS.sub("", text)
 
 
-def _args(error: BaseException) -> list[Any]:
-    # The ``args`` of an OSError lack its file names; ``__reduce__`` has them.
-    reduced = error.__reduce__() if isinstance(error, OSError) else None
-    return list(reduced[1] if isinstance(reduced, tuple) else error.args)
+def _all_fields(error: BaseException) -> dict[str, Any]:
+    """The attributes of an exception. Calls no code of its class, which might fail."""
+    cls: type = type(error)
+    if attrs.has(cls):
+        return _fields(error, LEVEL)
+    fields = {}
+    for name, slot in slots_of(cls).items():
+        with suppress(AttributeError):  # it is not set
+            fields[name] = slot.__get__(error)
+    for base in (ImportError, AttributeError, NameError):  # theirs are not in ``__dict__``
+        if isinstance(error, base):
+            names = (name for name in ("name", "path") if name in vars(base))
+            fields.update((name, vars(base)[name].__get__(error)) for name in names)
+    return {**fields, **vars(error)}
 
 
 def _fields(error: BaseException, level: int) -> dict[str, Any]:
+    """Like ``_all_fields``, for runs below level ``FAITHFUL_VALUES``. It misses private slots."""
     cls: type = type(error)
     if attrs.has(cls):
         return {field.name: getattr(error, field.name, None) for field in attrs.fields(cls)}
@@ -305,65 +369,59 @@ def _fields(error: BaseException, level: int) -> dict[str, Any]:
     return {**fields, **vars(error)}
 
 
-def _fitting(fields: dict[str, Any], room: int, level: int) -> tuple[dict[str, Any], int]:
-    """The fields, reduced to what can be stored in ``room`` bytes, and their size."""
-    if not fields:
-        return {}, 0
-    size = _size(fields, level)
-    if size > room:
-        fields = _cut(fields, room // len(fields), level)
-        size = _size(fields, level)
-    return (fields, int(size)) if size <= room else ({}, 0)
-
-
-def _size(value: Any, level: int) -> float:
-    """The encoded size in bytes; infinite if the value cannot be stored."""
-    try:
-        return len(payloads.encode_payload(value, None, "fields", level=level))
-    except InvalidInput:
-        return math.inf
-
-
-def _cut(fields: dict[str, Any], room: int, level: int) -> dict[str, Any]:
-    """Reduce each field to ``room`` bytes. ``args`` stays a list, because the error is rebuilt from
-    it.
-    """
-    return {
-        name: [_storable(item, room // len(value), level) for item in value]
-        if name == _ARGS and value
-        else _storable(value, room, level)
-        for name, value in fields.items()
-    }
-
-
-def _storable(value: Any, room: int, level: int) -> Any:
-    """``value`` with a description in place of each part that cannot be stored or exceeds ``room``
-    bytes.
-    """
-    size = _size(value, level)
-    if size <= room:
-        return value
-    name = payload_types.type_name(type(value))
-    if size < math.inf:
-        return f"<{name} of {size} bytes>"
-    if isinstance(value, dict):
-        return {str(key): _storable(item, room // len(value), level) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_storable(item, room // len(value), level) for item in value]
-    return f"<{name}>"
-
-
 def _rebuilt(failure: Failure, file_of: Callable[[Frame], str]) -> Exception:
     cls = payload_types.find_imported(failure.error_type)
     if isinstance(cls, type) and issubclass(cls, Exception):
+        is_faithful = has_level(FAITHFUL_VALUES)
+        decode = partial(decode_failure, file_of=file_of)
         try:
-            fields = (
-                payloads.decode_payload(failure.details, None, "fields") if failure.details else {}
-            )
-            return _instance(cls, failure.message, fields, partial(decode_failure, file_of=file_of))
+            fields = _decoded_fields(failure.details, is_faithful=is_faithful)
+            _check_rebuild(cls, fields)
+            with suppress(Exception):
+                return _instance(cls, failure.message, dict(fields), decode)
+            if is_faithful and not attrs.has(cls):
+                return _bare_instance(cls, failure.message, fields)
         except Exception:  # noqa: BLE001, S110  # a changed class: the caller still gets a typed error
             pass
     return StepFailed(failure.message, failure.error_type)
+
+
+def _decoded_fields(details: bytes, *, is_faithful: bool) -> dict[str, Any]:
+    if not details:
+        return {}
+    if is_faithful:
+        return payloads.decode_fields(details, "fields")
+    fields: dict[str, Any] = payloads.decode_payload(details, None, "fields")
+    return fields
+
+
+def _check_rebuild(cls: type[Exception], fields: dict[str, Any]) -> None:
+    """For a failure from a caller: refuse it if rebuilding it would run undeclared code."""
+    if not CALL.source:
+        return
+    payload_guard.check_expansion(fields)
+    payload_guard.check_methods(cls, "__new__", "__setattr__", *payload_guard.OBJECT_HOOKS)
+    payload_guard.check_attributes(cls, (_ARGS, *fields))
+    if attrs.has(cls):
+        payload_guard.check_rebuild(cls, fields)
+    elif not isinstance(cls.__init__, types.FunctionType):
+        payload_guard.check_methods(cls, "__init__")
+
+
+def _bare_instance(cls: type[Exception], message: str, fields: dict[str, Any]) -> Exception:
+    """Rebuild an exception without any code of its class. That code may need other arguments than
+    the recorded ones, or forbid setting attributes.
+    """
+    args = tuple(fields.pop(_ARGS, [message]))
+    base: Any = next(base for base in cls.__mro__ if base.__module__ == "builtins")
+    error: Exception = base.__new__(cls)
+    if base is UnicodeDecodeError and args[1:] and isinstance(args[1], str):
+        args = (args[0], args[1].encode(), *args[2:])  # the description of bytes that were too many
+    with suppress(TypeError):
+        base.__init__(error, *args)
+    _set(error, _ARGS, args)
+    set_attributes(error, fields)
+    return error
 
 
 def _instance(

@@ -4,14 +4,13 @@ They take the path of queries, under a name that no query can have. So they see 
 code that blocks is interrupted.
 """
 
-import json
 from typing import Any, Final
 
 from attrs import frozen
 
 from flowactor.codec import payloads, records
 from flowactor.codec.records import record
-from flowactor.errors import InvalidInput, NotFound
+from flowactor.errors import NotFound
 from flowactor.workflow.definition import WorkflowDefinition
 from flowactor.workflow.run_updates import refusal_of
 from flowactor.workflow.scheduler import Scheduler
@@ -61,12 +60,9 @@ def precheck(
         raise NotFound(f"run {scheduler.info.workflow_id!r} does not wait for this promise")
     where = "value of the promise"
     if check.value:
-        payloads.decode_payload(check.value, waiting.type, where)
+        payloads.decode_payload(check.value, waiting.type, where, is_from_caller=True)
         return check.value
-    try:
-        plain = json.loads(check.json)
-    except ValueError as error:
-        raise InvalidInput(f"{where}: not JSON: {error}") from None
+    plain = payloads.parse_json(check.json, where)
     hints = {"value": waiting.type}
     arguments = payloads.payload_from_json([plain], hints, where, required=1)
     (value,) = payloads.decode_arguments(arguments, hints, 1, where)

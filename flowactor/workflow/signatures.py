@@ -7,6 +7,7 @@ from typing import Any, Final, Optional
 from weakref import WeakKeyDictionary
 
 from flowactor.codec import payloads
+from flowactor.codec.declared_classes import declare_hints_of
 from flowactor.codec.payload_types import TypeMismatch
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.limits import LEVEL
@@ -57,6 +58,7 @@ class Signature:
         self._hints: dict[str, Any] | None = None
         self._returns: Any = Any
         self._errors: dict[int, ErrorArgument] = {}
+        declare_hints_of(function)
 
     def resolve(self) -> None:
         """Resolve the type hints.
@@ -115,8 +117,8 @@ class Signature:
     def decode(
         self, data: bytes, *, strict: bool = False
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """Decode arguments, to be passed as ``function(*args, **kwargs)``. With ``strict``, an
-        object may not have fields that its class lacks.
+        """Decode arguments, to be passed as ``function(*args, **kwargs)``. ``strict`` is for those
+        of a caller: see ``payloads.decode_arguments``.
 
         Raises:
             InvalidInput: the payload does not match the parameters; names the path of the field.
@@ -127,7 +129,7 @@ class Signature:
             data, self.hints, self.required, self.where, strict=strict
         )
         if self._errors:
-            values = self._convert(values, lambda form: form.read)
+            values = self._convert(values, lambda form: form.check if strict else form.read)
         if id(payloads.LEFT_OUT) in map(id, values):  # ``==`` would call classes of users
             values = tuple(
                 self.defaults[name] if value is payloads.LEFT_OUT else value
@@ -145,7 +147,10 @@ class Signature:
         Raises:
             InvalidInput: they do not match the parameters; names the path of the field.
         """
-        return payloads.payload_from_json(source, self.hints, self.where, required=self.required)
+        data = payloads.payload_from_json(source, self.hints, self.where, required=self.required)
+        if self._errors:
+            self.decode(data, strict=True)
+        return data
 
     def _convert(
         self, values: tuple[Any, ...], how: Callable[[ErrorArgument], Callable[[Any], Any]]

@@ -5,7 +5,6 @@ from typing import Any, Final, Generic, TypeVar, overload
 from flowactor.codec import payloads
 from flowactor.errors import ConfigurationError
 from flowactor.machine.commands import SendValue
-from flowactor.machine.level import UPDATES
 from flowactor.workflow import call_sites
 from flowactor.workflow.context import current, inside
 from flowactor.workflow.heartbeats import reporter_for
@@ -48,7 +47,7 @@ class Stream(Generic[T]):
             WorkflowMisuse: the caller is neither workflow code nor the body of a step.
         """
         where = f"value of stream {self.name}"
-        data = payloads.encode_payload(value, self.type, where, level=UPDATES)
+        data = payloads.encode_payload(value, self.type, where)
         if not inside():
             reporter_for("Stream.send works only in a workflow, or").send(self.name, data)
         else:

@@ -142,7 +142,7 @@ def attach(
         rebuilt = _rebuilt(frame, named.function, file_of(named) if frame.file else named.file)
         # Without an instruction, Python shows the given line and marks no part of it.
         following = TracebackType(following, rebuilt, -1, named.line)
-    error.__traceback__ = following
+    BaseException.with_traceback(error, following)  # it may be frozen
 
 
 def file_with_line(frame: Frame) -> str:

@@ -7,7 +7,7 @@ import types
 import typing
 from collections.abc import Awaitable, Callable
 from functools import cache
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import attrs
 
@@ -34,6 +34,8 @@ from flowactor.cluster.protocol.requests import (
 )
 from flowactor.cluster.protocol.selection import Criteria, ListPlace
 from flowactor.cluster.protocol.views import ClusterView
+from flowactor.codec.payload_guard import from_caller
+from flowactor.codec.payload_types import TypeMismatch
 from flowactor.codec.payloads import at_level
 from flowactor.codec.records import encode, to_plain
 from flowactor.errors import (
@@ -66,8 +68,10 @@ from flowactor.observability.events import Observer, RequestFailed
 from flowactor.workflow import Signature, WorkflowDefinition, encode_failure
 
 __all__ = [
+    "ANY_VALUE",
     "Serve",
     "check_copied_filing",
+    "check_from_caller",
     "check_level",
     "check_limits",
     "check_startable",
@@ -80,8 +84,13 @@ __all__ = [
     "respond",
 ]
 
+T = TypeVar("T")
+
 Serve = Callable[[Request], Awaitable[Answer]]
 """Answers a request."""
+
+ANY_VALUE: Final = Signature(lambda _value: None, "a value")
+"""Stands for the signature of a check in which any class may take part."""
 
 _WITH_PAYLOADS: Final = (
     PayloadAnswer,
@@ -271,6 +280,18 @@ def checked_payload(given: str | bytes, signature: Signature) -> bytes:
         signature.decode(given, strict=True)
         return given
     return signature.encode_json(given)
+
+
+def check_from_caller(where: str, decode: Callable[[T], object], given: T) -> None:
+    """Decode a value once that is no argument of a handler, but that a run will read later.
+
+    Raises:
+        InvalidInput: reading it would run code of an undeclared class, or take too much memory.
+    """
+    try:
+        from_caller("cbor", decode, given)
+    except TypeMismatch as error:
+        raise InvalidInput(f"{where}: {error.text}") from None
 
 
 def query_error(name: str, error: BaseException) -> FlowactorError:

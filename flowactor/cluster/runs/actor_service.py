@@ -1,13 +1,14 @@
 """Answers signals, updates and queries for the keyed actors of one group."""
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import trio
 from attrs import frozen
 
 from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.protocol import validation
 from flowactor.cluster.protocol.calls import UpdateRunJson
 from flowactor.cluster.protocol.requests import (
     Answer,
@@ -22,15 +23,24 @@ from flowactor.cluster.runs.call_service import CallService, ServiceParts
 from flowactor.cluster.runs.call_waiters import ADVANCED, CallWaiters
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import CodeSource, UserCode, query_rows
-from flowactor.errors import InvalidInput, Refused, Unavailable
-from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId, RunId, actor_of, slot_of
+from flowactor.errors import InvalidInput, Refused, Unavailable, UnknownWorkflowType
+from flowactor.identity import (
+    ACTOR_VERSION,
+    BUILT_IN_TYPES,
+    DEBOUNCE_TYPE,
+    SCHEDULE_TYPE,
+    NodeId,
+    RunId,
+    actor_of,
+    slot_of,
+)
 from flowactor.limits import RESEND_SECONDS
 from flowactor.machine import RunState
 from flowactor.machine.actor_rows import StatePage
 from flowactor.machine.level import KEYED_ACTORS
 from flowactor.machine.live_state import waiting_signals
 from flowactor.machine.requests import RunControl, SignalRun, SkipMessage, UpdateRun
-from flowactor.workflow import App, HandlerDefinition, RunInfo, WorkflowDefinition
+from flowactor.workflow import App, Call, HandlerDefinition, RunInfo, Schedule, WorkflowDefinition
 from flowactor.workflow.keyed.definition import DELETE
 
 __all__ = ["ActorService", "actor_query"]
@@ -123,7 +133,20 @@ class ActorService:
             )
 
     async def _arguments(self, body: _Body, handler: HandlerDefinition) -> bytes:
-        return await self._calls.payload(body.arguments, handler.signature)
+        arguments = await self._calls.payload(body.arguments, handler.signature)
+        if actor_of(body.workflow_id)[0] in (DEBOUNCE_TYPE, SCHEDULE_TYPE):
+            await self._code.call(partial(self._check_starts, handler, arguments))
+        return arguments
+
+    def _check_starts(self, handler: HandlerDefinition, arguments: bytes) -> None:
+        """A debounce or a schedule starts runs later, with arguments that a caller has chosen."""
+        for given in handler.signature.decode(arguments)[0]:
+            if not isinstance(given, Schedule | bytes):
+                continue
+            call = Call.from_bytes(given if isinstance(given, bytes) else given.start)
+            with suppress(UnknownWorkflowType):  # its classes are not here either
+                run = self._app.get(call.name, call.version).run
+                validation.check_from_caller(run.where, run.decode, call.arguments)
 
     async def _query(
         self, request: Request, body: Query | QueryJson, definition: WorkflowDefinition

@@ -1,0 +1,68 @@
+"""What the codec knows about the call in progress.
+
+Hooks are built once for each type and take only a value. The few that depend on the caller look
+here, and only for unusual values, so that ordinary ones pay nothing.
+"""
+
+import threading
+from typing import Any, Final
+
+from flowactor.limits import LEVEL
+
+__all__ = ["ACTIVE", "CALL", "FAITHFUL_VALUES", "level_in_effect"]
+
+FAITHFUL_VALUES: Final = 6
+"""In runs that start at this level or a later one, an object of a subclass of a supported type
+comes back equal or is refused, an exception keeps its type and the fields that can be stored, and a
+duration that ends after the year 9999 never ends. Older runs may get a changed value,
+``StepFailed`` or ``OverflowError``.
+"""
+
+
+class _Active(threading.local):
+    scheduler: Any = None
+
+
+ACTIVE: Final = _Active()
+"""Holds the scheduler of the run whose code this thread executes. See ``workflow.context``."""
+
+
+class _Call(threading.local):
+    """The encoding or decoding that this thread is doing.
+
+    Attributes:
+        level: the level that was given to the encoder.
+        is_request: a client encodes the value, and a node will check it.
+        source: ``"cbor"`` or ``"json"`` while a node checks a value from a caller, else empty.
+        refusal: why that value must be refused, even if the error was caught on the way, as a union
+            does when it tries its next member.
+        elements: how many elements the ranges and networks in that value stand for.
+    """
+
+    level = LEVEL
+    is_request = False
+    source = ""
+    refusal = ""
+    elements = 0
+
+
+CALL: Final = _Call()
+
+
+def level_in_effect(otherwise: int) -> int:
+    """The level of the run whose code is executing, or ``otherwise`` outside workflow code."""
+    scheduler = ACTIVE.scheduler
+    level: int = otherwise if scheduler is None else scheduler.level
+    return level
+
+
+EXPANDED_ELEMENTS_MAX: Final = 65_536
+"""Elements of the ranges and networks in a caller's value, in places where they may be converted to
+lists. ``range(10**9)`` takes 20 bytes, and its list 40 GB.
+"""
+EXPONENT_MAX: Final = 400
+"""The exponent of a caller's number that may be converted to an integer or a fraction. Every float
+fits, and ``1e999999999`` would take 400 MB.
+"""
+PATTERN_CHARACTERS_MAX: Final = 100_000
+"""A regular expression from a caller. Compiling takes hundreds of bytes for each character."""

@@ -1,0 +1,137 @@
+"""Reduces the fields of an exception to what can be stored."""
+
+import math
+from contextlib import suppress
+from typing import Any, Final
+
+from flowactor.codec import payload_types, payloads
+from flowactor.errors import InvalidInput
+
+__all__ = ["fitting", "fitting_or_none"]
+
+_ARGS: Final = "args"
+_DEPTH_MAX: Final = 8
+"""How far a list or dict that cannot be stored is searched for parts that can."""
+_PARTS_MAX: Final = 2000
+"""How many of its parts are tried. A list that contains itself twice has very many."""
+_RESERVE_BYTES: Final = 16
+"""For each field: the heads of its name and value, and its place in the order."""
+
+
+def fitting(fields: dict[str, Any], room: int, level: int) -> tuple[dict[str, Any], int]:
+    """The fields, reduced to what can be stored in ``room`` bytes, and their size. A field that
+    cannot be stored, or is too large, does not affect the others.
+    """
+    if not fields:
+        return {}, 0
+    if (size := _size_of(fields, level)) <= room:
+        return fields, int(size)
+    reduced, left = {}, room - _RESERVE_BYTES
+    by_size = sorted(fields, key=lambda name: (_size_of({name: fields[name]}, level), name))
+    for done, name in enumerate(by_size):  # what small fields leave is shared by the large ones
+        share = left // (len(fields) - done) - len(name) - _RESERVE_BYTES
+        value = _Reducer(level).field(name, fields[name], share)
+        if (size := _size_of({name: value}, level) + _RESERVE_BYTES) <= left:
+            reduced[name] = value
+            left -= int(size)
+    reduced = {name: reduced[name] for name in fields if name in reduced}
+    return reduced, int(_size_of(reduced, level))
+
+
+class _Reducer:
+    """Replaces the parts of one field that cannot be stored with descriptions."""
+
+    def __init__(self, level: int) -> None:
+        self._level: Final = level
+        self._tries = _PARTS_MAX
+
+    def field(self, name: str, value: Any, room: int) -> Any:
+        if name == _ARGS and type(value) is list:  # the exception is rebuilt from this list
+            return [self._part(item, room // len(value), 1) for item in value]
+        return self._part(value, room, 0)
+
+    def _part(self, value: Any, room: int, depth: int) -> Any:
+        size = self._size_at(value, depth)
+        if size <= room:
+            return value
+        name = payload_types.type_name(type(value))
+        if size < math.inf:
+            return f"<{name} of {size} bytes>"
+        if isinstance(value, dict | list) and depth < _DEPTH_MAX and len(value) <= self._tries:
+            self._tries -= len(value)
+            with suppress(Exception):  # the methods of subclasses and of keys are users' code
+                share = room // max(1, len(value))
+                reduced: Any = (
+                    {str(key): self._part(x, share, depth + 1) for key, x in value.items()}
+                    if isinstance(value, dict)
+                    else [self._part(item, share, depth + 1) for item in value]
+                )
+                if self._size_at(reduced, depth) <= room:
+                    return reduced
+        return f"<{name}>"
+
+    def _size_at(self, value: Any, depth: int) -> float:
+        """The size of a value that is ``depth`` levels inside a field. A dict with its order takes
+        up to three levels of the encoding.
+        """
+        levels = 3 * (depth + 1)
+        for _ in range(levels):
+            value = [value]
+        return _size_of(value, self._level) - levels
+
+
+def _size_of(value: Any, level: int) -> float:
+    try:
+        return _size(value, level)
+    except Exception:  # noqa: BLE001  # properties and ``__repr__`` of users' classes may raise
+        return math.inf
+
+
+def fitting_or_none(fields: dict[str, Any], room: int, level: int) -> tuple[dict[str, Any], int]:
+    """Like ``fitting``, for runs below level ``FAITHFUL_VALUES``: if the reduced fields still
+    cannot be stored, all are dropped.
+    """
+    if not fields:
+        return {}, 0
+    size = _size(fields, level)
+    if size > room:
+        fields = _cut(fields, room // len(fields), level)
+        size = _size(fields, level)
+    return (fields, int(size)) if size <= room else ({}, 0)
+
+
+def _size(value: Any, level: int) -> float:
+    """The encoded size in bytes; infinite if the value cannot be stored."""
+    try:
+        return len(payloads.encode_payload(value, None, "fields", level=level))
+    except InvalidInput:
+        return math.inf
+
+
+def _cut(fields: dict[str, Any], room: int, level: int) -> dict[str, Any]:
+    """Reduce each field to ``room`` bytes. ``args`` stays a list, because the error is rebuilt from
+    it.
+    """
+    return {
+        name: [_storable(item, room // len(value), level) for item in value]
+        if name == _ARGS and value
+        else _storable(value, room, level)
+        for name, value in fields.items()
+    }
+
+
+def _storable(value: Any, room: int, level: int) -> Any:
+    """``value`` with a description in place of each part that cannot be stored or exceeds ``room``
+    bytes.
+    """
+    size = _size(value, level)
+    if size <= room:
+        return value
+    name = payload_types.type_name(type(value))
+    if size < math.inf:
+        return f"<{name} of {size} bytes>"
+    if isinstance(value, dict):
+        return {str(key): _storable(item, room // len(value), level) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_storable(item, room // len(value), level) for item in value]
+    return f"<{name}>"
