@@ -26,6 +26,7 @@ from flowactor.transport import (
     with_facts,
 )
 from flowactor.transport.network import parse_address
+from flowactor.workflow.scopes import span_seconds
 
 __all__ = ["connect", "connector", "parse_addresses"]
 
@@ -77,6 +78,7 @@ def connector(
     entropy: Entropy | None = None,
 ) -> Callable[[], AbstractAsyncContextManager[Client]]:
     """Check the arguments of ``connect``. Returns what connects, in Trio."""
+    connect_timeout, request_timeout = span_seconds(connect_timeout), span_seconds(request_timeout)
     for name, seconds in (("connect", connect_timeout), ("request", request_timeout)):
         if not seconds >= 0:
             raise ConfigurationError(f"{name}_timeout must be 0 seconds or more, not {seconds!r}")

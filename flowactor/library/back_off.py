@@ -1,5 +1,6 @@
 """Retries by rules that steps do not have: linear waits, random additions, conditions."""
 
+import datetime as dt
 import functools
 from collections.abc import Awaitable, Callable
 from typing import Final, ParamSpec, TypeVar
@@ -8,8 +9,10 @@ from attrs import frozen
 
 from flowactor.errors import ConfigurationError
 from flowactor.library.copies import isolated
-from flowactor.workflow import random, sleep
+from flowactor.machine.level import FAITHFUL_VALUES
+from flowactor.workflow import has_level, random, sleep
 from flowactor.workflow.at_most_once import at_most_once_calls
+from flowactor.workflow.scopes import span_seconds
 
 __all__ = ["BackOff", "exponential", "linear", "retry"]
 
@@ -36,12 +39,16 @@ class BackOff:
     def wait(self, failed: int, chance: float = 1.0) -> float:
         """The wait after this many failed attempts. ``chance`` is the part of ``jitter``."""
         times = max(failed, 1)
-        if self.factor:
+        initial, maximum, jitter = map(span_seconds, (self.initial, self.maximum, self.jitter))
+        try:
             # Beyond this many attempts the result only grows, and might not fit into a float.
-            wait = self.initial * self.factor ** min(times - 1, _EXPONENT_MAX)
-        else:
-            wait = self.initial * times
-        return min(wait, self.maximum) + chance * self.jitter
+            growth = self.factor ** min(times - 1, _EXPONENT_MAX) if self.factor else times
+            wait = initial * growth
+        except OverflowError:
+            if not has_level(FAITHFUL_VALUES):
+                raise
+            wait = maximum if initial else 0.0
+        return min(wait, maximum) + (chance and chance * jitter)
 
 
 _EXPONENT_MAX: Final = 64
@@ -64,7 +71,8 @@ def exponential(
 def _checked(back_off: BackOff) -> BackOff:
     for name in ("initial", "maximum", "jitter"):
         value = getattr(back_off, name)
-        if not 0 <= value < float("inf"):
+        seconds = value.total_seconds() if isinstance(value, dt.timedelta) else value
+        if not 0 <= seconds < float("inf"):
             raise ConfigurationError(f"{name} of a back-off is {value!r}, it must be 0 or more")
     return back_off
 

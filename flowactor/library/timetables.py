@@ -8,7 +8,9 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.errors import ConfigurationError, InvalidInput
+from flowactor.machine.level import FAITHFUL_VALUES
 from flowactor.workflow import ONE_CRON, Cron, checked_cron, has_level
+from flowactor.workflow.scopes import span_seconds
 
 __all__ = ["Timetable", "cron", "daily", "every", "monthly", "once", "weekly"]
 
@@ -31,11 +33,16 @@ class _Once(Timetable):
         return self.at if self.at > moment else None
 
 
+_LAST: Final = dt.datetime.max  # noqa: DTZ901
+
+
 @frozen
 class _Every(Timetable):
     interval: dt.timedelta
 
     def next_after(self, moment: dt.datetime) -> dt.datetime | None:
+        if self.interval > _LAST - moment.replace(tzinfo=None) and has_level(FAITHFUL_VALUES):
+            return _LAST.replace(tzinfo=dt.UTC)  # None would end a timer instead of letting it wait
         return moment + self.interval
 
 
@@ -58,7 +65,12 @@ def once(at: dt.datetime) -> Timetable:
 
 def every(interval: float | dt.timedelta) -> Timetable:
     """At intervals, in seconds or as a ``timedelta``. The first one comes after an interval."""
-    span = interval if isinstance(interval, dt.timedelta) else dt.timedelta(seconds=interval)
+    try:
+        span = interval if isinstance(interval, dt.timedelta) else dt.timedelta(seconds=interval)
+    except OverflowError:
+        if not has_level(FAITHFUL_VALUES):
+            raise
+        span = dt.timedelta.max if span_seconds(interval) > 0 else dt.timedelta.min
     if span <= dt.timedelta(0):
         raise ConfigurationError(f"every({interval!r}): the interval must be greater than 0")
     return _Every(span)

@@ -11,9 +11,10 @@ from typing import Final, Self
 from flowactor.errors import InvalidInput, TooSlowError, WorkflowMisuse
 from flowactor.identity import TimerKey
 from flowactor.limits import ENDLESS_NS, NANOSECONDS
-from flowactor.machine.level import EDGE_DURATIONS
+from flowactor.machine.level import EDGE_DURATIONS, FAITHFUL_VALUES
 from flowactor.workflow.cancellation import Cancelled, CancelStatus
 from flowactor.workflow.context import ACTIVE, current
+from flowactor.workflow.run_level import has_level
 from flowactor.workflow.scheduler import Task
 
 __all__ = [
@@ -33,6 +34,9 @@ __all__ = [
 Span = float | dt.timedelta
 _EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 _MICROSECOND: Final = dt.timedelta(microseconds=1)
+_LONGEST_SECONDS: Final = dt.timedelta.max.total_seconds()
+"""Longer durations count as infinite."""
+_FIRST: Final = dt.datetime.min.replace(tzinfo=dt.UTC)
 
 
 def span_seconds(span: Span | None) -> float:
@@ -48,7 +52,15 @@ def span_seconds(span: Span | None) -> float:
         return span.total_seconds()
     if not hasattr(span, "__float__") and ACTIVE.scheduler is None:
         raise InvalidInput(f"{span!r:.80} is no duration: give seconds, or a timedelta")
-    return span
+    return _infinite_if_huge(span)
+
+
+def _infinite_if_huge(seconds: float) -> float:
+    """An integer may be too large for a float, and a float too large for a record."""
+    is_huge = isinstance(seconds, int | float) and abs(seconds) > _LONGEST_SECONDS
+    if is_huge and has_level(FAITHFUL_VALUES):
+        return math.inf if seconds > 0 else -math.inf
+    return seconds
 
 
 def span_ns(span: Span) -> int:
@@ -60,6 +72,7 @@ def span_ns(span: Span) -> int:
     """
     if isinstance(span, dt.timedelta):
         return span // _MICROSECOND * 1000
+    span = _infinite_if_huge(span)
     if math.isnan(span):
         raise ValueError("a time span must be a number of seconds, not nan")
     nanoseconds = span * NANOSECONDS
@@ -76,6 +89,10 @@ def timeout_ns(timeout: Span | None) -> int:
     if not seconds > 0:
         raise InvalidInput(f"a time-out must be more than 0 seconds, not {seconds}")
     return max(1, round(seconds * NANOSECONDS))
+
+
+def _is_infinite(span: Span) -> bool:
+    return not isinstance(span, dt.timedelta) and _infinite_if_huge(span) == math.inf
 
 
 def _has_endless_spans() -> bool:
@@ -122,7 +139,7 @@ class CancelScope:
             raise ValueError("give either deadline or relative_deadline")
         self._due_ns = None if deadline is None else to_ns(deadline)
         self._span_ns = None
-        if relative_deadline is not None and relative_deadline != math.inf:
+        if relative_deadline is not None and not _is_infinite(relative_deadline):
             self._span_ns = span_ns(relative_deadline)
         self._shield = shield
         self._status: CancelStatus | None = None
@@ -134,8 +151,17 @@ class CancelScope:
 
     @property
     def deadline(self) -> dt.datetime | None:
-        """When the block will be cancelled; None means never. Can be changed."""
-        return None if self._due_ns is None else from_ns(self._due_ns)
+        """When the block will be cancelled; None means never, or after the year 9999. Can be
+        changed.
+        """
+        if self._due_ns is None:
+            return None
+        try:
+            return from_ns(self._due_ns)
+        except OverflowError:
+            if not has_level(FAITHFUL_VALUES):
+                raise
+            return None if self._due_ns > 0 else _FIRST
 
     @deadline.setter
     def deadline(self, moment: dt.datetime | None) -> None:

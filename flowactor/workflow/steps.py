@@ -118,7 +118,7 @@ class RetryPolicy:
         """The policy as it is recorded in commands."""
         return RetryRule(
             initial_ns=span_ns(self.initial_interval),
-            coefficient_milli=round(self.backoff_coefficient * 1000),
+            coefficient_milli=round(min(self.backoff_coefficient, ENDLESS_NS) * 1000),
             maximum_ns=span_ns(self.maximum_interval),
             attempts_max=self.maximum_attempts,
             non_retryable=tuple(
