@@ -45,6 +45,11 @@ _WITH_PLACES: Final = frozenset(
     for error in (EndlessLoop, ForeignAwait, WorkflowMisuse)
 )
 """Errors whose messages name a line of code."""
+_SET_ORDER: Final = (
+    "\nIf the code has not changed, check whether it iterates over a set in a library or in a"
+    " function without source code. That order depends on the hash seed of the process: use"
+    " sorted(...), or start all nodes with the same PYTHONHASHSEED."
+)
 
 
 @frozen
@@ -59,9 +64,12 @@ class Mismatch:
     produced: Command | None
 
     def __str__(self) -> str:
+        recorded, produced = self.recorded, self.produced
+        is_same_line = recorded and produced and recorded.site and recorded.site == produced.site
         return (
             "the workflow's code asks for something else than its history "
             f"(command {self.index + 1} of an activation):\n{self.sides}"
+            f"{_SET_ORDER if is_same_line else ''}"
         )
 
     @property

@@ -94,7 +94,7 @@ class ForgottenAwaits:
 
     def failure(self, text: str) -> WorkflowMisuse:
         """The error for a mistake. The running task fails with it even if it catches it."""
-        task = ACTIVE.scheduler and ACTIVE.scheduler.task
+        task = None if ACTIVE.scheduler is None else ACTIVE.scheduler.task
         if task is not None and all(path != task.path for path, _ in self._failed):
             self._failed += ((task.path, text),)
         return WorkflowMisuse(text)
@@ -177,7 +177,7 @@ class NotAwaited:
         raise self._misuse()
 
     __lt__ = __le__ = __gt__ = __ge__ = __add__ = __radd__ = __sub__ = __rsub__ = _refuse
-    __mul__ = __rmul__ = __getitem__ = __format__ = __int__ = __float__ = _refuse
+    __mul__ = __rmul__ = __getitem__ = __format__ = __int__ = __float__ = __len__ = _refuse
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith(("_", "cr_", "gi_", "ag_")) or not self._is_waiting():
@@ -281,13 +281,14 @@ def must_await(function: F) -> F:
     """Decorates an async function of the workflow API, so that a call without ``await`` fails."""
     name = function.__name__
     level = 0 if function.__code__.co_qualname in _CHECKED_EARLIER else EVERY_AWAIT_IS_CHECKED
+    awaits_arguments = "awaitables" in function.__code__.co_varnames  # ``gather`` and ``race``
 
     @functools.wraps(function, updated=())
     def call(*args: Any, **kwargs: Any) -> Body:
         scheduler = ACTIVE.scheduler
         if scheduler is None or scheduler.level < level:
             return function(*args, **kwargs)
-        if NotAwaited in map(type, args):  # ``gather`` and ``race`` take care of their arguments
+        if awaits_arguments:
             args = tuple(each._taken() if type(each) is NotAwaited else each for each in args)  # noqa: SLF001
         return watched(function(*args, **kwargs), name, sys._getframe(1), "")  # noqa: SLF001
 

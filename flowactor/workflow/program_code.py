@@ -170,7 +170,7 @@ def _is_outside_packages(function: types.FunctionType) -> bool:
 
 def _is_declaration(value: Any) -> bool:
     """True for graphs and flows, which contain the functions that run in the workflow."""
-    module = type(value).__module__
+    module: object = type(value).__module__
     return isinstance(module, str) and module.startswith("flowactor.library.")
 
 
