@@ -55,8 +55,9 @@ class _Turn(threading.local):
     def _round(self) -> None:
         due = self._due
         for work in list(due):
-            del due[work]
-            work()
+            if work in due:  # after the last round, earlier work may open a turn that does it
+                del due[work]
+                work()
 
 
 TURN: Final = _Turn()

@@ -77,3 +77,23 @@ async def test_a_cancelled_reader_handles_nothing():
             mailbox.put_nowait(1)
             nursery.cancel_scope.cancel()
     assert not seen
+
+
+def test_leftover_work_may_open_a_turn_of_its_own():
+    """That turn does the other leftover work, which is then not done again."""
+    done = []
+
+    def open_turn():
+        with TURN:
+            done.append("first")
+
+    def keep_busy(rounds):
+        if rounds:
+            TURN.then(lambda: keep_busy(rounds - 1))
+        else:
+            TURN.then(open_turn)
+            TURN.then(lambda: done.append("second"))
+
+    with TURN:
+        keep_busy(ROUNDS_MAX)
+    assert done == ["first", "second"]
