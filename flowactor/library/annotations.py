@@ -98,9 +98,8 @@ def is_async(function: Any) -> bool:
     inner = plain_function(function)
     if not callable(inner):
         return False
-    if inspect.iscoroutinefunction(inner) or inspect.iscoroutinefunction(
-        getattr(inner, "__call__", None)  # noqa: B004  # an object with an async __call__
-    ):
+    call = inspect.unwrap(type(inner).__call__)  # of an object with an async ``__call__``
+    if inspect.iscoroutinefunction(inner) or inspect.iscoroutinefunction(call):
         return True
     return typing.get_origin(hints_of(inner).get("return")) in _AWAITABLES
 

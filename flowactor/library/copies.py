@@ -50,7 +50,7 @@ def isolated(value: T) -> T:
 
 
 def _copy(value: Any, memo: dict[int, Any]) -> Any:
-    """Like ``copy.deepcopy``, which is several times slower for lists and dictionaries."""
+    """Like ``copy.deepcopy``, which is several times slower for the most common types."""
     kind = type(value)
     if kind in _ATOMS:
         return value
@@ -66,12 +66,23 @@ def _copy(value: Any, memo: dict[int, Any]) -> Any:
         if not _ATOMS.issuperset(map(type, value.values())):
             entries.update({key: _copy(item, memo) for key, item in value.items()})
         return entries
+    if kind is tuple and _ATOMS.issuperset(map(type, value)):
+        return value
     if kind is Map:
         return Map({key: _copy(item, memo) for key, item in value.items()})
     if kind is Log:
         return Log([_copy(item, memo) for item in value])
     if _is_shared(value):
         return value
+    if states := _state_dictionaries(kind):
+        made = memo[id(value)] = copy.copy(value)
+        for state in filter(None, (getattr(made, name, None) for name in states)):
+            state.update({name: _copy(item, memo) for name, item in state.items()})
+        return made
+    return _deep_copy(value, memo)
+
+
+def _deep_copy(value: Any, memo: dict[int, Any]) -> Any:
     parts = _mark_shared(value, memo)
     known = len(memo)
     try:
@@ -111,6 +122,16 @@ def _is_shared(value: Any) -> bool:
 @lru_cache(1024)
 def _is_never_copied(kind: type) -> bool:
     return issubclass(kind, _NOT_DATA) or kind.__module__.startswith("flowactor.workflow.")
+
+
+@lru_cache(1024)
+def _state_dictionaries(kind: type) -> tuple[str, ...]:
+    """The attributes that hold all the state of a Pydantic model, or of an ordinary dataclass."""
+    if hasattr(kind, "__pydantic_fields_set__") and hasattr(kind, "model_fields"):
+        return ("__dict__", "__pydantic_extra__", "__pydantic_private__")
+    special = ("__slots__", "__copy__", "__deepcopy__", "__setstate__", "__reduce__", "__new__")
+    is_ordinary = not any(name in vars(base) for base in kind.__mro__[:-1] for name in special)
+    return ("__dict__",) if dataclasses.is_dataclass(kind) and is_ordinary else ()
 
 
 @lru_cache(1024)

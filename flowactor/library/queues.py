@@ -4,6 +4,7 @@ No handler waits, and the work for one run does not depend on the depth of the q
 """
 
 import datetime as dt
+from collections import Counter
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
@@ -20,6 +21,7 @@ from flowactor.workflow import (
     actor,
     admit,
     built_in,
+    logger,
     query,
     remind,
     signal,
@@ -31,9 +33,15 @@ __all__ = ["QueueActor"]
 
 AT_ONCE_MAX: Final = 200
 """Runs or keys that one message takes on. A reminder goes on with the rest."""
+DEADLOCK_SECONDS: Final = 2
+"""How long after a change the queue looks for a deadlock, and so how often at most."""
+CHILDREN_MAX: Final = 32
+"""So many of the latest children of a run are checked for a deadlock."""
 
 News = tuple[str, str, str, int, str, int]
-"""What has happened, workflow id, run id; and if it has joined: ticket, key, priority."""
+"""What has happened, workflow id, run id; and if it has joined: ticket, key, priority. If it
+waits for a child, the run id of the child is in place of the key.
+"""
 Place = tuple[str, int, int]
 """Key, negated priority, and the number of arrival."""
 Turn = tuple[int, int]
@@ -53,6 +61,9 @@ class QueueActor:
         running: for each admitted run its key, and whether it has yet to report its beginning.
         starting: how many have yet to report. They count against the rate.
         begun: when the latest runs began, if there is a rate.
+        parents: for each admitted run that waits for children in this queue: its workflow id, the
+            run ids of the children, and whether it was reported as deadlocked.
+        is_watching: the reminder ``look_for_deadlock`` is set.
     """
 
     shard: str
@@ -69,6 +80,8 @@ class QueueActor:
     keys: Map[str, tuple[int, Turn | None]] = field(default_factory=Map)
     running: Map[str, tuple[str, bool]] = field(default_factory=Map)
     begun: Log[int] = field(default_factory=Log)
+    parents: Map[str, tuple[str, list[str], bool]] = field(default_factory=Map)
+    is_watching: bool = False
 
     # -- settings ---------------------------------------------------------------------------------
 
@@ -107,10 +120,12 @@ class QueueActor:
             self.pause_note or "",
             self.release,
             self.actors,
+            len(self._deadlocked(self.queue)),
         )
 
     async def _configure(self, queue: Queue) -> None:
         before, self.queue = self.queue, queue
+        self._watch()
         await (self.review("") if before and before.per_key != queue.per_key else self.admit())
 
     @signal
@@ -127,7 +142,7 @@ class QueueActor:
 
     @signal
     async def hear(self, news: list[News]) -> None:
-        """Runs have joined, begun or left."""
+        """Runs have joined, begun or left, or wait for a child."""
         for what, workflow_id, run_id, ticket, key, priority in news:
             if what == "joined" and self._need_not_wait(key):
                 await self._let_begin(key, workflow_id, run_id, ticket)
@@ -137,14 +152,19 @@ class QueueActor:
                 self.lines[place] = (workflow_id, run_id, ticket)
                 self.arrivals[self.number] = time_ns()
                 self._line_up(key)
+            elif what == "waits":
+                self._note_child(workflow_id, run_id, key)
             elif admitted := self.running.get(run_id):
                 self._began(run_id, *admitted)
                 if what == "left":
                     del self.running[run_id]
+                    if self.parents:
+                        self.parents.pop(run_id, None)
                     self._line_up(admitted[0], -1)
             elif waiting := self.places.get(run_id):
                 self._remove(waiting)
                 self._line_up(waiting[0])
+        self._watch()
         await self.admit()
 
     @signal
@@ -231,6 +251,61 @@ class QueueActor:
             self.keys[key] = (admitted, turn)
         else:
             self.keys.pop(key, None)
+
+    # -- parents that wait for children in this queue ---------------------------------------------
+
+    def _note_child(self, workflow_id: str, run_id: str, child: str) -> None:
+        if run_id in self.running:
+            _, children, _ = self.parents.get(run_id, ("", [], False))
+            self.parents[run_id] = (workflow_id, [*children, child][-CHILDREN_MAX:], False)
+
+    def _watch(self) -> None:
+        if self.parents and not self.is_watching:
+            self.is_watching = True
+            remind(self.look_for_deadlock, after=DEADLOCK_SECONDS)
+
+    @signal
+    def look_for_deadlock(self) -> None:
+        """Warn once about each run whose child needs a slot that will never be free."""
+        self.is_watching = False
+        if self.queue is None:
+            return
+        new = []
+        for run_id, child in self._deadlocked(self.queue).items():
+            workflow_id, children, is_reported = self.parents[run_id]
+            if not is_reported:
+                self.parents[run_id] = (workflow_id, children, True)
+                new.append((workflow_id, self.lines[child][0]))
+        if new:
+            logger.warning(
+                "queue %s is deadlocked: %r holds a slot while it waits for its child %r, but all"
+                " slots that the child could use belong to runs that wait for children%s. Raise"
+                " the limit with `flowactor queues change`, or cancel the parent. To prevent this,"
+                " give the children a queue of their own",
+                self.queue.name,
+                *new[0],
+                f" ({len(new)} runs are stuck like this)" if len(new) > 1 else "",
+            )
+
+    def _deadlocked(self, queue: Queue) -> dict[str, Place]:
+        """The runs that can never end, each with the place of a child that can never begin."""
+        stuck = {
+            run_id: places
+            for run_id, (_, children, _) in self.parents.items()
+            if (places := [self.places[child] for child in children if child in self.places])
+        }
+        while not (queue.concurrency and len(stuck) >= self._share(queue, queue.concurrency)):
+            held = Counter(self.running[run_id][0] for run_id in stuck)
+            full = {key for key in held if key and queue.per_key and held[key] >= queue.per_key}
+            remaining = {
+                run_id: blocked
+                for run_id, places in stuck.items()
+                if (blocked := [place for place in places if place[0] in full])
+            }
+            if remaining == stuck:
+                break
+            stuck = remaining
+        return {run_id: places[0] for run_id, places in stuck.items()}
 
 
 built_in(QueueActor)

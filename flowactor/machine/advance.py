@@ -39,6 +39,7 @@ from flowactor.machine.commands import (
 )
 from flowactor.machine.continuation import continue_run
 from flowactor.machine.events import RunEvent, StepCompleted
+from flowactor.machine.level import WAITING_PARENTS
 from flowactor.machine.live_state import LiveState, waiting_signals
 from flowactor.machine.message_kinds import SendSignal, SendUpdate, StartChild, Wanted
 from flowactor.machine.notices import Advanced
@@ -207,8 +208,12 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
             send = _of_fork(live, run, command) if is_fork else command
             live.awaited.add(run.run_id, send, live.clock_ns)
             live.outbox.send(run, _with_trace(live, run, send))
+            if live.level >= WAITING_PARENTS:
+                live.queued.sent(run, send, live.open)
         case SetAttributes(changes):
             live.archive.set_attributes(run, changes)
+            if "queue" in dict(changes):
+                live.archive.index_queue(run, live.queue_to_index(run))
         case SetVariable(name, value):
             live.set_variable(run, name, value)
         case ArmTimer(key, due_ns):

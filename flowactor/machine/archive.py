@@ -17,7 +17,12 @@ from flowactor.machine.run_records import StoredTable
 from flowactor.machine.slots import Slots
 from flowactor.machine.state import RegisteredNode, RunState
 
-__all__ = ["Archive", "phase_of"]
+__all__ = ["QUEUE_ROW", "Archive", "phase_of"]
+
+QUEUE_ROW: Final = "@queue"
+"""A row in the index of attributes, with a name that no attribute can have. From level 6 on, it has
+the queue of a run whose attribute ``queue`` says something else; empty if the run is in no queue.
+"""
 
 
 def phase_of(status: RunStatus) -> str:
@@ -58,8 +63,14 @@ class Archive:
             self.declared[node] = keep
         self._rows.put("retentions", (node,), None if keep is None else (records.encode(keep),))
 
-    def opened(self, run: RunState, given: Filing | None, nodes: Iterable[RegisteredNode]) -> None:
-        """File a new run. Its retention is fixed from now on."""
+    def opened(
+        self,
+        run: RunState,
+        given: Filing | None,
+        nodes: Iterable[RegisteredNode],
+        queue: str | None = None,
+    ) -> None:
+        """File a new run. Its retention is fixed from now on. For ``queue`` see ``index_queue``."""
         if given is None and not self.declared:
             return
         given = given or Filing()
@@ -67,6 +78,7 @@ class Archive:
         if filing != Filing():
             self._filings.put(run.run_id, "", filing)
             self._index(run, filing.attributes)
+            self._add_queue_row(run, filing, queue)
 
     def _default(self, run: RunState, nodes: Iterable[RegisteredNode]) -> Keep | None:
         """The longest retention that the nodes with the run's code have declared."""
@@ -88,12 +100,29 @@ class Archive:
         self._filings.put(run.run_id, "", evolve(filing, attributes=attributes))
         self._index(run, changes)
 
-    def closed(self, run: RunState, clock_ns: int) -> None:
-        """Begin the retention of a run that has just ended."""
+    def index_queue(self, run: RunState, queue: str | None) -> None:
+        """Update the ``QUEUE_ROW`` of a run. ``queue`` is empty if it is in no queue, and None if
+        its attribute has to be trusted: below ``QUEUE_APART``.
+        """
+        if queue is not None:
+            self._remove_queue_row(run.run_id)
+            self._add_queue_row(run, self.filing_of(run.run_id) or Filing(), queue)
+
+    def _add_queue_row(self, run: RunState, filing: Filing, queue: str | None) -> None:
+        if queue is not None and text_of(dict(filing.attributes).get("queue", "")) != queue:
+            self._index(run, ((QUEUE_ROW, f"s{queue}"),))
+
+    def _remove_queue_row(self, run_id: RunId) -> None:
+        if self._rows.get("attributes", (run_id, QUEUE_ROW)) is not None:
+            self._rows.put("attributes", (run_id, QUEUE_ROW), None)
+
+    def closed(self, run: RunState, clock_ns: int, queue: str | None = None) -> None:
+        """Begin the retention of a run that has just ended. For ``queue`` see ``index_queue``."""
         filing = self.filing_of(run.run_id)
         if filing is None:
             return
         self._index(run, filing.attributes)
+        self._add_queue_row(run, filing, queue)
         keep = filing.keep or Keep()
         if span_ns := keep.completed_ns if run.status is RunStatus.COMPLETED else keep.failed_ns:
             expires_ns = min(max(clock_ns, run.closed_ns) + span_ns, REQUEST_NUMBER_MAX)
@@ -111,6 +140,7 @@ class Archive:
             self._filings.delete(run_id, "")
             for name, _ in filing.attributes:
                 self._rows.put("attributes", (run_id, name), None)
+            self._remove_queue_row(run_id)
             if filing.expires_ns:
                 self.expiries.discard(slot, filing.expires_ns, run_id, b"")
 

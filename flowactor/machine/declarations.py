@@ -125,6 +125,8 @@ class Declarations:
         if not actor.startswith(f"{QUEUE_TYPE}/"):
             return Rejected("InvalidInput", f"{actor!r} is no queue")
         item = (news.what, run.workflow_id, run.run_id, news.ticket, news.key, news.priority)
+        if news.parent:
+            item = (news.what, news.parent[0], news.parent[1], 0, news.child, 0)
         self._news.setdefault(actor, []).append(item)
         return Done()
 

@@ -10,15 +10,15 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.records import record
+from flowactor.codec.records import record, since
 from flowactor.identity import NodeId, RunId
 from flowactor.limits import IMPORT_PATIENCE_SECONDS, NANOSECONDS
 from flowactor.machine.commands import AnswerUpdate, Command, SendValue, SetVariable
 from flowactor.machine.deletion import Deletion
 from flowactor.machine.filing import Filing
 from flowactor.machine.fork_plan import ForkedFrom
-from flowactor.machine.history import ELSEWHERE, KINDS, HistoryRecord
-from flowactor.machine.level import IMPORTS
+from flowactor.machine.history import ELSEWHERE, KINDS, Held, HistoryRecord
+from flowactor.machine.level import IMPORTS, QUEUE_APART
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.rows import ChainedRows
 from flowactor.machine.notices import RunImported
@@ -55,11 +55,14 @@ class ImportedRow:
 @record(802)
 @frozen
 class Unfinished:
-    """An import that has ``rows`` so far. All its pieces name the same ``source``."""
+    """An import that has ``rows`` so far. All its pieces name the same ``source``. ``queue`` is the
+    queue in these rows, if there is one.
+    """
 
     source: bytes
     rows: int
     expires_ns: int
+    queue: str = since(QUEUE_APART, default="")
 
 
 class Imports:
@@ -88,14 +91,17 @@ class Imports:
     def append(self, run_id: RunId, source: bytes, piece: Sequence[ImportedRow]) -> None:
         """Write the next rows, and what clients can read of their commands."""
         number = self.rows_of(run_id)
+        queue = self.unfinished[run_id].queue if number else ""
         for row in piece:
+            if isinstance(row.fact, Held) and row.fact.place and self._live.level >= QUEUE_APART:
+                queue = row.fact.place.queue
             number += 1
             values = (row.stamp_ns, KINDS[type(row.fact)], row.node, records.encode(row.fact))
             self._rows.put("history", (run_id, number), (ELSEWHERE, 0, *values))
             for command in row.fact.commands if isinstance(row.fact, Advance) else ():
                 self._keep(run_id, command)
         expires_ns = self._live.clock_ns + IMPORT_PATIENCE_SECONDS * NANOSECONDS
-        self.unfinished[run_id] = Unfinished(source, number, expires_ns)
+        self.unfinished[run_id] = Unfinished(source, number, expires_ns, queue)
         self._rows.put("imports", (run_id,), (records.encode(self.unfinished[run_id]),))
 
     def _keep(self, run_id: RunId, command: Command) -> None:
@@ -112,6 +118,7 @@ class Imports:
     def finish(self, run: RunState, details: RunDetails) -> None:
         """Let a closed run appear, with the rows that have arrived. Its retention begins now."""
         live = self._live
+        queue = self.unfinished[run.run_id].queue if live.level >= QUEUE_APART else None
         run.history_length = self._forget(run.run_id)
         self._rows.put("runs", (run.run_id,), run_values(run))
         if details.replaced_by:
@@ -120,8 +127,8 @@ class Imports:
             self._rows.put("workflows", (run.slot, run.workflow_id), (run.run_id,))
         if details.forked_from is not None:
             live.lineage.set_origin(run.run_id, details.forked_from)
-        live.archive.opened(run, details.filing, live.nodes.values())
-        live.archive.closed(run, live.clock_ns)
+        live.archive.opened(run, details.filing, live.nodes.values(), queue)
+        live.archive.closed(run, live.clock_ns, queue)
         live.notices.append(RunImported(run.summary(), is_current=not details.replaced_by))
 
     @property

@@ -16,7 +16,7 @@ from flowactor.machine.archive import Archive
 from flowactor.machine.events import Failure, RunEvent, SignalReceived, TimerFired
 from flowactor.machine.history import Arrived, Closed, HistoryRecord, Journal, Opened
 from flowactor.machine.history_rows import HistoryRows
-from flowactor.machine.level import SIGNALS_BEFORE_THE_END, Level
+from flowactor.machine.level import QUEUE_APART, SIGNALS_BEFORE_THE_END, Level
 from flowactor.machine.lineage import Lineage
 from flowactor.machine.messages.awaited import Awaited
 from flowactor.machine.messages.lanes import Lanes
@@ -297,11 +297,19 @@ class LiveState:
         self.drop_waits(run)
         self.updates.close(run)
         self.queued.left(run)
+        queue = self.queue_to_index(run)
         self.records.close(run.run_id)
-        self.archive.closed(run, self.clock_ns)
+        self.archive.closed(run, self.clock_ns, queue)
         self.unload_run(run)
         self.notices.append(RunClosed(run.run_id, status))
         self.outbox.closed(run)
+
+    def queue_to_index(self, run: RunState) -> str | None:
+        """The queue of an open run, as ``Archive.index_queue`` takes it."""
+        if self._level.number < QUEUE_APART:
+            return None
+        queued = self.queued.of(run)
+        return "" if queued is None else queued.place.queue
 
     def drop_waits(self, run: RunState) -> None:
         """Remove all steps, timers and awaited replies of a run."""

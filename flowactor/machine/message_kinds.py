@@ -164,12 +164,18 @@ class SendReply:
 @record(764)
 @frozen
 class TellQueue:
-    """A run has ``joined`` its queue, ``began``, or ``left``. Only the machine sends it."""
+    """A run has ``joined`` its queue, ``began``, or ``left``. Only the machine sends it.
+
+    With ``waits``, the run that has the ids ``parent`` holds a slot and waits for the run id
+    ``child`` in the same queue. The sender is that run, or one of its descendants.
+    """
 
     what: str
     ticket: int = 0
     key: str = ""
     priority: int = 0
+    parent: tuple[str, ...] = since(6, default=())
+    child: str = since(6, default="")
 
 
 @record(765)

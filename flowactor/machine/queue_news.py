@@ -3,14 +3,17 @@
 All news of a run travels in one lane, so the queue gets it in order and exactly once.
 """
 
+from collections.abc import Mapping
 from typing import Final
 
 from attrs import evolve, frozen
 
-from flowactor.codec.records import record
+from flowactor.codec.records import decode, record
+from flowactor.identity import RunId
+from flowactor.limits import QUEUE_ANCESTORS_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.fork_plan import ForkStart
-from flowactor.machine.message_kinds import TellQueue, Wanted
+from flowactor.machine.message_kinds import ParentClose, StartChild, TellQueue, Wanted
 from flowactor.machine.messages.outbox import Outbox
 from flowactor.machine.run_records import RunRecords
 from flowactor.machine.start_policy import QueuePlace
@@ -71,6 +74,35 @@ class QueueNews:
         """The run has ended, or was paused before its admission."""
         if self._runs.by_run and (queued := self.of(run)):
             self._tell(run, queued, TellQueue("left"))
+
+    def sent(self, run: RunState, send: Send, open_runs: Mapping[RunId, RunState]) -> None:
+        """If the message starts a child in a queue, and the sender or an ancestor in this group
+        holds a slot of that queue while it waits for the child, tell the queue.
+        """
+        start = send.message
+        if not isinstance(start, StartChild) or start.place is None:
+            return
+        if start.on_parent_close is ParentClose.ABANDON and send.wanted is not Wanted.REFUSAL:
+            return  # ``start_child`` of a run that is meant to outlive its parent
+        holder: RunState | None = run
+        for _ in range(QUEUE_ANCESTORS_MAX):
+            if holder is None:
+                return
+            if (queued := self.of(holder)) and queued.place.queue == start.place.queue:
+                ids = (holder.workflow_id, holder.run_id)
+                news = TellQueue("waits", parent=ids, child=send.run_id)
+                key = ((), f"queue waits {send.run_id}", 0)
+                self._outbox.send(run, Send(key, queued.actor, "", news, Wanted.NONE))
+                return
+            holder = self._waiting_parent(holder, open_runs)
+
+    def _waiting_parent(self, run: RunState, runs: Mapping[RunId, RunState]) -> RunState | None:
+        relations = self._outbox.relations
+        address = relations.of((run.slot, run.run_id)).parent
+        parent = None if address is None else runs.get(decode(address).run_id)
+        if parent is None or relations.is_abandoned((parent.slot, parent.run_id), run.run_id):
+            return None
+        return parent
 
     def _tell(self, run: RunState, queued: QueuedRun, news: TellQueue) -> None:
         key = ((), f"queue {news.what}", news.ticket or queued.ticket)

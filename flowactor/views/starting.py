@@ -22,6 +22,7 @@ def queue(view: QueueView) -> dict[str, Any]:
     return asdict(view.queue) | {
         "waiting": view.waiting,
         "running": view.running,
+        "deadlocked": view.deadlocked,
         "oldest": time_text(view.oldest),
         "paused": view.paused,
         "note": view.note,

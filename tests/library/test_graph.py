@@ -532,6 +532,8 @@ def test_the_library_uses_public_names_only():
         "queues": {"QUEUE_TYPE", "built_in", "admit"},
         "schedules": {"SCHEDULE_TYPE", "built_in", "ScheduleEvent", "DUE_TIMES_STAY", "has_level"},
         "timetables": {"Cron", "checked_cron", "ONE_CRON", "has_level"},
+        "back_off": {"at_most_once_calls"},
+        "flow_nodes": {"must_await"},
         "copies": {"ISOLATED_NODES", "has_level"},
         "flow_context": {"ISOLATED_NODES", "has_level"},
         "flow_run": {"ISOLATED_NODES", "has_level"},

@@ -41,6 +41,7 @@ class Frozen:
 
 class Model(pydantic.BaseModel):
     notes: list[str] = []
+    _notes: list[str] = []
 
 
 class Pair(NamedTuple):
@@ -56,6 +57,7 @@ KINDS = {
     "dataclass": (Data, lambda value: value.notes),
     "frozen attrs": (Frozen, lambda value: value.notes),
     "pydantic": (Model, lambda value: value.notes),
+    "private attribute": (Model, lambda value: value._notes),
     "named tuple": (lambda: Pair([]), lambda value: value.notes),
     "plain object": (Plain, lambda value: value.notes),
     "tuple": (lambda: ([],), lambda value: value[0]),
@@ -257,14 +259,21 @@ class Done:
     pass
 
 
+@dataclass(slots=True)
+class SlottedJob:
+    part: Any
+    notes: list[str] = field(default_factory=list)
+
+
+@pytest.mark.parametrize("kind", [Job, SlottedJob])
 @pytest.mark.parametrize(
     "part",
     [object(), Done(), KeyError("k"), threading.Lock(), (n for n in "ab"), len, Data],
     ids=lambda part: type(part).__name__,
 )
-def test_parts_whose_identity_matters_are_not_copied(part):
+def test_parts_whose_identity_matters_are_not_copied(kind, part):
     """The data around them still is."""
-    job = Job(part)
+    job = kind(part)
     copy = isolated(job)
     assert isolated(part) is copy.part is part
     assert copy.notes is not job.notes

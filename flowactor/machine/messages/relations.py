@@ -86,6 +86,11 @@ class Relations:
             place = values[0] % CHILDREN_SHOWN_MAX
             self._rows.put("past_children", (*run, place), (child, *values))
 
+    def is_abandoned(self, run: RunKey, child: RunId) -> bool:
+        """True unless the run has this child, and ends it when it ends itself."""
+        values = self._rows.get("children", (*run, child))
+        return values is None or values[2] == ParentClose.ABANDON.value
+
     def children(self, run: RunKey) -> list[Child]:
         """The children whose end the run has not learned, in the order of their starts."""
         found = [Child(*row[2:]) for row in self._rows.scan("children", run)]

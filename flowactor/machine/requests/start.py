@@ -23,6 +23,7 @@ from flowactor.machine.level import (
     EXACT_VALUES,
     FILINGS,
     KEYED_ACTORS,
+    QUEUE_APART,
     REPAIR,
     version_in_reply,
 )
@@ -107,6 +108,8 @@ class StartRun:
             holds.wait_in_queue(
                 state.live, run, QueuedRun(actor, place, self.timeout_ns, fork=fork)
             )
+            if fork is not None:  # its history has set attributes before it had its queue
+                state.live.archive.index_queue(run, state.live.queue_to_index(run))
 
     @property
     def _is_malformed(self) -> bool:
@@ -212,7 +215,9 @@ class StartRun:
             run.parking = Parking.NO_NODE
             run.reason = ownership.no_node_reason(name, version)
         live.open_run(run)
-        live.archive.opened(run, _with_queue(self.filing, self.place), live.nodes.values())
+        place = self.place
+        queue = None if live.level < QUEUE_APART else place.queue if place else ""
+        live.archive.opened(run, _with_queue(self.filing, place), live.nodes.values(), queue)
         if run.status is RunStatus.PARKED:
             live.notices.append(RunParked(run.run_id, run.workflow_id, run.reason))
         return run
@@ -232,7 +237,7 @@ def _same_or_conflict(existing: RunState | RunSummary, operation: StartRun, leve
 
 
 def _with_queue(filing: Filing | None, place: QueuePlace | None) -> Filing | None:
-    """A search finds the runs of a queue by the attribute ``queue``."""
+    """A queued run has the attribute ``queue``, unless its start gives it another value."""
     if place is None:
         return filing
     filing = filing or Filing()

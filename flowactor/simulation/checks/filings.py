@@ -1,6 +1,7 @@
 """The checker of attributes and of deletion, in an idle group.
 
-I81: the indexes agree with the filings, and a deleted run has left no row.
+I81: the indexes agree with the filings, and a deleted run has left no row. A run is indexed under
+the queue in its history.
 """
 
 from collections.abc import Collection
@@ -8,7 +9,12 @@ from collections.abc import Collection
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec import records
 from flowactor.identity import RunId, slot_of
+from flowactor.machine.archive import QUEUE_ROW
+from flowactor.machine.events import RunStarted
 from flowactor.machine.filing import text_of
+from flowactor.machine.history import Arrived, Held
+from flowactor.machine.history_rows import kept_rows
+from flowactor.machine.level import QUEUE_APART
 from flowactor.machine.tables import TABLES
 from flowactor.simulation.failure import CheckFailed
 
@@ -25,8 +31,10 @@ def check_filings(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
             continue
         place = (run.workflow_type, "open" if run.status.is_open else run.status.value)
         wanted = [(name, text_of(value), *place) for name, value in filing.attributes]
-        if [row[1:-1] for row in rows.scan("attributes", (run_id,))] != wanted:
+        indexed = [row[1:-1] for row in rows.scan("attributes", (run_id,))]
+        if [row for row in indexed if row[0] != QUEUE_ROW or row[2:] != place] != wanted:
             raise CheckFailed("I81", f"run {run_id} is not found by its attributes")
+        _check_queue(group, run_id, {row[0]: row[1] for row in indexed})
         expiry = (slot_of(run.workflow_id), filing.expires_ns, run_id, b"")
         if filing.expires_ns and rows.get("expiries", expiry) is None:
             raise CheckFailed("I81", f"run {run_id} will outlast its retention")
@@ -37,3 +45,13 @@ def check_filings(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
             found = gone.intersection(row[names.index("run_id")] for row in rows.scan(table.name))
             if found:
                 raise CheckFailed("I81", f"the deleted run {min(found)} has rows in {table.name}")
+
+
+def _check_queue(group: ExecutionGroup, run_id: RunId, indexed: dict[str, str]) -> None:
+    history = [records.decode(row[-1]) for row in kept_rows(group.state, run_id)]
+    events = (fact.event for fact in history if isinstance(fact, Arrived))
+    if any(isinstance(event, RunStarted) and event.level >= QUEUE_APART for event in events):
+        places = (fact.place for fact in history if isinstance(fact, Held))
+        queue = next((place.queue for place in places if place), "")
+        if (found := indexed.get(QUEUE_ROW, indexed.get("queue", ""))) != queue:
+            raise CheckFailed("I81", f"run {run_id} of queue {queue!r} is indexed under {found!r}")

@@ -78,6 +78,7 @@ class QueueView:
         note: why it is paused.
         release: that of the app whose declaration it has taken last.
         actors: the most shards that it has ever had.
+        deadlocked: the admitted runs that wait for a child in this queue which can never begin.
     """
 
     name: str
@@ -89,6 +90,7 @@ class QueueView:
     note: str
     release: int
     actors: int
+    deadlocked: int = 0
 
 
 def queue_name(queue: object) -> str:
