@@ -143,7 +143,7 @@ raised, until an operator redelivers or discards them.
 
 SELF_DELETION: Final = 6
 """In messages that begin at this level or a later one, an actor that calls ``delete`` on a
-reference to itself is deleted when the handler ends. Older messages wait for themselves forever.
+reference to itself is deleted when the handler ends. Older ones get ``WorkflowMisuse``.
 """
 
 TYPED_MAP_KEYS: Final = 6

@@ -1,17 +1,22 @@
 """Actors in the sync client, on the command line, in the dashboard, metrics and simulations."""
 
 import re
+import time
+from types import SimpleNamespace
 
 import httpx
 import pytest
 
 import flowactor as fa
+from flowactor.security import Account, Role
+from flowactor.security.authority import Authority
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth, Scenario, Signal
 from tests.cli.conftest import Commands
 from tests.keyed import shop
 from tests.keyed.shop import TEA, Cart
 from tests.web.conftest import Visitor
+from tests.web.test_access import visit
 
 
 @pytest.fixture(scope="module")
@@ -101,6 +106,30 @@ def test_the_dashboard_shows_and_repairs_failed_messages(node, failing):
         assert "redelivered" in visitor.send_form(page, action="redeliver").text
         failing.query(Cart.total)
         assert [each.number > last for each in failing.failed_messages()] == [True] * 10
+
+
+@pytest.mark.long
+def test_the_dashboard_lets_only_operators_act_on_failed_messages(tmp_path):
+    """A reader sees them without buttons. The audit log names the message that was discarded."""
+    now_ns, local, events = time.time_ns() - 3600 * 10**9, "127.0.0.1:0", []
+    authority = Authority.create(tmp_path / "ca", "shop", 9, now_ns)
+    for role in (Role.NODE, Role.READER, Role.OPERATOR):
+        authority.issue(tmp_path / role.value, Account(role.value, role), days=1, now_ns=now_ns)
+    options = {"listen": local, "web": local, "tls": tmp_path / "node", "on_event": events.append}
+    with fa.sync.Node(
+        shop.app, fa.NodeConfig(data=tmp_path / "data", bootstrap=True, **options)
+    ) as node:
+        cart, page = node.client.get_actor(Cart, "ann"), "/run?id=Cart/ann"
+        cart.signal(Cart.note)
+        cart.query(Cart.total)
+        site = SimpleNamespace(folder=tmp_path, url=f"https://{node.web_address}")
+        for role, status, left in ("reader", 403, 1), ("operator", 200, 0):
+            with visit(site, role) as visitor:
+                text = visitor.get(page).text
+                assert ("an empty note" in text, "Redeliver" in text) == (True, role == "operator")
+                assert visitor.send_form(page, action="discard", message="1").status_code == status
+            assert len(cart.failed_messages()) == left
+    assert "Cart/ann message 1" in [getattr(event, "target", "") for event in events]
 
 
 def check_counted(world):

@@ -24,6 +24,7 @@ from flowactor.errors import Forbidden
 from flowactor.limits import TEXT_BYTES_MAX
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
+from flowactor.machine.requests import DiscardMessages, RedeliverMessages
 from flowactor.observability.events import AccountActed, AccountRefused, Observer
 from flowactor.security import Account, Role
 
@@ -108,4 +109,6 @@ def _target_of(body: Body) -> str:
         criteria = attrs.asdict(body.criteria, filter=lambda _, value: bool(value))
         return f"{body.workflow_id} {body.action} {body.name} {criteria}"
     run = getattr(body, "workflow_id", "") or getattr(body, "run_id", "")
+    if isinstance(body, RedeliverMessages | DiscardMessages) and body.number is not None:
+        return f"{run} message {body.number}"
     return f"{run} {getattr(body, 'name', '')}".strip()
