@@ -111,7 +111,8 @@ def _address_of(descriptor: int) -> Iterator[tuple[int, str, int]]:
     try:
         is_internet = wrapped.family in (_socket.AF_INET, _socket.AF_INET6)
         if is_internet and wrapped.type == _socket.SOCK_STREAM:
-            yield descriptor, *wrapped.getsockname()[:2]
+            host, port = wrapped.getsockname()[:2]
+            yield descriptor, host, port
     finally:
         wrapped.detach()
 

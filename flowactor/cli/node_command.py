@@ -189,19 +189,11 @@ def node(
     bootstrap: bool,
     join: str | None,
     peers: str | None,
-    advertise: str | None,
     leave: bool,
     drain: float,
-    slots: int,
-    processes: int | None,
-    idle_runs: int,
-    insecure: bool,
-    web: str | None,
-    web_prefix: str,
-    metrics: str | None,
     log_level: str,
     as_json: bool,
-    **security: Any,
+    **settings: Any,  # the other options have the names of NodeConfig's fields
 ) -> None:
     """Run a node until Ctrl-C or SIGTERM.
 
@@ -231,17 +223,9 @@ def node(
                 bootstrap=bootstrap,
                 join=parse_addresses(join) if join else (),
                 peers=parse_addresses(peers) if peers else (),
-                advertise=advertise,
-                insecure=insecure,
-                slots=slots,
-                processes=processes,
-                idle_runs=idle_runs,
-                web=web,
-                web_prefix=web_prefix,
-                metrics=metrics,
                 drain=drain,
                 leave=leave,
-                **security,
+                **settings,
             )
             app = load_app(app_path)
             refuse_green_threads()

@@ -160,7 +160,7 @@ class _Worker:
             call.function.__qualname__,
             call.arguments,
             evolve(info, reporter=None),
-            info.reporter and info.reporter.last_details,
+            None if info.reporter is None else info.reporter.last_details,
             current_levels(),
         )
         await self._started.wait()

@@ -51,7 +51,7 @@ def preparation() -> dict[str, Any]:
     Raises:
         RuntimeError: the caller is a worker that is still importing the main module.
     """
-    start_method = multiprocessing.get_start_method(allow_none=True)
+    start_method: object = multiprocessing.get_start_method(allow_none=True)
     data = spawn.get_preparation_data("flowactor worker")
     if start_method is None:  # the call above has chosen one, but the program still may
         multiprocessing.set_start_method(None, force=True)

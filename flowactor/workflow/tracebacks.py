@@ -22,7 +22,7 @@ __all__ = ["attach", "file_with_line", "frame_lines", "frames_of", "place_of", "
 
 _RECORDED: Final = "flowactor recorded frame"
 """The global name by which a rebuilt frame keeps its record."""
-_DRIVERS: Final = frozenset({"trio", "outcome", "trio_parallel"})
+_DRIVERS: Final = frozenset({"trio", "outcome"})
 """Libraries that call users' code for flowactor. The standard library does so, too."""
 _LOOPS: Final = frozenset({"trio", "outcome", "asyncio", "concurrent"})
 _DEMO: Final = "flowactor.cli.demo"
