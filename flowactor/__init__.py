@@ -65,7 +65,6 @@ from flowactor.errors import (
 )
 from flowactor.library import Graph, GraphWorkflow, NodeProgress
 from flowactor.library.saga import Saga, saga
-from flowactor.library.schedules import scheduled_time
 from flowactor.library.supervisor import supervise
 from flowactor.local import local_cluster
 from flowactor.machine.replies import RunStatus
@@ -136,6 +135,7 @@ from flowactor.workflow import (
     workflow_info,
 )
 from flowactor.workflow.reminders import delete_actor
+from flowactor.workflow.starting.scheduled_time import scheduled_time
 
 __all__ = [
     "ActorHandle",

@@ -3,20 +3,32 @@
 The fork of a parent starts a child again from the beginning unless the child's workflow id has a
 run that is open or has completed. The order of the selection cannot ensure that: runs are handled
 50 at a time, and groups have clocks of their own.
+
+A child that lies after the fork point of a selected parent is not forked. The parent's fork starts
+it again, for example after it has repeated a payment that a saga refunded.
 """
 
+from contextlib import suppress
 from typing import Any, Final
 
+import trio
 from attrs import evolve
 
-from flowactor.client.forks import check_forkable, fork_request
-from flowactor.client.handle import WorkflowHandle
+from flowactor.client.forks import check_forkable, children_after, fork_request
+from flowactor.client.handle import WorkflowHandle, read_origin
 from flowactor.client.request_sender import RequestSender, expect
 from flowactor.cluster.protocol.bulk import BULK_SESSION, StartBulk
 from flowactor.cluster.protocol.requests import Request, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import SelectRuns
-from flowactor.errors import DeadlineExceeded, FlowactorError, NotFound, Refused, Unavailable
-from flowactor.identity import RunId, SessionId
+from flowactor.errors import (
+    DeadlineExceeded,
+    FlowactorError,
+    InvalidInput,
+    NotFound,
+    Refused,
+    Unavailable,
+)
+from flowactor.identity import ACTOR_VERSION, RunId, SessionId
 from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.message_kinds import StartChild, id_of_message
@@ -35,13 +47,16 @@ class BulkForks:
         self._bulk: Final = bulk
         self._sender: Final = sender
         self._now_ns: Final = now_ns
+        self._restarts: Final[dict[RunId, set[str]]] = {}
+        self._reading: Final = trio.Lock()
 
     async def prepare(
         self, workflow_id: str, run_id: str, above: tuple[str, ...] = ()
     ) -> ForkRun | None:
         """Fork the selected children that the run's fork needs, and return the request for the run
-        itself. None if something else has replaced the run. ``above`` has the workflow ids of its
-        ancestors: a run may have failed because it gave a child such an id, or its own.
+        itself. None if something else has replaced the run, or will start it again. ``above`` has
+        the workflow ids of its ancestors: a run may have failed because it gave a child such an
+        id, or its own.
 
         Raises:
             FlowactorError: the run cannot be forked, or such a child would begin again.
@@ -51,8 +66,11 @@ class BulkForks:
         if view.repair.replaced_by not in ("", new_id):
             return None
         check_forkable(view)
-        bulk, origin = self._bulk, await run.export()
-        fork = fork_request(origin, bulk.name, workflow_id, new_id, bulk.version, view.filing)
+        if not (above or view.repair.replaced_by) and await self._is_restarted(view):
+            return None
+        bulk, (origin, answers) = self._bulk, await read_origin(self._sender, workflow_id, run_id)
+        ids = (workflow_id, new_id)
+        fork = fork_request(origin, bulk.name, *ids, bulk.version, view.filing, answers)
         if view.repair.replaced_by:
             return fork  # an earlier attempt has sent it
         above = (*above, workflow_id)
@@ -68,6 +86,46 @@ class BulkForks:
 
     def _id_of_fork(self, run_id: str) -> RunId:
         return id_of_message(self._bulk.run_id, ((), run_id, 0))
+
+    async def _is_restarted(self, run: RunView) -> bool:
+        """True if the fork of a selected ancestor does the work of this run again."""
+        seen = {run.workflow_id}
+        while run.family.parent and run.family.parent not in seen:
+            seen.add(run.family.parent)
+            try:
+                parent = await self._before_fork(run.family.parent)
+                if parent.version == ACTOR_VERSION:
+                    return False
+                if run.workflow_id in await self._restarted_by(parent):
+                    return True
+            except NotFound:
+                return False  # it was deleted
+            except InvalidInput as error:
+                raise Refused(f"it belongs to {run.family.parent}: {error}") from None
+            run = parent
+        return False
+
+    async def _before_fork(self, workflow_id: str) -> RunView:
+        """The current run of an id, or its origin if this operation has just forked it."""
+        run = await WorkflowHandle[Any](self._sender, workflow_id, "", Any).describe()
+        origin = run.repair.forked_from
+        if origin is None or run.run_id != self._id_of_fork(origin.run_id):
+            return run
+        return await WorkflowHandle[Any](self._sender, workflow_id, origin.run_id, Any).describe()
+
+    async def _restarted_by(self, parent: RunView) -> set[str]:
+        """The children after its fork point, if it is selected. Siblings share one export."""
+        if parent.status.is_open or (parent.status is RunStatus.COMPLETED and not self._bulk.name):
+            return set()
+        async with self._reading:
+            if parent.run_id not in self._restarts:
+                found: set[str] = set()
+                run = WorkflowHandle[Any](self._sender, parent.workflow_id, parent.run_id, Any)
+                if await self._is_selected(parent):
+                    with suppress(NotFound):  # it has not called that step
+                        found = children_after(await run.export(), self._bulk.name)
+                self._restarts[parent.run_id] = found
+            return self._restarts[parent.run_id]
 
     async def _fork_child(self, workflow_id: str, above: tuple[str, ...]) -> None:
         try:

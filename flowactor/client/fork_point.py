@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from flowactor.client.compensations import Compensations
 from flowactor.errors import InvalidInput, NotFound
 from flowactor.identity import StepKey, describe_key
 from flowactor.machine import events
@@ -20,20 +21,22 @@ class ForkPoint(NamedTuple):
     Attributes:
         position: how many activations it keeps.
         repeats: its code gets all events of the next activation, failures and time-outs included.
-        redo: a step that runs again whatever its outcome was.
+        redo: steps that run again whatever their outcome was.
     """
 
     position: int
     repeats: bool = False
-    redo: StepKey | None = None
+    redo: tuple[StepKey, ...] = ()
 
 
 def fork_point(history: Sequence[Activated], status: str, before: str) -> ForkPoint:
-    """The point before the last call of a step; without one, before what has ended the run.
+    """The point before the last call of a step; without one, before what has ended the run, and
+    before the steps that sagas have compensated since then.
 
     Raises:
         NotFound: the run has not called that step.
-        InvalidInput: the run has completed, and no step is given.
+        InvalidInput: the run has completed, and no step is given; or a saga has compensated, and no
+            point is safe.
     """
     calls = {
         command.step: (position, command)
@@ -50,14 +53,29 @@ def fork_point(history: Sequence[Activated], status: str, before: str) -> ForkPo
     if status == RunStatus.CANCELLED.value:
         for position, activated in enumerate(history):
             if any(isinstance(event, events.CancelRequested) for event in activated.events):
-                return ForkPoint(position)
+                return _before_sagas(Compensations(history), ForkPoint(position), position)
     end = history[-1].commands[-1] if history and history[-1].commands else None
     if not isinstance(end, FailRun):
         return ForkPoint(len(history))
     position, cause = _cause(history, end.failure)
+    point = ForkPoint(position)
     if isinstance(cause, events.StepEnded):
-        return _before_step(history, cause.step, calls[cause.step][0], position)
-    return ForkPoint(position)
+        point = _before_step(history, cause.step, calls[cause.step][0], position)
+    sagas = Compensations(history)
+    if cause is None:  # the code itself raised the error
+        position = sagas.passed_through(set(_errors_in(end.failure))) or position
+    return _before_sagas(sagas, point, position)
+
+
+def _before_sagas(sagas: Compensations, point: ForkPoint, failed: int) -> ForkPoint:
+    """Move the point back until the fork keeps no step whose compensation it would forget.
+    ``failed`` is the activation that received the failure or the cancellation.
+    """
+    found = sagas.restart(point.position, failed)
+    if found is None:
+        return point
+    position, redo = found
+    return ForkPoint(position + 1, redo=redo) if redo else ForkPoint(position, repeats=True)
 
 
 def _last_call(calls: Sequence[ScheduleStep], name: str) -> StepKey:
@@ -76,7 +94,7 @@ def _before_step(history: Sequence[Activated], step: StepKey, called: int, last:
     """
     commands = (command for activated in history[called:last] for command in activated.commands)
     effects = sum(isinstance(command, ScheduleStep | Send | CreatePromise) for command in commands)
-    return ForkPoint(last, redo=step) if effects > 1 else ForkPoint(called, repeats=True)
+    return ForkPoint(last, redo=(step,)) if effects > 1 else ForkPoint(called, repeats=True)
 
 
 def _cause(history: Sequence[Activated], end: Failure) -> tuple[int, RunEvent | None]:

@@ -20,7 +20,7 @@ from flowactor.machine import commands, events
 from flowactor.machine.events import RunEvent
 from flowactor.machine.filing import Filing
 from flowactor.machine.fork_plan import ForkedFrom, ForkPlan, KeptActivation
-from flowactor.machine.history import Arrived, Held, Opened
+from flowactor.machine.history import Arrived, Held, Opened, Released
 from flowactor.machine.message_kinds import (
     AwaitEnd,
     SendCancel,
@@ -38,12 +38,17 @@ from flowactor.workflow import Activated, Step
 from flowactor.workflow.replay import activations
 from flowactor.workflow.run_updates import refusals_in
 
-__all__ = ["Before", "check_forkable", "fork_request", "step_name"]
+__all__ = ["Before", "check_forkable", "children_after", "era_of", "fork_request", "step_name"]
 
 Before = Step[..., Any] | StepKey | str | None
 """A step, its name, or the key of one call."""
 
 _HAS_REPLY: Final = (StartChild, SendUpdate, AwaitEnd)
+_RESULT_NOT_KEPT: Final = events.Failure(
+    "flowactor.errors.NotFound",
+    "the update was applied before the run was forked, but its result was too large to keep",
+    retryable=False,
+)
 
 
 def step_name(before: object) -> str:
@@ -78,15 +83,17 @@ def fork_request(
     run_id: RunId,
     version: int,
     filing: Filing | None = None,
+    answers: Sequence[commands.AnswerUpdate] = (),
 ) -> ForkRun:
-    """The request for a fork with these ids. ``version`` 0 is that of the origin.
+    """The request for a fork with these ids. ``version`` 0 is that of the origin. ``answers``
+    are the stored answers of the origin's updates.
 
     Raises:
         InvalidInput, NotFound: the run cannot be forked, or not there.
     """
     info = origin.info
     forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
-    plan = _plan(origin, before, forked)
+    plan = _with_answers(_plan(origin, before, forked), origin, answers)
     if (size := len(encode(plan))) > FORK_BYTES_MAX:
         raise InvalidInput(
             f"the fork would keep {size} bytes of history, {FORK_BYTES_MAX} are allowed: fork"
@@ -101,6 +108,54 @@ def fork_request(
             policy = StartPolicy(place=row.place) if row.place else start.policy
             start = evolve(start, policy=policy, timeout_ns=row.timeout_ns or start.timeout_ns)
     return ForkRun(evolve(start, filing=filing and evolve(filing, expires_ns=0)), plan)
+
+
+def era_of(origin: ExportedHistory) -> int:
+    """The position at which the history begins: 0, unless the run has continued as new."""
+    given = (row.event for row in origin.rows if isinstance(row, Arrived))
+    return next((event.position for event in given if isinstance(event, events.RunStarted)), 0)
+
+
+def children_after(origin: ExportedHistory, before: str) -> set[str]:
+    """The workflow ids of the children that were started after the fork point. Raises like
+    ``fork_request``.
+    """
+    history = origin.activations()
+    later = history[fork_point(history, origin.status, before).position :]
+    sends = (each for one in later for each in one.commands if isinstance(each, commands.Send))
+    return {send.target for send in sends if isinstance(send.message, StartChild)}
+
+
+def _with_answers(
+    plan: ForkPlan, origin: ExportedHistory, answers: Sequence[commands.AnswerUpdate]
+) -> ForkPlan:
+    """Add the answers from before the last continue-as-new, whose effects are in the input. If
+    they do not fit, the largest lose their results. Their ids still count as used.
+    """
+    if not answers:
+        return plan
+    given = (row.event for row in origin.rows if isinstance(row, Arrived))
+    in_history = {event.id for event in given if isinstance(event, events.UpdateReceived)}
+    earlier = [each for each in answers if not each.refused and each.id not in in_history]
+    excess = len(encode(evolve(plan, answers=tuple(earlier)))) - FORK_BYTES_MAX
+    earlier.sort(key=lambda answer: len(answer.result), reverse=True)
+    for at, answer in enumerate(earlier):
+        short = evolve(answer, result=b"", failure=_RESULT_NOT_KEPT)
+        if excess <= 0 or (saved := len(encode(answer)) - len(encode(short))) <= 0:
+            break
+        earlier[at], excess = short, excess - saved
+    return evolve(plan, answers=tuple(earlier))
+
+
+def _delayed_until_ns(origin: ExportedHistory) -> int:
+    """When the delay of the origin ends. 0 if it had none, or the delay is over."""
+    until_ns = 0
+    for row in origin.rows:
+        if isinstance(row, Held) and row.until_ns:
+            until_ns = row.until_ns
+        elif isinstance(row, Released) and row.of_delay:
+            return 0
+    return until_ns
 
 
 def _timeout_ns(origin: ExportedHistory) -> int:
@@ -131,6 +186,7 @@ def _plan(origin: ExportedHistory, before: str, forked: events.Forked) -> ForkPl
         tuple(inbox),
         tuple(waits.deadlines.items()),
         tuple((key, waits.update_ids.get(key, "")) for key in waits.sends),
+        _delayed_until_ns(origin),
     )
 
 
@@ -235,8 +291,7 @@ class _Waits:
         }
         repeated = len(later[0].events) if point.repeats else 0
         refused = refusals_in(later[0].commands) if point.repeats else {}
-        if point.redo is not None:
-            self._steps.discard(point.redo)
+        self._steps.difference_update(point.redo)
         for at, event in enumerate([*(each for one in later for each in one.events), *unread]):
             if isinstance(event, events.UpdateReceived):
                 is_kept = event.id in succeeded or (at < repeated and event.id not in refused)

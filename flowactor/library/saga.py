@@ -17,6 +17,8 @@ from flowactor.workflow import (
     undoing,
 )
 from flowactor.workflow.at_most_once import at_most_once_calls
+from flowactor.workflow.cancellation import ContinuedAsNew
+from flowactor.workflow.undo_marks import SagaMarks
 
 __all__ = ["Saga", "saga"]
 
@@ -33,7 +35,7 @@ class Saga:
 
     def __init__(self) -> None:
         self._undo: Final[list[tuple[Callable[..., Awaitable[object]], tuple[Any, ...]]]] = []
-        self._is_open = False
+        self._open: SagaMarks | None = None
 
     @must_await
     async def step(
@@ -48,7 +50,7 @@ class Saga:
         """
         _check_not_called("the first argument of saga.step", function)
         await checkpoint()  # a cancelled block begins nothing, so there is nothing to undo
-        self.on_failure(undo, *args)
+        self._register(undo, args).before_step()
         return await function(*args)
 
     def on_failure(self, undo: Callable[[*Ts], Awaitable[object]], /, *args: *Ts) -> None:
@@ -57,10 +59,14 @@ class Saga:
         Raises:
             WorkflowMisuse: the block is not open, or ``undo`` cannot be awaited with ``args``.
         """
-        if not self._is_open:
+        self._register(undo, args).without_step()
+
+    def _register(self, undo: Callable[..., Awaitable[object]], args: tuple[Any, ...]) -> SagaMarks:
+        if self._open is None:
             raise WorkflowMisuse("a saga works only inside: async with fa.saga() as saga")
         _check(undo, args)
         self._undo.append((undo, args))
+        return self._open
 
     if not TYPE_CHECKING:  # a type checker refuses the block
 
@@ -71,7 +77,7 @@ class Saga:
 
     async def __aenter__(self) -> Self:
         await checkpoint()
-        self._is_open = True
+        self._open = SagaMarks()
         return self
 
     async def __aexit__(
@@ -80,16 +86,25 @@ class Saga:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._is_open = False
+        marks, self._open = self._open, None
         registered, self._undo[:] = self._undo[::-1], []
+        if registered and isinstance(error, ContinuedAsNew):
+            logger.warning(
+                "continue_as_new inside a saga drops its compensations (%s): they will not run if"
+                " the workflow fails later. Call it after the block, or register them again in the"
+                " new history with saga.on_failure",
+                ", ".join(dict.fromkeys(_name_of(undo) for undo, _ in registered)),
+            )
         # Anything else ends this copy of the code, for example when the run leaves memory.
-        if not isinstance(error, Exception | Cancelled | BaseExceptionGroup):
+        if marks is None or not isinstance(error, Exception | Cancelled | BaseExceptionGroup):
             return
         failures: list[Exception] = []
+        marks.compensating(error)
         with CancelScope(shield=True), undoing():
             for undo, args in registered:
                 if (failure := await _until_done(undo, args)) is not None:
                     failures.append(failure)
+        marks.compensated()
         if failures:
             raise failures[0]
 

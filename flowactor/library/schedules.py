@@ -28,26 +28,15 @@ from flowactor.workflow import (
     signal,
     start_child,
     update,
-    workflow_info,
 )
 
-__all__ = ["ScheduleActor", "scheduled_time"]
+__all__ = ["ScheduleActor"]
 
 RECENT_MAX: Final = 20
 BUFFERED_MAX: Final = 10_000
 MISSED_AT_ONCE_MAX: Final = 500
 ON_TIME_SECONDS: Final = 1
 """No reminder is exact, so even ``catch_up=0`` allows this much."""
-
-
-def scheduled_time() -> dt.datetime | None:
-    """In workflow code: the time for which a schedule has started this run, in UTC. It is read
-    from the workflow id, and None if that has no time.
-    """
-    _, at, time = workflow_info().workflow_id.partition("@")
-    with suppress(ValueError):
-        return dt.datetime.fromisoformat(time.partition("~")[0]) if at else None
-    return None
 
 
 @dataclass

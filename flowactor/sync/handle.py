@@ -8,12 +8,12 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 
 from flowactor.client import typed_calls, updates
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks import Before, check_forkable, fork_request, step_name
+from flowactor.client.forks import Before, check_forkable, era_of, fork_request, step_name
 from flowactor.client.request_sender import expect
 from flowactor.client.request_spans import request_span
 from flowactor.client.results import outcome, wait_for_end
 from flowactor.client.typed_calls import Call
-from flowactor.cluster.protocol.calls import GetUpdate, UpdateRunJson
+from flowactor.cluster.protocol.calls import AnswersPage, GetUpdate, ReadAnswers, UpdateRunJson
 from flowactor.cluster.protocol.inspection import ReadLogs, RunLogs
 from flowactor.cluster.protocol.requests import (
     DescribeRun,
@@ -34,8 +34,12 @@ from flowactor.codec import payloads, records
 from flowactor.errors import (
     InvalidInput,
     MalformedDataError,
+    Overloaded,
+    Refused,
 )
 from flowactor.identity import NodeId, RunId
+from flowactor.limits import FORK_READS_MAX
+from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.replies import Done, Started
 from flowactor.machine.requests import (
     CancelRun,
@@ -52,7 +56,7 @@ from flowactor.sync.request_sender import BlockingSender
 from flowactor.sync.streams import RunEventStream, StreamReader
 from flowactor.workflow import HandlerKind, Span, Stream, span_seconds
 
-__all__ = ["WorkflowHandle", "outcome"]
+__all__ = ["WorkflowHandle", "outcome", "read_origin"]
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -273,19 +277,21 @@ class WorkflowHandle(Generic[R]):
         version: int = 0,
     ) -> "WorkflowHandle[R]":
         """Start a run that keeps the results before the last call of a step; without one, before
-        the failure. It takes over the workflow id of a closed run, unless ``id`` gives another.
-        ``version`` 0 is that of this run.
+        the failure, or before the first step that a saga compensated because of it. It takes over
+        the workflow id of a closed run, unless ``id`` gives another. ``version`` 0 is that of this
+        run.
 
         Raises:
             AlreadyExists: the id has an open run, or has passed to another run.
             NotFound: the run has not called that step.
+            InvalidInput: ``before`` is needed: the run has completed, or no other point is safe.
             DeterminismViolation: the code disagrees with what the fork would keep.
         """
         step, view = step_name(before), self.describe()
         check_forkable(view)
-        origin = WorkflowHandle[R](self._sender, self.id, view.run_id, Any).export()
+        origin, answers = read_origin(self._sender, self.id, view.run_id)
         name, run_id = view.workflow_id if id is None else id, self._sender.entropy.token_hex(16)
-        body = fork_request(origin, step, name, RunId(run_id), version, view.filing)
+        body = fork_request(origin, step, name, RunId(run_id), version, view.filing, answers)
         started = expect(self._sender.change(body), Started)
         return WorkflowHandle(self._sender, name, started.run_id, self._result_type)
 
@@ -392,3 +398,39 @@ class WorkflowHandle(Generic[R]):
         the stream ends with the last event so far.
         """
         return RunEventStream(self._sender, self.id, self.run_id, follow=follow)
+
+
+def read_origin(
+    sender: BlockingSender, workflow_id: str, run_id: str
+) -> tuple[ExportedHistory, list[AnswerUpdate]]:
+    """The history of a run that is to be forked and, if it has continued as new, its answers.
+
+    Raises:
+        Overloaded: the run keeps continuing as new while it is read.
+    """
+    run = WorkflowHandle[Any](sender, workflow_id, run_id, Any)
+    origin = run.export()
+    for _ in range(FORK_READS_MAX):
+        if not (era := era_of(origin)):
+            return origin, []
+        answers = _read_answers(sender, workflow_id, run_id)
+        if origin.status == "open":  # the history must have every update that was just read
+            origin = run.export()
+        if era_of(origin) == era:
+            return origin, answers
+    raise Overloaded(f"{workflow_id!r} continues as new too often to be forked: pause it first")
+
+
+def _read_answers(sender: BlockingSender, workflow_id: str, run_id: str) -> list[AnswerUpdate]:
+    answers: list[AnswerUpdate] = []
+    first = ""
+    while True:
+        try:
+            page = expect(sender.read(ReadAnswers(workflow_id, run_id, first)), AnswersPage)
+        except Refused:
+            if first:
+                raise
+            return []  # the cluster is below level 6, where forks inherit no answers
+        answers += page.answers
+        if not (first := page.following):
+            return answers

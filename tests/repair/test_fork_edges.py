@@ -168,7 +168,7 @@ async def test_options_that_no_replay_compares_are_checked(node, autojump_clock,
 
 
 async def test_an_update_from_before_a_new_history_is_not_repeated(node, autojump_clock):
-    """Not in a fork, nor in its fork. One with another id, or a new run, starts afresh."""
+    """Not in a fork, nor in its fork under any id. A new run starts afresh."""
     async with node() as client:
         run = await client.start(Till.run, 0, id="till")
         assert await run.update(Till.pay, 5, id="first") == 5
@@ -179,6 +179,6 @@ async def test_an_update_from_before_a_new_history_is_not_repeated(node, autojum
             assert await run.update_result("first", int) == 5
         assert await run.update(Till.pay, 1, id="second") == 6
         other = await run.fork(id="other")
-        assert await other.update(Till.pay, 5, id="first") == 11
+        assert await other.update(Till.pay, 5, id="first") == 5
         run = await client.start(Till.run, 100, id="till", if_running="replace")
         assert await run.update(Till.pay, 5, id="first") == 105

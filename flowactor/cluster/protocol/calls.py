@@ -9,11 +9,12 @@ from flowactor.codec.records import record
 from flowactor.identity import RunId
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import Failure
-from flowactor.machine.level import CHECKED_CALLS, FAILED_MESSAGES, UPDATES
+from flowactor.machine.level import CHECKED_CALLS, FAILED_MESSAGES, FAITHFUL_FORKS, UPDATES
 from flowactor.security import Role
 
 __all__ = [
     "ActorRowsPage",
+    "AnswersPage",
     "CallAnswer",
     "CallRead",
     "CallsView",
@@ -24,6 +25,7 @@ __all__ = [
     "HeartbeatView",
     "PromiseView",
     "ReadActorRows",
+    "ReadAnswers",
     "ReadFailedMessages",
     "ReadStream",
     "SettlePromiseJson",
@@ -260,5 +262,27 @@ class CheckCall:
     arguments: str = ""
 
 
-CallRead = CheckCall | GetUpdate | ReadStream | ReadActorRows | ReadFailedMessages
-CallAnswer = UpdateState | StreamPage | ActorRowsPage | FailedMessagePage
+@record(934)
+@frozen
+class ReadAnswers:
+    """The stored answers of a run's updates, from the id ``first`` on. A fork inherits them."""
+
+    needs = Role.OPERATOR
+    level = FAITHFUL_FORKS
+
+    workflow_id: str
+    run_id: str
+    first: str
+
+
+@record(935)
+@frozen
+class AnswersPage:
+    """Answers in the order of their ids. ``following`` is the first id of the next page, if any."""
+
+    answers: tuple[AnswerUpdate, ...]
+    following: str = ""
+
+
+CallRead = ReadAnswers | CheckCall | GetUpdate | ReadStream | ReadActorRows | ReadFailedMessages
+CallAnswer = AnswersPage | UpdateState | StreamPage | ActorRowsPage | FailedMessagePage

@@ -13,12 +13,14 @@ import attrs
 
 from flowactor.cluster.protocol.calls import CallsView
 from flowactor.cluster.protocol.family import FamilyView
+from flowactor.cluster.protocol.old_histories import without_fork_records
 from flowactor.cluster.protocol.repair import RepairView
 from flowactor.cluster.protocol.requests import (
     Answer,
     Body,
     Ended,
     EventPage,
+    ExportHistory,
     FollowedEvents,
     HistoryPart,
     PayloadAnswer,
@@ -60,7 +62,7 @@ from flowactor.machine.filing import Filing, check_filing
 from flowactor.machine.fork_plan import ForkedFrom, ForkPlan
 from flowactor.machine.imports import ImportedRow, RunDetails
 from flowactor.machine.keyed_actors import NOT_STARTED
-from flowactor.machine.level import IMPORTS, UPDATES
+from flowactor.machine.level import FAITHFUL_FORKS, IMPORTS, UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.machine.start_policy import StartPolicy
@@ -305,11 +307,15 @@ def query_error(name: str, error: BaseException) -> FlowactorError:
 
 def readable_at(level: int, serve: Serve) -> Serve:
     """``serve`` for a client that knows ``level``: with payloads in a form that it can read."""
-    if level >= IMPORTS:
+    if level >= FAITHFUL_FORKS:
         return serve
 
     async def serve_readable(request: Request) -> Answer:
         answer = await serve(request)
+        if isinstance(answer, HistoryPart) and isinstance(request.body, ExportHistory):
+            answer = without_fork_records(request.body, answer)
+        if level >= IMPORTS:
+            return answer
         if isinstance(answer, HistoryPart):
             return attrs.evolve(answer, stamps=(), details=None)
         if level >= UPDATES:

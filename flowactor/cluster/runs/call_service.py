@@ -17,10 +17,12 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol import validation
 from flowactor.cluster.protocol.calls import (
     ActorRowsPage,
+    AnswersPage,
     CallRead,
     CheckCall,
     GetUpdate,
     ReadActorRows,
+    ReadAnswers,
     ReadFailedMessages,
     ReadStream,
     SettlePromiseJson,
@@ -115,6 +117,8 @@ class CallService:
                 await self._parts.barrier(request)
                 run = await self._parts.locate(body.workflow_id, body.run_id, request)
                 return failed_page(run.run_id, body, self._group.machine.actors)
+            case ReadAnswers():
+                return await self._answers(request, body)
             case GetUpdate():
                 return await self._state(request, body, body.wait_ms / 1000)
             case SettlePromise() | SettlePromiseJson():
@@ -206,8 +210,8 @@ class CallService:
         return await self.submit(request, update)
 
     def _find_update(self, run: RunSummary, update_id: str) -> PendingUpdate | AnswerUpdate | None:
-        """What is known of an update. A fork has the effect of all that succeeded in the run whose
-        id it took over, but its history lacks those from before a continue-as-new.
+        """What is known of an update. A fork from before level 6 has not inherited the answers
+        from before a continue-as-new, so they are looked up in the run whose id it took over.
         """
         machine, run_id, seen = self._group.machine, run.run_id, set[RunId]()
         known = machine.updates.find(run_id, update_id)
@@ -225,6 +229,21 @@ class CallService:
             answer = machine.updates.answer_of(run_id, update_id)
             known = answer if answer is not None and answer.failure is None else None
         return known
+
+    async def _answers(self, request: Request, body: ReadAnswers) -> AnswersPage:
+        validation.check_level(body, self._group.machine.level, self._group.name)
+        await self._parts.barrier(request)
+        run = await self._parts.locate(body.workflow_id, body.run_id, request)
+        found: list[AnswerUpdate] = []
+        size = 0
+        for answer in self._group.machine.updates.answers(
+            run.run_id, body.first, PAGE_ITEMS_MAX + 1
+        ):
+            size += len(records.encode(answer))
+            if found and (size > PAGE_BYTES_MAX or len(found) == PAGE_ITEMS_MAX):
+                return AnswersPage(tuple(found), answer.id)
+            found.append(answer)
+        return AnswersPage(tuple(found))
 
     async def _refusal(
         self, request: Request, run: RunSummary, update: UpdateRun

@@ -1,0 +1,291 @@
+"""The fork of a saga that has compensated repeats the compensated steps."""
+
+import logging
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+import trio
+
+import flowactor as fa
+from tests.cluster.harness import cluster
+
+DOWN: set[str] = set()
+EFFECTS: list[str] = []
+LONG = pytest.mark.long
+
+
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+async def do(what: str, seconds: float = 0) -> str:
+    await trio.sleep(seconds)
+    if what in DOWN or what == "ship early":
+        raise ConnectionError("the network is down")
+    EFFECTS.append(what)
+    return what
+
+
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+async def undo(what: str, seconds: float = 0) -> None:
+    if "undo" in DOWN:
+        DOWN.remove("undo")
+        raise ConnectionError("the network is down")
+    if what in EFFECTS:
+        EFFECTS.remove(what)
+
+
+async def pay_and_ship(tag: str = "") -> None:
+    async with fa.saga() as saga:
+        await saga.step(do, f"charge{tag}", undo=undo)
+        await saga.step(do, f"reserve{tag}", undo=undo)
+        await do(f"ship{tag}", 1)
+
+
+@fa.workflow
+class Order:
+    """Each way ends with one ``charge``, ``reserve`` and ``ship``, and has no effect twice."""
+
+    async def run(self, way: str) -> None:
+        await do("look")
+        await getattr(self, way)()
+
+    async def plain(self) -> None:
+        async with fa.saga() as saga:
+            await do("validate")
+            await saga.step(do, "charge", undo=undo)
+            await saga.step(do, "reserve", undo=undo)
+            await saga.step(do, "ship", 1, undo=undo)
+
+    async def registered_later(self) -> None:
+        async with fa.saga() as saga:
+            receipt = await do("charge")
+            await fa.sleep(1)
+            saga.on_failure(undo, receipt)
+            await saga.step(do, "reserve", undo=undo)
+            await do("ship")
+
+    async def nested(self) -> None:
+        async with fa.saga() as outer:
+            await outer.step(do, "hold", undo=undo)
+            await pay_and_ship()
+
+    async def after_another(self) -> None:
+        async with fa.saga() as saga:
+            await saga.step(do, "hold", undo=undo)
+        await pay_and_ship()
+
+    async def branches(self) -> None:
+        async with fa.saga() as saga:
+            steps = (saga.step(do, what, undo=undo) for what in ("charge", "reserve"))
+            await fa.gather(*steps)
+            await do("ship")
+
+    async def side_by_side(self) -> None:
+        await fa.gather(pay_and_ship(), self._waiting_saga())
+
+    async def _waiting_saga(self) -> None:
+        async with fa.saga() as saga:
+            await saga.step(do, "hold", undo=undo)
+            await fa.sleep(5)
+
+    async def beside_a_step(self) -> None:
+        async with fa.open_nursery() as nursery:
+            nursery.start_soon(do, "mail")
+            await pay_and_ship()
+
+    async def converted(self) -> None:
+        try:
+            await pay_and_ship()
+        except ConnectionError:
+            raise ValueError("the order has failed") from None
+
+    async def raised_by_code(self) -> None:
+        try:
+            async with fa.saga() as saga:
+                await saga.step(do, "charge", undo=undo)
+                await saga.step(do, "reserve", undo=undo)
+                shipped = ""
+                with suppress(ConnectionError):
+                    shipped = await do("ship")
+                assert shipped
+        finally:
+            await undo("nothing")
+
+    async def timed_out(self) -> None:
+        with fa.fail_after(5):
+            async with fa.saga() as saga:
+                await saga.step(do, "charge", undo=undo)
+                await saga.step(do, "reserve", undo=undo)
+                try:
+                    await do("ship")
+                except ConnectionError:
+                    await fa.sleep(10)
+
+    async def handled_before(self) -> None:
+        with suppress(ConnectionError):
+            await pay_and_ship(" early")
+        for what in ("charge", "reserve", "ship"):
+            await do(what)
+
+    async def with_children(self) -> None:
+        async with fa.saga() as saga:
+            await saga.step(do, "charge", undo=undo)
+            await saga.step(self._reserve, undo=lambda: undo("reserve"))
+            await fa.execute_child(do.run, "ship")
+
+    async def _reserve(self) -> None:
+        await fa.execute_child(do.run, "reserve", id="reservation")
+
+    async def paid_before_the_block(self) -> None:
+        receipt = await do("charge")
+        async with fa.saga() as saga:
+            saga.on_failure(undo, receipt)
+            await fa.execute_child(do.run, "ship", id="shipment")
+
+    async def beside_a_completed_saga(self) -> None:
+        await fa.gather(pay_and_ship(" other"), self._slowly())
+
+    async def _slowly(self) -> None:
+        async with fa.saga() as saga:
+            await saga.step(do, "charge", undo=undo)
+            await do("ship", 5)
+
+
+@fa.workflow
+class Rounds:
+    async def run(self, steps: int) -> None:
+        async with fa.saga() as saga, fa.open_nursery():
+            if steps > 1:
+                await saga.step(do, "charge", undo=undo)
+            if steps:
+                fa.continue_as_new(self.run, steps - 1)
+
+
+APP = fa.App([Order, Rounds, do])
+
+
+@pytest.fixture
+def node(tmp_path):
+    DOWN.clear()
+    EFFECTS.clear()
+
+    @asynccontextmanager
+    async def start(**options):
+        async with cluster(tmp_path, APP, 1, **options) as c:
+            with trio.fail_after(200):
+                yield c.client(1)
+
+    return start
+
+
+async def compensated(client, way, *more):
+    DOWN.update(["ship", *more])
+    run = await client.start(Order.run, way, id="order")
+    assert (await run.wait()).status is fa.RunStatus.FAILED
+    DOWN.clear()
+    return run
+
+
+def assert_everything_once():
+    assert len(EFFECTS) == len(set(EFFECTS)), EFFECTS
+    assert {"look", "charge", "reserve", "ship"} <= set(EFFECTS)
+
+
+@pytest.mark.parametrize(
+    "way",
+    [
+        "plain",
+        "registered_later",
+        "beside_a_step",
+        *(
+            pytest.param(way, marks=LONG)
+            for way in (
+                *("nested", "after_another", "branches", "side_by_side", "converted"),
+                *("raised_by_code", "timed_out", "handled_before", "with_children"),
+            )
+        ),
+    ],
+)
+async def test_the_fork_repeats_exactly_what_was_compensated(node, autojump_clock, way):
+    """So does the fork of a fork that has compensated again."""
+    async with node() as client:
+        run = await compensated(client, way)
+        DOWN.add("ship")
+        run = await run.fork()
+        assert (await run.wait()).status is fa.RunStatus.FAILED
+        DOWN.clear()
+        await (await run.fork()).result()
+        assert_everything_once()
+        assert ("hold" in EFFECTS) == (way in ("nested", "after_another", "side_by_side"))
+
+
+async def test_a_saga_that_was_handled_is_not_repeated(node, autojump_clock):
+    """The code knows that it was compensated, and has continued without it."""
+    async with node() as client:
+        fork = await (await compensated(client, "handled_before")).fork()
+        await fork.result()
+        steps = [event async for event in fork.events() if event.kind == "step_scheduled"]
+        assert len(steps) == 9
+        assert EFFECTS == ["look", "charge", "reserve", "ship"]
+
+
+async def test_a_compensation_that_failed_once_is_not_the_cause(node, autojump_clock):
+    """Its error equals the one that ended the run."""
+    async with node() as client:
+        await (await (await compensated(client, "plain", "undo")).fork()).result()
+        assert_everything_once()
+
+
+async def test_a_cancelled_saga_starts_before_its_first_step(node, autojump_clock):
+    """The cancellation has made it compensate."""
+    async with node() as client:
+        run = await client.start(Order.run, "plain")
+        await trio.sleep(0.7)
+        await run.cancel()
+        await run.wait()
+        assert EFFECTS == ["look", "validate"]
+        await (await run.fork()).result()
+        assert_everything_once()
+
+
+async def test_an_explicit_point_is_kept(node, autojump_clock):
+    """An operator may have repeated the payment by hand."""
+    async with node() as client:
+        await (await (await compensated(client, "plain")).fork(before=do)).result()
+        assert EFFECTS == ["look", "validate", "ship"]
+
+
+@pytest.mark.parametrize(
+    ("way", "reason"),
+    [
+        ("paid_before_the_block", "not known whether .*do#1 was compensated"),
+        ("beside_a_completed_saga", "would also repeat 0/.*do#1 in another branch"),
+    ],
+)
+async def test_no_point_is_guessed(node, autojump_clock, way, reason):
+    """A bulk fork refuses the run too, and does not fork its child instead."""
+    async with node() as client:
+        run = await compensated(client, way)
+        before = list(EFFECTS)
+        with pytest.raises(fa.InvalidInput, match=reason):
+            await run.fork()
+        report = await (await client.select().begin("fork")).wait()
+        assert (report.changed, report.refused) == (0, report.total)
+        assert before == EFFECTS
+
+
+async def test_a_bulk_fork_leaves_restarted_children_to_their_parent(node, autojump_clock):
+    """Otherwise the fork of the child would ship, and so would the fork of the parent."""
+    async with node() as client:
+        await compensated(client, "with_children")
+        report = await (await client.select().begin("fork")).wait()
+        assert (report.changed, report.unchanged) == (1, 1)
+        await client.get_handle("order").result()
+        assert EFFECTS == ["look", "charge", "reserve", "ship"]
+
+
+async def test_continue_as_new_warns_if_it_drops_compensations(node, autojump_clock, caplog):
+    """A saga that has registered none is silent."""
+    async with node() as client:
+        await client.execute(Rounds.run, 2)
+    lines = [each for each in caplog.records if "continue_as_new" in each.getMessage()]
+    assert [line.levelno for line in lines] == [logging.WARNING]
+    assert "drops its compensations (undo)" in lines[0].getMessage()
