@@ -22,6 +22,7 @@ from flowactor.simulation.scenario import (
     Terminate,
 )
 from flowactor.simulation.world import World
+from simulations import forked
 from simulations.families import moves_near
 
 __all__ = ["WORKFLOWS", "check_repairs", "dusting", "with_repairs"]
@@ -29,6 +30,8 @@ __all__ = ["WORKFLOWS", "check_repairs", "dusting", "with_repairs"]
 PREFIX: Final = "repair/"
 SHELVES: Final = "shelf/"
 IMPORTED: Final = "imported/"
+FORKED_SHARE: Final = 0.5
+"""Share of these runs that also have the workloads of ``simulations.forked``."""
 
 
 class Cracked(Exception):
@@ -92,7 +95,7 @@ class Shelf:
         self.dusted += 1
 
 
-WORKFLOWS: Final = (Glaze, Pottery, Shelf)
+WORKFLOWS: Final = (Glaze, Pottery, Shelf, *forked.WORKFLOWS)
 
 
 def check_repairs(world: World) -> None:
@@ -127,6 +130,8 @@ def with_repairs(scenario: Scenario, depth: Depth) -> Scenario:
     if depth is Depth.NODE:
         acts += _reimported(chance, scenario.seconds)
         acts += dusting(chance.choice(acts).at, scenario.seconds)
+    if Random(f"has forked {scenario.seed}").random() < FORKED_SHARE:
+        scenario = forked.with_forked(scenario)
     moves = moves_near(chance, acts, scenario.seconds) if depth is Depth.NODE else []
     return evolve(
         scenario,

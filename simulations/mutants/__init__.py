@@ -8,6 +8,7 @@ from simulations.mutants import (
     cluster,
     elections,
     filings,
+    forks,
     hot_path,
     keyed,
     messages,
@@ -56,6 +57,7 @@ MUTANTS: Final = tuple(
         payouts,
         queues,
         repairs,
+        forks,
         sagas,
     )
     for mutant in _mutants_of(module)
@@ -89,6 +91,7 @@ CONTROLS: Final = (
     _control("moving-repairs", repairs.MOVING_REPAIRS, 4),
     _control("payouts", payouts.PAYOUTS, 20),
     _control("moving-payouts", payouts.MOVING_PAYOUTS, 4),
+    _control("forked", forks.FORKED, 20),
     _control("dusting", repairs.DUSTING, 4),
     _control("changing-cluster", CHANGING_CLUSTER, 8),
     _control("failing-disks", FAILING_DISKS, 12),
@@ -167,6 +170,8 @@ RULES: Final = (
     "failed_message_is_kept",
     "held_run_stands_still",
     "fork_keeps_results",
+    "fork_repeats_what_follows",
+    "fork_inherits_its_start",
     "one_open_run_per_id",
     "delay_ends_on_time",
     "bulk_acts_once",

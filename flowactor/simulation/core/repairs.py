@@ -1,13 +1,15 @@
 """Pauses, forks and the policies of starts at core depth: what client and node do for them."""
 
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks import fork_request
+from flowactor.client.forks import era_of, fork_request
 from flowactor.client.start_policy import start_policy
+from flowactor.cluster.protocol.validation import check_level
 from flowactor.codec import records
 from flowactor.errors import NotFound, Refused
 from flowactor.identity import RunId
+from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.machine.history_rows import kept_rows
-from flowactor.machine.level import FAILED_MESSAGES, REPAIR
+from flowactor.machine.level import FAILED_MESSAGES, FAITHFUL_FORKS, REPAIR
 from flowactor.machine.requests import (
     ClientRequest,
     DiscardMessages,
@@ -50,7 +52,12 @@ def request_of(
     life.group.hand_over_rows()
     rows = [records.decode(row[-1]) for row in kept_rows(life.group.state, run.run_id)]
     origin = ExportedHistory(run.run_id, run.started_ns, tuple(rows))
-    return fork_request(origin, act.before or "", act.new_id or act.id, new_id, 0)
+    machine = life.group.machine
+    inherits = machine.level >= FAITHFUL_FORKS and era_of(origin)
+    answers = list(machine.updates.answers(run.run_id, "", PAGE_ITEMS_MAX)) if inherits else []
+    fork = fork_request(origin, act.before or "", act.new_id or act.id, new_id, 0, None, answers)
+    check_level(fork, machine.level, life.group.name)
+    return fork
 
 
 def _check_level(life: NodeProcess, level: int = REPAIR) -> None:

@@ -1,0 +1,201 @@
+"""Workloads for what a fork repeats and what it inherits, and for children that reuse an id.
+
+Each workflow returns ``RIGHT`` or says what went wrong. A run that starts below level 6 keeps the
+earlier rules, so it returns at once.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from random import Random
+from typing import Final
+
+import trio
+from attrs import evolve
+
+import flowactor as fa
+from flowactor.identity import RunId
+from flowactor.machine.level import FAITHFUL_FORKS
+from flowactor.machine.message_kinds import id_of_message
+from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.scenario import Act, Fork, Scenario, Start, Terminate
+from flowactor.simulation.world import World
+from flowactor.workflow.context import current
+
+__all__ = ["SCHEDULE", "WORKFLOWS", "check_forked", "with_forked"]
+
+PREFIX: Final = "forked/"
+RIGHT: Final = "right"
+DELAY: Final = 3.0
+
+
+class SoldOut(Exception):
+    """Only a fork gets past this."""
+
+
+def _is_old() -> bool:
+    return current("level").level < FAITHFUL_FORKS
+
+
+@fa.step
+async def take_deposit() -> str:
+    await trio.sleep(0.05)
+    return fa.step_info().run_id
+
+
+@fa.step
+async def return_deposit() -> None:
+    await trio.sleep(0.05)
+
+
+@fa.step(retry=fa.RetryPolicy(non_retryable_error_types=(SoldOut,)))
+async def take_seat(first_run: str) -> str:
+    if fa.step_info().run_id == first_run:
+        raise SoldOut
+    return fa.step_info().run_id
+
+
+@fa.workflow
+class Voucher:
+    """Returns the run id of its last descendant. Each descendant has a fixed id."""
+
+    async def run(self, depth: int) -> str:
+        info = fa.workflow_info()
+        if not depth:
+            return info.run_id
+        return await fa.execute_child(Voucher.run, depth - 1, id=f"{info.workflow_id}/copy")
+
+
+@fa.workflow
+class Booking:
+    """Its first run compensates. A fork must take the deposit and issue the voucher again."""
+
+    async def run(self) -> str:
+        if _is_old():
+            return RIGHT
+        first = fa.workflow_info()
+        await fa.sleep(0.05)
+        async with fa.saga() as saga:
+            paid_in = await saga.step(take_deposit, undo=return_deposit)
+            child = await fa.start_child(Voucher.run, 1, id=f"voucher/{first.workflow_id}")
+            await child.result()
+            seated_in = await take_seat(first.run_id)
+        if paid_in != seated_in:
+            return "it has a seat, but the deposit was returned"
+        if await child.result() != _last_voucher(child.run_id):
+            return "it has the voucher of its origin"
+        return RIGHT
+
+
+def _last_voucher(child: str) -> str:
+    """The run id that the child's own child has, if the child has started it."""
+    return id_of_message(RunId(child), ((), "start Voucher", 0))
+
+
+@fa.workflow
+class WakeUpCall:
+    async def run(self) -> str:
+        waited = (fa.time_ns() - fa.workflow_info().started_ns) / 1e9
+        return RIGHT if _is_old() or waited > DELAY / 2 else f"it began after {waited} s"
+
+
+@fa.workflow
+class PiggyBank:
+    """Continues as new after each coin. All coins have the same update id."""
+
+    def __init__(self) -> None:
+        self.coins = 0
+
+    async def run(self, earlier: int, is_old: bool) -> str:
+        is_old |= _is_old()
+        await fa.wait_condition(lambda: self.coins > 0, timeout=4)
+        if self.coins:
+            fa.continue_as_new(self.run, earlier + self.coins, is_old)
+        return RIGHT if is_old or earlier <= 1 else f"one coin has counted {earlier} times"
+
+    @fa.update
+    def insert(self) -> None:
+        self.coins += 1
+
+
+@fa.workflow
+class Saver:
+    async def run(self, bank: str) -> str:
+        with suppress(fa.AlreadyClosed, fa.NotFound, fa.UpdateFailed):
+            await fa.get_handle(bank).update(PiggyBank.insert, id="coin")
+        return RIGHT
+
+
+@fa.workflow
+class Audition:
+    async def run(self, number: int) -> int:
+        if not number:
+            raise SoldOut
+        return number
+
+
+@fa.workflow
+class Casting:
+    """Starts four children under one id."""
+
+    async def run(self) -> str:
+        if _is_old():
+            return RIGHT
+        name, found = f"audition/{fa.workflow_info().workflow_id}", []
+        with suppress(fa.WorkflowFailed):
+            await fa.execute_child(Audition.run, 0, id=name)
+        found.append(await fa.execute_child(Audition.run, 1, id=name, if_closed="retry"))
+        found.append(await fa.execute_child(Audition.run, 2, id=name, if_closed="retry"))
+        found.append(await fa.execute_child(Audition.run, 3, id=name, if_closed="replace"))
+        return RIGHT if found == [1, 1, 3] else f"its children returned {found}"
+
+
+@fa.workflow
+class Chime:
+    async def run(self, rounds: int) -> str:
+        time, name = fa.scheduled_time(), fa.workflow_info().workflow_id
+        if time is None or not name.endswith(time.isoformat().replace("+00:00", "Z")):
+            return f"its scheduled time is {time}"
+        if rounds > 1:
+            fa.continue_as_new(self.run, rounds - 1)
+        return RIGHT
+
+
+WORKFLOWS: Final = (Voucher, Booking, WakeUpCall, PiggyBank, Saver, Audition, Casting, Chime)
+SCHEDULE: Final = fa.Schedule("chime", fa.call(Chime.run, 2), every=1)
+
+
+def check_forked(world: World) -> None:
+    """A run has the right result, unless it ended in the way that calls for a fork."""
+    for name, end in world.results.items():
+        awaits_fork = end == fa.RunStatus.TERMINATED or isinstance(end, SoldOut)
+        if name.startswith((PREFIX, "chime@")) and end != RIGHT and not awaits_fork:
+            raise CheckFailed("results", f"{name} ended with {end!r}")
+
+
+def with_forked(scenario: Scenario) -> Scenario:
+    """Add one run of each workload, and its forks."""
+    chance = Random(f"forked {scenario.seed}")
+    begins = chance.uniform(0, scenario.seconds / 4)
+    acts = (
+        evolve(act, at=round(min(begins + act.at, scenario.seconds), 3)) for act in _acts(chance)
+    )
+    return evolve(
+        scenario,
+        acts=tuple(sorted((*scenario.acts, *acts), key=lambda act: act.at)),
+        invariants=(*scenario.invariants, check_forked),
+    )
+
+
+def _acts(chance: Random) -> Iterator[Act]:
+    booking, call, bank = (f"{PREFIX}{name}" for name in ("booking", "call", "bank"))
+    yield Start(0, "Booking", booking)
+    yield Fork(chance.uniform(0.5, 2), booking, client=3)
+    yield Start(0, "Casting", f"{PREFIX}casting", client=2)
+    yield Start(0, "WakeUpCall", call, delay=DELAY, client=4)
+    yield Start(0, "PiggyBank", bank, (0, False))
+    for name in (call, bank):
+        at = chance.uniform(0.3, 1)
+        yield Terminate(at, name, client=4)
+        yield Fork(at + 0.1, name, client=4)
+    for number, at in enumerate((chance.uniform(0.1, 0.5), chance.uniform(1, 2))):
+        yield Start(at, "Saver", f"{PREFIX}saver{number}", (bank,), client=2)

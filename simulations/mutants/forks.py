@@ -1,0 +1,70 @@
+"""Mutants of what a fork repeats and inherits, of ``if_closed``, and of scheduled times."""
+
+from typing import Any, Final
+
+from attrs import evolve
+
+import flowactor as fa
+from flowactor.client.compensations import Compensations
+from flowactor.machine.history_rows import HistoryRows
+from flowactor.machine.lineage import Lineage
+from flowactor.machine.messages import starts
+from flowactor.machine.requests import ForkRun
+from flowactor.machine.start_policy import IfTaken
+from flowactor.machine.updates import Updates
+from flowactor.simulation.scenario import Scenario
+from simulations import forked, swarm
+from simulations.mutants.mutant import Original, mutant
+from simulations.mutants.workload import Workload
+
+_APP: Final = fa.App(forked.WORKFLOWS, schedules=[forked.SCHEDULE])
+
+
+def _only_forked(seed: int) -> Scenario:
+    return forked.with_forked(evolve(swarm.draw(seed), app=_APP, acts=(), old=(), invariants=()))
+
+
+FORKED: Final = Workload(_only_forked)
+
+
+@mutant(Compensations.restart, rule="fork_repeats_what_follows", workload=FORKED)
+def fork_keeps_compensated_steps(original: Original, sagas: Any, kept: int, failed: int) -> None:
+    """The fork of a saga starts at the failed step, although the earlier ones were compensated."""
+
+
+@mutant(Lineage.rerun_for, rule="fork_repeats_what_follows", workload=FORKED)
+def fork_keeps_later_child(original: Original, lineage: Any, run_id: str, child: str) -> None:
+    """A fork takes the outcome of a named child that lies after its fork point."""
+
+
+@mutant(Lineage.set_rerun, rule="fork_repeats_what_follows", workload=FORKED)
+def rerun_stops_at_the_child(original: Original, lineage: Lineage, run_id: Any, rerun: Any) -> None:
+    """A child that runs again cannot start its own named child again."""
+    if lineage.origin_of(run_id) is not None:
+        original(lineage, run_id, rerun)
+
+
+@mutant(ForkRun.apply, rule="fork_inherits_its_start", workload=FORKED)
+def fork_skips_the_delay(original: Original, fork: ForkRun, state: Any) -> Any:
+    """The fork of a delayed run begins at once."""
+    return original(evolve(fork, plan=evolve(fork.plan, until_ns=0)), state)
+
+
+@mutant(Updates.inherit, rule="fork_inherits_its_start", workload=FORKED)
+def fork_forgets_update_ids(original: Original, updates: Any, run_id: str, answer: Any) -> None:
+    """A fork applies an update again that its origin received before a continue-as-new."""
+
+
+@mutant(HistoryRows.started, rule="time_starts_once", workload=FORKED)
+def new_history_loses_its_time(original: Original, history: Any, run_id: str) -> None:
+    """A scheduled run has no time after it has continued as new."""
+
+
+@mutant(starts.start_child, rule="one_open_run_per_id", workload=FORKED)
+def retry_replaces_completed_child(
+    original: Original, state: Any, parent: Any, send: Any, start: Any
+) -> Any:
+    """A child with ``if_closed="retry"`` runs again although it has completed."""
+    if start.if_closed is IfTaken.RETRY:
+        start = evolve(start, if_closed=IfTaken.REPLACE)
+    return original(state, parent, send, start)
