@@ -10,7 +10,7 @@ from attrs import frozen
 from flowactor.errors import ConfigurationError
 from flowactor.library.copies import isolated
 from flowactor.machine.level import FAITHFUL_VALUES
-from flowactor.workflow import has_level, random, sleep
+from flowactor.workflow import has_level, must_await, random, sleep
 from flowactor.workflow.at_most_once import at_most_once_calls
 from flowactor.workflow.scopes import span_seconds
 
@@ -115,4 +115,4 @@ def retry(
                     raise
             await sleep(back_off.wait(failed, random().random() if back_off.jitter else 0.0))
 
-    return call
+    return must_await(call)

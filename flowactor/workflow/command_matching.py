@@ -66,10 +66,11 @@ class Mismatch:
     def __str__(self) -> str:
         recorded, produced = self.recorded, self.produced
         is_same_line = recorded and produced and recorded.site and recorded.site == produced.site
+        may_be_a_set = is_same_line and type(recorded) is type(produced)
         return (
             "the workflow's code asks for something else than its history "
             f"(command {self.index + 1} of an activation):\n{self.sides}"
-            f"{_SET_ORDER if is_same_line else ''}"
+            f"{_SET_ORDER if may_be_a_set else ''}"
         )
 
     @property

@@ -486,8 +486,8 @@ async def compute(
 async def compute(
     name: str, function: Callable[[*Ts], R], *args: *Ts, retry: RetryPolicy | None = ...
 ) -> R: ...
-@must_await
-async def compute(  # type: ignore[misc]  # mypy cannot match *args: Any with a TypeVarTuple
+@must_await  # type: ignore[misc]  # mypy cannot match *args: Any with a TypeVarTuple
+async def compute(
     name: str, function: Callable[..., Any], *args: Any, retry: RetryPolicy | None = None
 ) -> Any:
     """Call ``function(*args)`` once, on the node that owns the run, and record the result.
