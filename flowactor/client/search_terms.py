@@ -9,7 +9,7 @@ from flowactor.client.criteria import parse_time
 from flowactor.errors import InvalidInput
 from flowactor.machine.replies import RunStatus
 
-__all__ = ["parse_span", "parse_terms", "term_of"]
+__all__ = ["QueueTerm", "parse_span", "parse_terms", "term_of"]
 
 _MOMENTS: Final = {
     "since": "started_since",
@@ -18,13 +18,19 @@ _MOMENTS: Final = {
     "closed_before": "closed_before",
 }
 _FLAGS: Final = ("failing", "paused")
-_NAMES: Final = ("type", "status", "version", "id_prefix", *_FLAGS, *_MOMENTS)
+_NAMES: Final = ("type", "status", "version", "id_prefix", "queue", *_FLAGS, *_MOMENTS)
 _ATTRIBUTE: Final = "attr."
 _STATUSES: Final = {
     "open": [status.value for status in RunStatus if status.is_open],
     "closed": [status.value for status in RunStatus if not status.is_open],
 }
 _UNITS: Final = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
+
+
+class QueueTerm(str):
+    """The value of ``queue=NAME``: a queue if one has that name, and otherwise an attribute."""
+
+    __slots__ = ()
 
 
 def parse_terms(text: str, now: datetime) -> dict[str, Any]:
@@ -41,6 +47,8 @@ def parse_terms(text: str, now: datetime) -> dict[str, Any]:
     attributes: dict[str, Any] = {}
     for term in terms:
         name, equals, value = term.partition("=")
+        if name == "queue" and not value:  # no queue has an empty name
+            name = f"{_ATTRIBUTE}queue"
         if not equals or not name or name[-1] in "!<>" or (name in _NAMES and not value):
             raise InvalidInput(
                 f"{term!r:.80} is no term of a search: write NAME=VALUE, where NAME is an attribute"
@@ -69,6 +77,8 @@ def parse_span(text: str) -> timedelta | None:
 def _value(name: str, text: str, now: datetime) -> object:
     if name in _MOMENTS:
         return _moment(name, text, now)
+    if name == "queue":
+        return QueueTerm(text)
     if name == "type":
         return text.split(",")
     if name == "status":

@@ -9,7 +9,7 @@ from flowactor.machine.events import (
     UpdateReceived,
 )
 from flowactor.machine.history import Arrived, Held, Released
-from flowactor.machine.level import LONG_LIVES, SCHEDULED_TIMES
+from flowactor.machine.level import FIRST_INPUTS, LONG_LIVES, SCHEDULED_TIMES
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.scheduled_times import time_of_run
 from flowactor.machine.state import RunState
@@ -24,6 +24,8 @@ def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None
     unread = _unread(live, run, command.unread)
     before = live.history.started(run.run_id) if live.level >= SCHEDULED_TIMES else None
     scheduled = "" if before is None else time_of_run(before, run.workflow_id)
+    if before is not None and live.level >= FIRST_INPUTS:
+        live.history.keep_first_input(run.run_id, before)
     live.records.tally["runs_continued", run.workflow_type] += 1
     for number in list(run.inbox):
         live.take_from_inbox(run, number)

@@ -14,7 +14,7 @@ from flowactor.machine.run_records import RunRecords
 from flowactor.machine.state import RunState
 from flowactor.ports import RowReader, RowWrite
 
-__all__ = ["HistoryRows", "history_start", "kept_rows"]
+__all__ = ["HistoryRows", "first_input", "history_start", "kept_rows"]
 
 
 def history_start(rows: RowReader, run_id: RunId) -> int:
@@ -27,6 +27,30 @@ def kept_rows(rows: RowReader, run_id: RunId) -> list[tuple[Any, ...]]:
     """All rows of a history that are not void."""
     void = range(2, history_start(rows, run_id))
     return [row for row in rows.scan("history", (run_id,)) if row[1] not in void]
+
+
+def first_input(rows: RowReader, run_id: RunId) -> bytes | None:
+    """The earliest arguments of a run that are still stored."""
+    kept = rows.get("first_inputs", (run_id, ""))
+    found: FirstInput | RunStarted | None = (
+        _started(rows, run_id) if kept is None else records.decode(kept[0])
+    )
+    return None if found is None else found.arguments
+
+
+def _started(rows: RowReader, run_id: RunId) -> RunStarted | None:
+    page = rows.page("history", (run_id,), history_start(rows, run_id), 1)
+    fact = records.decode(page[0][-1]) if page else None
+    event = fact.event if isinstance(fact, Arrived) else None
+    return event if isinstance(event, RunStarted) else None
+
+
+@records.record(975)
+@frozen
+class FirstInput:
+    """The arguments of a run before it first continued as new. Since level 6."""
+
+    arguments: bytes
 
 
 @records.record(832)
@@ -49,6 +73,7 @@ class HistoryRows:
         self._overlay: Final = overlay
         self._journal: Final = journal
         self._old: Final = tables.resident["old_histories"]
+        self._first_inputs: Final = tables.stored["first_inputs"]
         self.old: Final[Mapping[RunId, object]] = self._old.by_run
 
     def _rows(self) -> RowOverlay:
@@ -62,11 +87,12 @@ class HistoryRows:
 
     def started(self, run_id: RunId) -> RunStarted | None:
         """The first event of a workflow's current history. Only an imported one can lack it."""
-        rows = self._rows()
-        page = rows.page("history", (run_id,), history_start(rows, run_id), 1)
-        fact = records.decode(page[0][-1]) if page else None
-        event = fact.event if isinstance(fact, Arrived) else None
-        return event if isinstance(event, RunStarted) else None
+        return _started(self._rows(), run_id)
+
+    def keep_first_input(self, run_id: RunId, started: RunStarted) -> None:
+        """Keep the input of the history that is about to be cut, if it is the run's first."""
+        if not started.position:
+            self._first_inputs.put(run_id, "", FirstInput(started.arguments))
 
     def newest_first(self, run: RunState) -> Iterator[HistoryRecord]:
         """The rows back to the last cut."""

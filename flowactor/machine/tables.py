@@ -103,6 +103,7 @@ STORED_RECORDS: Final = (
     "origins",
     "fresh_entries",
     "answer_ages",
+    "first_inputs",
     "failed_counts",
 )
 """The tables of ``run_records``."""

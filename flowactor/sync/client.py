@@ -16,7 +16,7 @@ from flowactor.client.exports import ExportedHistory
 from flowactor.client.imports import ImportPlan
 from flowactor.client.request_sender import expect
 from flowactor.client.results import outcome, start_and_wait, wait_for_end
-from flowactor.client.search_terms import parse_terms
+from flowactor.client.search_terms import QueueTerm, parse_terms
 from flowactor.client.start_policy import (
     StartOptions,
     start_fields,
@@ -335,9 +335,9 @@ class Client:
 
         ``type`` and ``status`` are one or several. ``failing`` selects open runs with a step that
         has failed and is tried again. Values of ``attributes`` are compared as texts: 3 equals "3".
+        ``queue`` selects the runs that were started with it, whatever their attributes are.
         """
-        if queue is not None:
-            attributes = {**(attributes or {}), "queue": queue_name(queue)}
+        is_term = isinstance(queue, QueueTerm)  # it may be any value of an attribute
         criteria = Criteria(
             type_names(type),
             status_names(status),
@@ -350,6 +350,8 @@ class Client:
             () if attributes is None else encode_attributes(attributes),
             version,
             paused=paused,
+            queue="" if queue is None else str(queue) if is_term else queue_name(queue),
+            or_attribute=is_term,
         )
         return Selection(self._sender, criteria)
 

@@ -79,6 +79,7 @@ class Queues:
                     view,
                     waiting=view.waiting + part.waiting,
                     running=view.running + part.running,
+                    deadlocked=view.deadlocked + part.deadlocked,
                     oldest=min(filter(None, (view.oldest, part.oldest)), default=None),
                     paused=view.paused or part.paused,
                 )

@@ -29,7 +29,7 @@ from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.machine.events import Failure
 from flowactor.machine.filing import Filing
 from flowactor.machine.imports import RunDetails
-from flowactor.machine.level import FILINGS, IMPORTS
+from flowactor.machine.level import FILINGS, IMPORTS, QUEUE_APART
 from flowactor.machine.messages.operations import Deliver, Delivered
 from flowactor.machine.migration_operations import CopyProgress
 from flowactor.machine.operations import OpenSession
@@ -386,8 +386,11 @@ class Request:
     trace: str = since(TRACES, default="")
 
     def for_level(self, level: int) -> "Request":
-        """The request for a node that knows ``level``: without a trace that it could not decode."""
-        return evolve(self, trace="") if self.trace and level < TRACES else self
+        """The request for a node that knows ``level``: without fields that it could not decode."""
+        request, body = self, self.body
+        if level < QUEUE_APART and isinstance(body, SelectRuns | StartBulk) and body.criteria.queue:
+            request = evolve(self, body=evolve(body, criteria=body.criteria.by_attribute()))
+        return evolve(request, trace="") if self.trace and level < TRACES else request
 
 
 @record(230)

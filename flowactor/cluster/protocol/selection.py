@@ -2,10 +2,11 @@
 
 from typing import Protocol
 
-from attrs import frozen
+from attrs import evolve, frozen
 
-from flowactor.codec.records import record
+from flowactor.codec.records import record, since
 from flowactor.machine.filing import Attributes
+from flowactor.machine.level import QUEUE_APART
 from flowactor.security import Role
 
 __all__ = ["Criteria", "ListPlace", "Placed", "SelectRuns", "VersionCount"]
@@ -33,6 +34,8 @@ class Criteria:
         id_prefix: the beginning of the workflow id.
         started_since_ns, started_before_ns: log time; the first is included, the second is not.
         closed_since_ns, closed_before_ns: likewise; either one excludes open runs.
+        queue: the queue that the run was started with, whatever its attribute ``queue`` says.
+        or_attribute: if no app has declared that queue, match the attribute ``queue`` instead.
     """
 
     types: tuple[str, ...] = ()
@@ -46,6 +49,15 @@ class Criteria:
     attributes: Attributes = ()
     version: int = 0
     paused: bool | None = None
+    queue: str = since(QUEUE_APART, default="")
+    or_attribute: bool = since(QUEUE_APART, default=False)
+
+    def by_attribute(self) -> "Criteria":
+        """The same with the attribute ``queue`` in place of the queue, as below ``QUEUE_APART``."""
+        if not self.queue:
+            return self
+        attributes = tuple(sorted((dict(self.attributes) | {"queue": f"s{self.queue}"}).items()))
+        return evolve(self, attributes=attributes, queue="", or_attribute=False)
 
     def order(self, run: Placed) -> tuple[str, int, str]:
         """The sort key of a list: newest first, but a search by id is in the order of ids."""

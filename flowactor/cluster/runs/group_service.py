@@ -21,6 +21,7 @@ from flowactor.cluster.runs.call_service import CallRequest, CallService, Servic
 from flowactor.cluster.runs.owner_leases import OwnerLeases
 from flowactor.cluster.runs.queued_starts import wait_until_queued
 from flowactor.cluster.runs.repair_service import RepairRequest, RepairService
+from flowactor.cluster.runs.repeated_starts import run_with_same_input
 from flowactor.cluster.runs.replay_history import HistoryPages, source_of
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_queries import RunQueries
@@ -401,7 +402,11 @@ class GroupService:
         )
         await self._leases.announced()
         validation.check_level(start, self.group.machine.level, self.group.name)
-        return await self._change(request, start)
+        answer = await self._change(request, start)
+        if isinstance(answer, Rejected) and answer.code == "AlreadyExists":
+            same = await run_with_same_input(self.group, self._code, definition.run, start)
+            return same or answer
+        return answer
 
     async def _signal(self, request: Request, body: SignalRun | requests.SignalJson) -> Answer:
         run = await self._locate(body.workflow_id, body.run_id, request)

@@ -9,7 +9,7 @@ To add a criterion, append a field to ``Criteria`` and its condition to ``_condi
 
 import heapq
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -20,9 +20,9 @@ from flowactor.cluster.protocol.selection import Criteria, ListPlace, SelectRuns
 from flowactor.cluster.runs.views import run_view
 from flowactor.codec import records
 from flowactor.errors import InvalidInput
-from flowactor.identity import BUILT_IN_TYPES
+from flowactor.identity import BUILT_IN_TYPES, QUEUE_TYPE
 from flowactor.limits import PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
-from flowactor.machine.archive import phase_of
+from flowactor.machine.archive import QUEUE_ROW, phase_of
 from flowactor.machine.filing import check_attributes, text_of
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.tables import LISTED, RUN_COLUMNS, summary_from_values
@@ -64,6 +64,7 @@ _VERSIONS: Final = f"""
     SELECT type, version, owner, count(*), sum(status = 'parked'), min(started_ns)
     FROM open_runs CROSS JOIN runs USING (run_id) WHERE {LISTED} GROUP BY type, version, owner
 """
+_DECLARED: Final = "SELECT 1 FROM declarations WHERE actor = :actor"
 _CODE: Final = "SELECT node, workflows FROM nodes JOIN voters USING (node) WHERE alive"
 _IN_CELL: Final = "type = :type AND status = :status"
 _OLDER: Final = "started_ns <= :at_ns AND (started_ns < :at_ns OR run_id > :at_run)"
@@ -85,9 +86,15 @@ def check_selection(asked: SelectRuns) -> None:
 
 def select_runs(asked: SelectRuns, offset: int, select: Select) -> SelectedRuns:
     """Answer from one state of the file. The first ``offset`` runs are read and left out."""
-    listing = _Listing(asked.criteria, select)
-    runs = islice(listing.runs(asked.after), offset, offset + asked.limit) if asked.limit else ()
-    counts, is_exact = listing.count(asked.count_max)
+    listings = [_Listing(part, select) for part in _parts(asked.criteria, select)]
+    runs: Iterable[RunView] = ()
+    if asked.limit:
+        each = (listing.runs(asked.after) for listing in listings)
+        runs = islice(heapq.merge(*each, key=asked.criteria.order), offset, offset + asked.limit)
+    counts, is_exact = Counter[_Cell](), True
+    for listing in listings:
+        found, is_all = listing.count(asked.count_max - counts.total())
+        counts, is_exact = counts + found, is_exact and is_all
     by_cell = tuple((*cell, count) for cell, count in sorted(counts.items()) if count)
     types = asked.criteria.types
     versions = _versions(select) if asked.versions else ()
@@ -98,6 +105,22 @@ def select_runs(asked: SelectRuns, offset: int, select: Select) -> SelectedRuns:
         tuple(select(_LISTED_SLOTS, {})),
         tuple(count for count in versions if not types or count.workflow_type in types),
     )
+
+
+def _parts(criteria: Criteria, select: Select) -> list[Criteria]:
+    """Criteria that each have an index, and together select each run once.
+
+    Most runs of a queue are found by their attribute ``queue``; in that part, ``Criteria.queue``
+    excludes the runs that have a ``QUEUE_ROW``. The others are found by that row.
+    """
+    if not criteria.queue:
+        return [criteria]
+    value, actor = f"s{criteria.queue}", {"actor": f"{QUEUE_TYPE}/{criteria.queue}"}
+    usual = evolve(criteria, attributes=(*criteria.attributes, ("queue", value)))
+    if criteria.or_attribute and not list(select(_DECLARED, actor)):
+        return [evolve(usual, queue="")]
+    renamed = evolve(criteria, attributes=(*criteria.attributes, (QUEUE_ROW, value)), queue="")
+    return [usual, renamed]
 
 
 def _versions(select: Select) -> Iterator[VersionCount]:
@@ -133,6 +156,9 @@ def _conditions(criteria: Criteria) -> Iterator[str]:
     if criteria.paused is not None:
         pause = "SELECT 1 FROM holds WHERE holds.run_id = runs.run_id AND holds.name = 'pause'"
         yield f"{'' if criteria.paused else 'NOT '}EXISTS ({pause})"
+    if criteria.queue:
+        row = f"FROM attributes AS a WHERE a.run_id = runs.run_id AND a.name = '{QUEUE_ROW}'"
+        yield f"NOT EXISTS (SELECT 1 {row})"
     yield from _started(criteria)
     yield from _closed(criteria)
     yield from map(_has_attribute, range(len(criteria.attributes)))

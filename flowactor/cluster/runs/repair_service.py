@@ -20,6 +20,7 @@ from flowactor.identity import NodeId
 from flowactor.limits import BULK_KEPT_SECONDS, NANOSECONDS
 from flowactor.machine.commands import Send
 from flowactor.machine.filing import Filing, Keep
+from flowactor.machine.level import QUEUE_APART
 from flowactor.machine.message_kinds import StartChild
 from flowactor.machine.requests import ForkRun, ImportRun, StartRun
 from flowactor.machine.start_policy import StartPolicy
@@ -54,6 +55,8 @@ class RepairService:
     def _start_of(self, bulk: StartBulk) -> StartRun:
         bulk.check()
         check_selection(SelectRuns(bulk.criteria, 0, 0))
+        if self._group.machine.level < QUEUE_APART:  # an older node may become the run's owner
+            bulk = evolve(bulk, criteria=bulk.criteria.by_attribute())
         arguments = self._app.get(BULK_TYPE, 1).run.encode((bulk.action, records.encode(bulk)), {})
         kept_ns = BULK_KEPT_SECONDS * NANOSECONDS
         filing = Filing(keep=Keep(kept_ns, kept_ns))

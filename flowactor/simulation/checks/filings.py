@@ -1,7 +1,7 @@
 """The checker of attributes and of deletion, in an idle group.
 
 I81: the indexes agree with the filings, and a deleted run has left no row. A run is indexed under
-the queue in its history.
+the queue in its history, and the first input that it has kept is the one that it was started with.
 """
 
 from collections.abc import Collection
@@ -15,6 +15,7 @@ from flowactor.machine.filing import text_of
 from flowactor.machine.history import Arrived, Held
 from flowactor.machine.history_rows import kept_rows
 from flowactor.machine.level import QUEUE_APART
+from flowactor.machine.requests.start import input_digest
 from flowactor.machine.tables import TABLES
 from flowactor.simulation.failure import CheckFailed
 
@@ -38,6 +39,7 @@ def check_filings(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
         expiry = (slot_of(run.workflow_id), filing.expires_ns, run_id, b"")
         if filing.expires_ns and rows.get("expiries", expiry) is None:
             raise CheckFailed("I81", f"run {run_id} will outlast its retention")
+    _check_first_inputs(group)
     gone = set(deleted) - {row[0] for table in ("remains", "imports") for row in rows.scan(table)}
     for table in TABLES if gone and not machine.moves else ():
         names = [name for name, _ in table.key + table.columns]
@@ -55,3 +57,13 @@ def _check_queue(group: ExecutionGroup, run_id: RunId, indexed: dict[str, str]) 
         queue = next((place.queue for place in places if place), "")
         if (found := indexed.get(QUEUE_ROW, indexed.get("queue", ""))) != queue:
             raise CheckFailed("I81", f"run {run_id} of queue {queue!r} is indexed under {found!r}")
+
+
+def _check_first_inputs(group: ExecutionGroup) -> None:
+    machine = group.machine
+    for run_id, _, data in group.state.scan("first_inputs"):
+        run = machine.find("", run_id)
+        if run is None or machine.outbox.relations.of((slot_of(run.workflow_id), run_id)).parent:
+            continue  # a debounce replaces the input of its child
+        if input_digest(records.decode(data).arguments, machine.level) != run.input_digest:
+            raise CheckFailed("I81", f"run {run_id} has kept another input than its first")

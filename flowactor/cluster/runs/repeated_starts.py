@@ -1,0 +1,68 @@
+"""Recognizes a repeated start after the class of an argument has gained a field with a default.
+
+The state machine compares the digests of two inputs, and knows no classes. When it has refused a
+start, the node that has the classes reads both inputs with them and compares those.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.user_code import UserCode, has_plain_types
+from flowactor.codec.payloads import first_form, payload_to_json
+from flowactor.machine.history_rows import first_input
+from flowactor.machine.replies import Started
+from flowactor.machine.requests.start import StartRun, input_digest
+from flowactor.machine.start_policy import IfTaken, StartPolicy
+from flowactor.workflow import Signature
+
+__all__ = ["is_same_input", "run_with_same_input"]
+
+
+async def run_with_same_input(
+    group: ExecutionGroup, code: UserCode, signature: Signature, start: StartRun
+) -> Started | None:
+    """The reply to a start whose workflow id is taken, if it only repeats the start of that run."""
+    machine = group.machine
+    run = machine.find(start.workflow_id, "")
+    if (
+        run is None
+        or run.workflow_type != start.workflow_type
+        or (start.policy or StartPolicy()).choice(run.status) is not IfTaken.BY_INPUT
+        or has_plain_types(signature)
+    ):
+        return None
+    group.hand_over_rows()
+    recorded = first_input(group.state, run.run_id)
+    if recorded is None or input_digest(recorded, machine.level) != run.input_digest:
+        return None  # it has continued as new before its first input was kept
+    is_same = await code.call(is_same_input, signature, recorded, start.arguments)
+    return Started(run.workflow_id, run.run_id, run.version, created=False) if is_same else None
+
+
+def is_same_input(signature: Signature, recorded: bytes, given: bytes) -> bool:
+    """True if two inputs are equal once the fields that they lack have their defaults."""
+    try:
+        completed = [signature.encode(*signature.decode(data)) for data in (recorded, given)]
+    except Exception:  # noqa: BLE001  # users' classes may raise anything; the refusal stands
+        return False
+    # Reading drops the fields that a class lacks on this node, and the inputs may differ in those.
+    return first_form(completed[0]) == first_form(completed[1]) and all(
+        Counter(_atoms(payload_to_json(data))) <= Counter(_atoms(payload_to_json(whole)))
+        for data, whole in zip((recorded, given), completed, strict=True)
+    )
+
+
+def _atoms(shown: Any) -> Iterator[object]:
+    """The names and values in a JSON value, without the names of classes."""
+    if isinstance(shown, dict):
+        for name, item in shown.items():
+            if name != "$type":
+                yield name
+                yield from _atoms(item)
+    elif isinstance(shown, list):
+        for item in shown:
+            yield from _atoms(item)
+    else:
+        yield shown if shown == shown else "NaN"  # noqa: PLR0124  # NaN is not equal to itself
