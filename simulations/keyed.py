@@ -139,7 +139,7 @@ class Mailroom:
             await fa.start_child(Cheque.run, 1, on_end=self.returned)
         else:
             if route is Route.SLOW_SIGNAL:
-                await clear_cheque(len([key for key in self.letters if isinstance(key, Route)]))
+                await clear_cheque(sum(isinstance(key, Route) for key in self.letters))
             self.sort(route)
 
     @fa.signal

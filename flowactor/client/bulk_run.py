@@ -6,7 +6,7 @@ fixed sequence in one session, so a step that is repeated has no second effect.
 Open operations are replayed by later versions: what ``run`` asks for must not change.
 """
 
-from typing import Final
+from typing import Any, Final
 
 import attrs
 import trio
@@ -137,9 +137,8 @@ async def _request(bulk: StartBulk, forks: BulkForks, ids: tuple[str, str]) -> M
     if bulk.action == "signal":
         return SignalJson(*ids, bulk.name, bulk.arguments)
     control = next(control for control in CONTROLS if control.command == bulk.action)
-    return control(
-        *ids, **{"reason": bulk.reason} if "reason" in attrs.fields_dict(control) else {}
-    )
+    given: dict[str, Any] = {"reason": bulk.reason}
+    return control(*ids, **given if "reason" in attrs.fields_dict(control) else {})
 
 
 def _outcome(answer: Answer) -> str:

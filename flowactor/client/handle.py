@@ -306,7 +306,7 @@ class WorkflowHandle(Generic[R]):
         """
         return await self.control(RetryRun)
 
-    async def control(self, control: type[RunControl], **given: str) -> bool:
+    async def control(self, control: type[RunControl], **given: Any) -> bool:
         """Send any request that only reports whether something changed. The methods above use this
         for the existing ones.
         """

@@ -310,7 +310,7 @@ class WorkflowHandle(Generic[R]):
         """
         return self.control(RetryRun)
 
-    def control(self, control: type[RunControl], **given: str) -> bool:
+    def control(self, control: type[RunControl], **given: Any) -> bool:
         """Send any request that only reports whether something changed. The methods above use this
         for the existing ones.
         """

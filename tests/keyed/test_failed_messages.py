@@ -1,12 +1,14 @@
 """A message without a caller stays when its handler raises, until an operator decides about it."""
 
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 import flowactor as fa
 from flowactor.cluster.api.access import Access
+from flowactor.cluster.protocol.validation import readable_at
 from flowactor.identity import slot_of
 from flowactor.limits import LEVEL, PAGE_BYTES_MAX
 from flowactor.machine.commands import EndMessage
@@ -197,6 +199,17 @@ async def test_readers_see_them_and_operators_act(autojump_clock, tmp_path):
             with pytest.raises(fa.Forbidden):
                 await call()
         assert await cart_of(Role.OPERATOR, "Cart").discard()
+
+
+async def test_an_older_client_gets_views_without_the_count(autojump_clock, tmp_path):
+    """It could not decode a view that has this field."""
+    async with cluster(tmp_path, BROKEN, 1) as c:
+        await failing_cart(c, "a")
+        serve = readable_at(5, c.client(1)._sender._channel.request)
+        old = fa.Client(SimpleNamespace(request=serve))
+        views = [await old.get_actor("Cart", "ann").describe(), *(await old.list()).runs]
+        views += (await old.select().page()).runs
+        assert [view.failed_messages for view in views] == [0, 0, 0]
 
 
 async def test_an_older_cluster_refuses_the_requests(autojump_clock, tmp_path):

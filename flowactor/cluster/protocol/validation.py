@@ -30,6 +30,7 @@ from flowactor.cluster.protocol.requests import (
     Response,
     RunPage,
     RunView,
+    SelectedRuns,
     SignalJson,
     StartJson,
     VariableView,
@@ -62,7 +63,7 @@ from flowactor.machine.filing import Filing, check_filing
 from flowactor.machine.fork_plan import ForkedFrom, ForkPlan
 from flowactor.machine.imports import ImportedRow, RunDetails
 from flowactor.machine.keyed_actors import NOT_STARTED
-from flowactor.machine.level import FAITHFUL_FORKS, IMPORTS, UPDATES
+from flowactor.machine.level import FAILED_MESSAGES, FAITHFUL_FORKS, IMPORTS, UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.machine.start_policy import StartPolicy
@@ -307,11 +308,11 @@ def query_error(name: str, error: BaseException) -> FlowactorError:
 
 def readable_at(level: int, serve: Serve) -> Serve:
     """``serve`` for a client that knows ``level``: with payloads in a form that it can read."""
-    if level >= FAITHFUL_FORKS:
+    if level >= max(FAITHFUL_FORKS, FAILED_MESSAGES):
         return serve
 
     async def serve_readable(request: Request) -> Answer:
-        answer = await serve(request)
+        answer = _without_failed_counts(await serve(request))
         if isinstance(answer, HistoryPart) and isinstance(request.body, ExportHistory):
             answer = without_fork_records(request.body, answer)
         if level >= IMPORTS:
@@ -339,6 +340,13 @@ def readable_at(level: int, serve: Serve) -> Serve:
         return at_level(answer, level) if isinstance(answer, _WITH_PAYLOADS) else answer
 
     return serve_readable
+
+
+def _without_failed_counts(answer: Answer) -> Answer:
+    if isinstance(answer, RunPage | SelectedRuns):
+        runs = tuple(attrs.evolve(run, failed_messages=0) for run in answer.runs)
+        return attrs.evolve(answer, runs=runs)
+    return attrs.evolve(answer, failed_messages=0) if isinstance(answer, RunView) else answer
 
 
 async def respond(

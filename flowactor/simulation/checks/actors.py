@@ -110,9 +110,9 @@ def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], boo
             if isinstance(each, Arrived)
         }
         book.failed |= {e.number: events[e.number] for e in ends if e.failure and keeps(e.number)}
-    for each in arrived:
-        if book.redelivered.pop(each.number, each.event) != each.event:
-            raise book.failure("I73", f"gets another message {each.number} than had failed")
+    for item in arrived:
+        if book.redelivered.pop(item.number, item.event) != item.event:
+            raise book.failure("I73", f"gets another message {item.number} than had failed")
     book.signals.update(event.name for event in fact.events if isinstance(event, SignalReceived))
     for each in advance.commands:
         if isinstance(each, AnswerUpdate):
