@@ -175,6 +175,16 @@ FRAME_BYTES_TARGET: Final = 512 * 1024
 """A link adds no more messages to a frame beyond this size, so that heartbeats never wait long."""
 PAYLOAD_BYTES_MAX: Final = 4 * 1024 * 1024
 """One input, result, signal or variable value."""
+EXPANDED_ELEMENTS_MAX: Final = 65_536
+"""Elements of the ranges and networks in a caller's value, in places where they may be converted to
+lists. ``range(10**9)`` takes 20 bytes, and its list 40 GB.
+"""
+EXPONENT_MAX: Final = 400
+"""The exponent of a caller's number that may be converted to an integer or a fraction. Every float
+fits, and ``1e999999999`` would take 400 MB.
+"""
+PATTERN_CHARACTERS_MAX: Final = 100_000
+"""A regular expression from a caller. Compiling takes hundreds of bytes for each character."""
 NAME_BYTES_MAX: Final = 1024
 """An id or a name. Names are keys and are repeated in every record that refers to them."""
 TEXT_BYTES_MAX: Final = 64 * 1024

@@ -1,10 +1,10 @@
 """Settings of a node, and its interfaces to the outside world."""
 
-import math
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from attrs import Factory, evolve, frozen
 
@@ -24,10 +24,12 @@ from flowactor.limits import (
     CODE_CPU_SECONDS,
     CODE_SECONDS,
     ELECTION_TICKS_MAX,
+    ENDLESS_NS,
     IDLE_RUNS_MAX,
     IDLE_SECONDS_PER_ACTIVATION,
     LEVEL,
     MARK_SECONDS,
+    NANOSECONDS,
     OWNER_LEASE_SECONDS,
     STEPS_RUNNING_MAX,
     TICK_SECONDS,
@@ -52,6 +54,9 @@ __all__ = [
     "open_tokens",
     "open_world",
 ]
+
+_ENDLESS: Final = ENDLESS_NS / NANOSECONDS
+"""In seconds."""
 
 
 @frozen(kw_only=True)
@@ -130,7 +135,7 @@ class NodeConfig:
     @property
     def code_limits(self) -> CodeLimits:
         """The limits for code of workflows."""
-        return CodeLimits(self.code_seconds, self.code_cpu_seconds)
+        return CodeLimits(min(self.code_seconds, _ENDLESS), min(self.code_cpu_seconds, _ENDLESS))
 
     @property
     def winds_down(self) -> bool:
@@ -193,7 +198,7 @@ class NodeConfig:
         if type(self.leave) is not bool:
             raise ConfigurationError(f"leave must be True or False, not {self.leave!r}")
         least = ELECTION_TICKS_MAX * TICK_SECONDS
-        if not least <= self.owner_lease_seconds < math.inf:
+        if not least <= self.owner_lease_seconds < _ENDLESS:
             raise ConfigurationError(
                 f"owner_lease_seconds must be finite and at least {least:g}, as an election may"
                 f" take that long; it is {self.owner_lease_seconds}"

@@ -36,9 +36,11 @@ _SENT: Final[WeakSet[type]] = WeakSet()
 
 def declare(hint: Any) -> None:
     """Declare the classes that a type hint names."""
-    with suppress(TypeError):  # the metadata of ``Annotated`` need not be hashable
+    try:
         if hint in _HINTS:
             return
+    except TypeError:  # the metadata of ``Annotated`` need not be hashable
+        pass
     with _LOCK:
         _DECLARED.update(classes_in(hint))
         with suppress(TypeError):

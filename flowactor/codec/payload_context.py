@@ -54,15 +54,3 @@ def level_in_effect(otherwise: int) -> int:
     scheduler = ACTIVE.scheduler
     level: int = otherwise if scheduler is None else scheduler.level
     return level
-
-
-EXPANDED_ELEMENTS_MAX: Final = 65_536
-"""Elements of the ranges and networks in a caller's value, in places where they may be converted to
-lists. ``range(10**9)`` takes 20 bytes, and its list 40 GB.
-"""
-EXPONENT_MAX: Final = 400
-"""The exponent of a caller's number that may be converted to an integer or a fraction. Every float
-fits, and ``1e999999999`` would take 400 MB.
-"""
-PATTERN_CHARACTERS_MAX: Final = 100_000
-"""A regular expression from a caller. Compiling takes hundreds of bytes for each character."""

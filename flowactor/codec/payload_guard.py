@@ -21,9 +21,10 @@ from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 import attrs
 
 from flowactor.codec.declared_classes import classes_in, is_declared, was_sent
-from flowactor.codec.payload_context import CALL, EXPANDED_ELEMENTS_MAX, EXPONENT_MAX
+from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_fields import layout_of
 from flowactor.codec.payload_types import BUILTIN, TypeMismatch, is_fielded, is_model, type_name
+from flowactor.limits import EXPANDED_ELEMENTS_MAX, EXPONENT_MAX
 
 __all__ = [
     "OBJECT_HOOKS",

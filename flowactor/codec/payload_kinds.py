@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from flowactor.codec.payload_context import CALL, PATTERN_CHARACTERS_MAX
+from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_guard import OBJECT_HOOKS, check_methods, has_large_exponent
 from flowactor.codec.payload_types import (
     TEXTS,
@@ -34,6 +34,7 @@ from flowactor.codec.payload_types import (
     same_name,
     type_name,
 )
+from flowactor.limits import PATTERN_CHARACTERS_MAX
 
 __all__ = [
     "KINDS",

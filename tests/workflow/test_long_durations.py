@@ -83,3 +83,12 @@ def test_settings_accept_it(span: str):
         assert max(policy.initial_ns, policy.coefficient_milli, policy.maximum_ns) < 2**100
         assert fa.flows.exponential(1, long, maximum=60).wait(5) == 60
         assert fa.flows.linear(long, maximum=long, jitter=long).wait(5, 0.5) >= 1e12
+
+
+def test_limits_of_a_node_may_be_infinite(tmp_path):
+    """The node counts them in nanoseconds. A lease must end, so a very long one is refused."""
+    settings: dict[str, Any] = {"listen": "127.0.0.1:0", "data": tmp_path, "bootstrap": True}
+    limits = fa.NodeConfig(**settings, code_seconds=math.inf, code_cpu_seconds=1e308).code_limits
+    assert round(limits.seconds * 1e9) == round(limits.cpu_seconds * 1e9) > 10**18
+    with pytest.raises(fa.ConfigurationError, match="owner_lease_seconds must be"):
+        fa.NodeConfig(**settings, owner_lease_seconds=1e308).check()

@@ -34,7 +34,7 @@ from flowactor.cluster.protocol.requests import Answer, DescribeRun, PayloadAnsw
 from flowactor.cluster.runs.actor_views import failed_page
 from flowactor.cluster.runs.call_waiters import STREAMS
 from flowactor.cluster.runs.run_actors import RunActors
-from flowactor.codec import records
+from flowactor.codec import decode_payload, records
 from flowactor.errors import (
     AlreadyClosed,
     AlreadyExists,
@@ -56,6 +56,7 @@ from flowactor.machine.requests.update import same_update
 from flowactor.machine.state import RunSummary
 from flowactor.machine.updates import PendingUpdate
 from flowactor.workflow import App, Signature, encode_failure, summary
+from flowactor.workflow.failures import checked_failure
 from flowactor.workflow.prechecks import PRECHECK, CheckPromise, CheckUpdate
 
 __all__ = ["CallRequest", "CallService", "ServiceParts"]
@@ -193,6 +194,7 @@ class CallService:
                 f"run {run.workflow_id} is {run.status.value} and accepts no updates"
             )
         if isinstance(body, UpdateRun) and body.refusal is not None:
+            await self._check_value("refusal", checked_failure, body.refusal)
             return await self.submit(request, evolve(body, start=None))
         definition = self._app.find(run.workflow_type, run.version)
         handler = None if definition is None else definition.updates.get(body.name)
@@ -309,6 +311,11 @@ class CallService:
         payload: bytes = await self._parts.checked(signature, check)
         return payload
 
+    async def _check_value(self, where: str, decode: Callable[[Any], object], given: Any) -> None:
+        """Check a value of the caller for which there is no signature."""
+        check = partial(validation.check_from_caller, where, decode, given)
+        await self._parts.checked(validation.ANY_VALUE, check)
+
     async def _relay(self, request: Request, run: RunSummary) -> Answer:
         owner = run.owner if self._parts.may_relay(request, run.owner) else NodeId(0)
         return await self._parts.relay(request, run.workflow_type, run.version, owner)
@@ -319,6 +326,7 @@ class CallService:
         """Check the value against the type that only the run's code knows, then record it."""
         is_json = isinstance(body, SettlePromiseJson)
         if isinstance(body, SettlePromise) and body.failure is not None:
+            await self._check_value("error of the promise", checked_failure, body.failure)
             return await self._parts.change(request, body)
         run = await self._parts.locate(body.workflow_id, body.run_id, request)
         if not self._is_open(run, body.key):
@@ -339,6 +347,8 @@ class CallService:
             # A parked run must not lose its answer. Its code checks the value when it reads it.
             if is_json or run.status is not RunStatus.PARKED:
                 raise
+            where = "value of the promise"
+            await self._check_value(where, partial(decode_payload, hint=Any, where=where), value)
         settle = SettlePromise(run.workflow_id, run.run_id, body.key, value)
         return await self._parts.change(request, settle)
 
