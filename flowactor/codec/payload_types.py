@@ -386,6 +386,8 @@ def find_imported(name: str) -> object | None:
     A name that a caller has chosen is refused if looking it up would run code, such as a lazy
     import or a property.
     """
+    if "<locals>" in name:
+        return None
     parts = name.split(".", _NAME_PARTS_MAX)
     is_from_caller = bool(CALL.source)
     for cut in range(len(parts) - 1, 0, -1):

@@ -115,6 +115,12 @@ def test_an_exception_with_code_is_refused(cls: type):
     assert not RAN
 
 
+def test_an_exception_that_the_node_cannot_find_is_accepted():
+    """It arrives as ``StepFailed``, as it does from a step."""
+    name = f"{u.__name__}.ran.<locals>.LocalError"
+    assert checked_failure(Failure(name, "no")).error_type == name
+
+
 @pytest.mark.parametrize(
     "make",
     [
