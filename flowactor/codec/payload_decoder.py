@@ -85,6 +85,7 @@ from flowactor.codec.payload_types import (
     untagged,
 )
 from flowactor.codec.truncation import shown
+from flowactor.codec.value_classes import announce
 
 __all__ = ["from_wire"]
 
@@ -311,6 +312,8 @@ class _Reader:
         return decode
 
     def model(self, cls: Any) -> Decode:
+        announce(cls)
+
         def decode(value: Any, _: Any) -> Any:
             if is_annotated(value):
                 return self.exact(value, cls)
@@ -338,6 +341,7 @@ class _Reader:
 
     def named_tuple(self, hint: Any) -> Decode:
         cls, hints = origin_of(hint), field_hints(hint)
+        announce(cls)
 
         def decode(value: Any, _: Any) -> Any:
             if is_annotated(value):
@@ -364,6 +368,8 @@ class _Reader:
         return found
 
     def enum(self, cls: Any) -> Decode:
+        announce(cls)
+
         def decode(value: Any, _: Any) -> Any:
             if is_annotated(value) and is_named(value.value[0], cls):
                 return self.exact(value, cls)
@@ -528,6 +534,7 @@ class _Reader:
             return self.hook(hint)(first, hint)
         if not fits(cls, hint):
             raise TypeMismatch(f"expected {describe(hint)}, got an object {name!r}")
+        announce(cls)
         target = hint if origin_of(hint) is cls else cls
         if is_model(cls):
             if first is NO_FIRST_FORM and len(rest) == _MODEL_PARTS:
