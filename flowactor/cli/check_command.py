@@ -65,5 +65,5 @@ async def check(
             }
         )
     else:
-        output.text(str(report))
+        output.block(str(report))
     return Exit.OK if report.is_safe else Exit.RUN_ENDED_BADLY

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
+from io import StringIO
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -91,7 +92,10 @@ def tell_misuse(error: click.ClickException, *, as_json: bool) -> None:
         text = " ".join(error.format_message().split())
         click.echo(error_as_json("UsageError", text), err=True)
     else:
-        error.show()
+        from flowactor.codec.escaping import escaped_block
+
+        error.show(shown := StringIO())
+        click.echo(escaped_block(shown.getvalue()), err=True, nl=False)
 
 
 def forget_unwritten() -> None:

@@ -12,7 +12,7 @@ import attrs
 
 from flowactor.cli.background_output import replace_streams
 from flowactor.cluster.system_clock import SystemClock
-from flowactor.codec.escaping import escaped, escaped_json, escaped_message
+from flowactor.codec.escaping import CONTINUATION, escaped, escaped_block, escaped_json
 from flowactor.steps import WORKER_SETUP
 from flowactor.views.json_shapes import time
 from flowactor.workflow import is_repeated, run_context
@@ -43,9 +43,9 @@ class NodeFormatter(logging.Formatter):
             text = super().format(record).rstrip()
             if is_event:
                 return f"{when} {level:7} {text}"
-            first, *more = escaped_message(f"{escaped(record.name)}: {text}").split("\n")
+            first, *more = escaped_block(f"{escaped(record.name)}: {text}").split("\n")
             pairs = escaped("".join(f" {name}={value}" for name, value in context.items()))
-            return "\n".join([f"{when} {level:7} {first}{pairs}", *more])
+            return f"\n{CONTINUATION}".join([f"{when} {level:7} {first}{pairs}", *more])
         document = {"time": when, "level": level}
         if is_event:
             document |= {"event": type(event).__name__} | attrs.asdict(event)

@@ -1,4 +1,7 @@
-"""Output of commands: JSON, tables on a terminal, or aligned text."""
+"""Output of commands: JSON, tables on a terminal, or aligned text.
+
+Control characters are escaped here, so a command can print ids and errors as they are.
+"""
 
 import errno
 import json
@@ -12,9 +15,9 @@ from typing import Any, TextIO
 from attrs import field, frozen
 from rich.cells import cell_len
 from rich.console import Console
-from rich.markup import escape
 from rich.table import Table
 
+from flowactor.codec.escaping import escaped, escaped_block, escaped_json, escaped_message
 from flowactor.errors import FlowactorError, Unavailable
 
 __all__ = ["Output", "error_as_json", "is_read", "is_terminal", "print_line", "to_json"]
@@ -39,8 +42,16 @@ class Output:
             print_line(to_json(value, indent=2 if self.on_terminal else None))
 
     def text(self, line: str) -> None:
-        """Print a line of plain text."""
-        print_line(line)
+        """Print one line of plain text. A newline in it is escaped."""
+        print_line(escaped(line))
+
+    def message(self, text: str) -> None:
+        """Print a message that may have several lines, such as that of an exception."""
+        print_line(escaped_message(text))
+
+    def block(self, text: str, *, to_stderr: bool = False) -> None:
+        """Print several lines. The caller has escaped or indented newlines in ids and errors."""
+        print_line(text, to_stderr=to_stderr)
 
     def json_line(self, value: Mapping[str, Any]) -> None:
         """Print a JSON object on one line."""
@@ -50,7 +61,7 @@ class Output:
         """Print a table: with borders on a terminal that is wide enough, otherwise with aligned
         columns. Ids and addresses are never cut or broken, so that they can be copied.
         """
-        cells = [[str(cell) for cell in row] for row in rows]
+        title, cells = escaped(title), [[escaped(str(cell)) for cell in row] for row in rows]
         if self.on_terminal and _draw(title, columns, cells):
             return
         widths = [
@@ -62,8 +73,8 @@ class Output:
             print_line("  ".join(map(str.ljust, row, widths)).rstrip())
 
     def complain(self, text: str) -> None:
-        """Print plain text on stderr."""
-        print_line(text, to_stderr=True)
+        """Print a message on stderr."""
+        print_line(escaped_message(text), to_stderr=True)
 
     def error(self, error: FlowactorError) -> None:
         """Print an error as one line on stderr."""
@@ -120,9 +131,10 @@ def to_json(value: object, indent: int | None = None) -> str:
     encoding = getattr(sys.stdout, "encoding", None) or "ascii"
     is_plain = not encoding.lower().startswith("utf")
     try:
-        return json.dumps(value, indent=indent, ensure_ascii=is_plain, allow_nan=False)
+        text = json.dumps(value, indent=indent, ensure_ascii=is_plain, allow_nan=False)
     except ValueError:
-        return json.dumps(_finite(value), indent=indent, ensure_ascii=is_plain, allow_nan=False)
+        text = json.dumps(_finite(value), indent=indent, ensure_ascii=is_plain, allow_nan=False)
+    return escaped_json(text)
 
 
 def _finite(value: Any) -> Any:
@@ -135,7 +147,7 @@ def _finite(value: Any) -> Any:
 
 def _draw(title: str, columns: Sequence[str], cells: Sequence[Sequence[str]]) -> bool:
     """Draw a table with borders. False if the terminal is too narrow for it."""
-    console = Console(highlight=False, force_terminal=True)
+    console = Console(highlight=False, markup=False, emoji=False, force_terminal=True)
     table = Table(title=title or None, title_justify="left")
     needed = 1
     for index, column in enumerate(columns):
@@ -146,15 +158,16 @@ def _draw(title: str, columns: Sequence[str], cells: Sequence[Sequence[str]]) ->
     if needed > console.width:
         return False
     for row in cells:
-        table.add_row(*map(escape, row))
+        table.add_row(*row)
     with console.capture() as drawn:
         console.print(table)
-    print_line(drawn.get().rstrip("\n"))
+    _print(drawn.get().rstrip("\n"), to_stderr=False)  # with the styles of the table
     return True
 
 
 def print_line(line: str, *, to_stderr: bool = False) -> None:
-    """Write a line and flush it, so that a reader of a pipe gets it at once.
+    """Write a line and flush it, so that a reader of a pipe gets it at once. Control characters
+    other than newlines and tabs are escaped.
 
     If stderr cannot be written to, the line is lost: the command's work and its exit code matter
     more.
@@ -163,6 +176,10 @@ def print_line(line: str, *, to_stderr: bool = False) -> None:
         BrokenPipeError: nobody reads stdout any more.
         Unavailable: stdout cannot be written to. The command may have had its effect.
     """
+    _print(escaped_block(line), to_stderr=to_stderr)
+
+
+def _print(line: str, *, to_stderr: bool) -> None:
     stream = sys.stderr if to_stderr else sys.stdout
     try:
         _write(stream, line + "\n")

@@ -80,7 +80,7 @@ def show(output: Output, report: Report) -> None:
         return
     output.table("", COLUMNS, map(row, report.results))
     output.text("")
-    output.text(str(report))
+    output.block(str(report))
 
 
 def row(result: Replayed) -> tuple[object, ...]:

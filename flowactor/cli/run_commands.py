@@ -182,7 +182,7 @@ def show_end(output: Output, handle: WorkflowHandle[object], ended: Ended) -> Ex
     elif completed:
         output.text(to_json(payload(ended.result)))
     else:
-        output.complain(run_views.ended_text(handle.id, ended))
+        output.block(run_views.ended_text(handle.id, ended), to_stderr=True)
     return Exit.OK if completed else Exit.RUN_ENDED_BADLY
 
 

@@ -114,9 +114,9 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
     output.text(f"status    {view.status.value}")
     if failure is not None:
         for line in failure_lines(failure):
-            output.text(indent(line, " " * 10))
+            output.block(indent(line, " " * 10))
     elif view.reason:
-        output.text(f"reason    {view.reason}")
+        output.message(f"reason    {view.reason}")
     output.text(f"owner     {owner(view)}, epoch {view.epoch}, position {view.position}")
     closed = f", closed {time(view.closed_ns)}" if view.closed_ns else ""
     output.text(f"started   {time(view.started_ns)}{closed}")
@@ -139,7 +139,7 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
     if view.inbox:
         output.text(f"inbox     {view.inbox} waiting")
     if view.diverged and view.diverged != view.reason:
-        output.text(f"diverged on the answering node: {view.diverged}")
+        output.message(f"diverged on the answering node: {view.diverged}")
     if view.variables or view.large:
         rows = [(name, shortened(value)) for name, value in view.variables]
         rows += [(name, f"({size} bytes)") for name, size in view.large]
@@ -153,7 +153,7 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
         if step.last_failure is not None and step.last_failure.traceback:
             output.text(f"last failure of {step.key}")
             for line in failure_lines(step.last_failure):
-                output.text(indent(line, "  "))
+                output.block(indent(line, "  "))
     if view.timers:
         rows = [(name, day_and_time(due_ns)) for name, due_ns in view.timers]
         output.table("timers", ("timer", "due"), rows)
@@ -175,7 +175,7 @@ def print_failed_messages(output: Output, view: RunView, messages: Sequence[Fail
     output.table("failed messages", ("number", "message", "arguments", "failed", "error"), rows)
     output.text(f"failure of message {messages[0].number}")
     for line in failure_lines(messages[0].failure):
-        output.text(indent(line, "  "))
+        output.block(indent(line, "  "))
     if len(messages) < view.failed_messages:
         output.text(
             f"{len(messages)} of {failed_count(view)}; later ones with --failed-after"

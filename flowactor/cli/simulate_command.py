@@ -328,7 +328,8 @@ class _Session:
             text(f"repeat:   {self.plan.command('--seed', str(found.seed))}")
             text("")
         for found in campaign.failures[1:]:
-            text(f"seed {found.seed} failed: {found.failure.checker}: {found.failure.message}")
+            failure = found.failure
+            self.output.message(f"seed {found.seed} failed: {failure.checker}: {failure.message}")
         missed = len(campaign.marks.missing())
         text(
             f"{campaign.seeds - len(campaign.failures)} of {campaign.seeds} seeds passed: "
@@ -353,7 +354,8 @@ class _Session:
 
     def _tell_failure(self, found: FailedSeed) -> None:
         text, shrunk = self.output.text, found.shrunk
-        text(f"seed {found.seed} failed: {found.failure.checker}: {found.failure.message}")
+        failure = found.failure
+        self.output.message(f"seed {found.seed} failed: {failure.checker}: {failure.message}")
         if shrunk is not None:
             small = "the smallest schedule" if shrunk.minimal else "the smallest schedule so far"
             scenario = shrunk.scenario
@@ -363,7 +365,7 @@ class _Session:
                 f"{scenario.nodes} node{'s' * (scenario.nodes > 1)}"
             )
         text("")
-        text(found.schedule)
+        self.output.block(found.schedule)
 
     # -- one seed ---------------------------------------------------------------------------------
 
@@ -385,7 +387,7 @@ class _Session:
         if self.output.as_json:
             self.output.document(campaign.as_dict() | {"timeline": page and str(page)})
             return _exit(outcome.failure is None)
-        self.output.text(render_text(_picture(scenario, outcome, f"seed {seed}")))
+        self.output.block(render_text(_picture(scenario, outcome, f"seed {seed}")))
         if page is not None:
             self.output.text(f"timeline: {page}")
         self.output.text(f"digest:   {outcome.digest}")
@@ -396,7 +398,7 @@ class _Session:
     def _verdict(self, what: str, outcome: Outcome) -> None:
         failure = outcome.failure
         verdict = "passed" if failure is None else f"failed: {failure.checker}: {failure.message}"
-        self.output.text(
+        self.output.message(
             f"{what} {verdict} ({outcome.virtual_seconds:g} virtual seconds, "
             f"{outcome.events:,} events)"
         )
@@ -454,7 +456,7 @@ class _Session:
             ]
             self.output.table("failed", ("point", "node", "checker", "message"), rows)
             text("")
-            text(failed[0].schedule)
+            self.output.block(failed[0].schedule)
         if page is not None:
             text(f"timeline: {page}")
         text(

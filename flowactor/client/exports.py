@@ -17,6 +17,7 @@ from urllib.parse import quote
 from attrs import evolve, field, frozen
 
 from flowactor.codec import records
+from flowactor.codec.escaping import escaped_json
 from flowactor.errors import MalformedDataError
 from flowactor.identity import NodeId, RunId
 from flowactor.machine.history import Closed, HistoryRecord, Opened
@@ -211,7 +212,7 @@ def _name(header: dict[str, Any]) -> str:
 
 def _json(value: object) -> bytes:
     text = json.dumps(value, default=_bytes_form, ensure_ascii=False, separators=(",", ":"))
-    return text.encode() + b"\n"
+    return escaped_json(text).encode() + b"\n"
 
 
 def _bytes_form(value: bytes) -> dict[str, str]:

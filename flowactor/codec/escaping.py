@@ -10,7 +10,7 @@ from typing import Final
 __all__ = ["CONTINUATION", "escaped", "escaped_block", "escaped_json", "escaped_message"]
 
 CONTINUATION: Final = "  | "
-"""Begins each further line of a message, so that it cannot pass for a line of its own."""
+"""Begins a further line of a message, so that it cannot pass for a line of its own."""
 
 # DEL and the C1 controls, Unicode's line breaks, overrides of the text direction, and surrogates.
 # Joiners and direction marks are part of ordinary writing, and stay.
@@ -18,6 +18,7 @@ _ABOVE_C0: Final = r"\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff"
 _IN_LINE: Final = re.compile(rf"[\x00-\x1f{_ABOVE_C0}]")
 _IN_BLOCK: Final = re.compile(rf"[\x00-\x08\x0b-\x1f{_ABOVE_C0}]")
 _IN_JSON: Final = re.compile(f"[{_ABOVE_C0}]")
+_UNINDENTED: Final = re.compile(r"\n(?!  )")
 
 
 def escaped(text: str) -> str:
@@ -31,12 +32,10 @@ def escaped_block(text: str) -> str:
 
 
 def escaped_message(text: str) -> str:
-    """Like ``escaped_block``, for a message from outside that may have several lines. Those after
-    the first get its indentation and ``CONTINUATION``.
+    """Like ``escaped_block``, for a message from outside that may have several lines. Each further
+    line that is not indented gets ``CONTINUATION``.
     """
-    indentation = " " * (len(text) - len(text.lstrip(" ")))
-    block = escaped_block(text.replace("\r\n", "\n").rstrip("\n"))
-    return block.replace("\n", f"\n{indentation}{CONTINUATION}")
+    return _UNINDENTED.sub(f"\n{CONTINUATION}", escaped_block(text.rstrip("\n")))
 
 
 def escaped_json(document: str) -> str:

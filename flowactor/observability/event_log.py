@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from flowactor.codec.escaping import CONTINUATION, escaped_block
+from flowactor.codec.escaping import escaped_message
 from flowactor.limits import OUTPUT_FLUSH_SECONDS
 from flowactor.observability.audit_file import AuditFile
 from flowactor.observability.background import BackgroundQueue
@@ -99,9 +99,7 @@ def event_text(event: ObservedEvent) -> str:
     """The event in one line, and its traceback below it. Only the event begins in the first
     column, so that an error message cannot forge one.
     """
-    lines = escaped_block(getattr(event, "traceback", "")).splitlines()
-    below = (line if line.startswith(" ") else CONTINUATION + line for line in lines)
-    return "\n".join([describe(event), *below])
+    return escaped_message(f"{describe(event)}\n{getattr(event, 'traceback', '')}")
 
 
 class EventSink:

@@ -8,6 +8,7 @@ from attrs import evolve, frozen
 
 from flowactor.client import Client
 from flowactor.cluster.protocol.requests import RunView
+from flowactor.codec.escaping import escaped
 from flowactor.errors import Forbidden, NotFound
 from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, describe_version
 from flowactor.machine.replies import RunStatus
@@ -64,8 +65,8 @@ class DeploymentReport:
             yield f"{name}: not in this app; {count:,} actors would park at their next message"
         for name, code in self.stopped_schedules.items():
             yield (
-                f"schedule {name} starts {code}, which is not in this app: declare it with a"
-                " higher release, put it anew, or delete it"
+                f"schedule {escaped(name)} starts {escaped(code)}, which is not in this app:"
+                " declare it with a higher release, put it anew, or delete it"
             )
         if self.stay_parked or self.could_resume:
             parked = len(self.stay_parked) + len(self.could_resume)

@@ -16,6 +16,7 @@ from attrs import evolve, frozen
 
 from flowactor.client.exports import HISTORY_SUFFIX, ExportedHistory, read_histories
 from flowactor.cluster.runs.trio_isolation import without_trio
+from flowactor.codec.escaping import escaped, escaped_message
 from flowactor.codec.text import utf8_lines
 from flowactor.errors import DeterminismViolation, MalformedDataError
 from flowactor.identity import describe_types
@@ -96,10 +97,11 @@ class Replayed:
 
     def __str__(self) -> str:
         if self.info is None:
-            return f"{self.source}: {self.verdict.value}: {self.problem}"
+            return escaped_message(f"{escaped(self.source)}: {self.verdict.value}: {self.problem}")
         origin = f", {self.source}" if self.source else ""
         who = f"{self.info.workflow_id} ({self.info.workflow_type} v{self.info.version}{origin})"
-        return f"{who}: {self.verdict.value}: {self.problem}" if self.problem else f"{who}: ok"
+        verdict = f"{self.verdict.value}: {self.problem}" if self.problem else "ok"
+        return f"{escaped(who)}: {escaped_message(verdict)}"
 
 
 @frozen

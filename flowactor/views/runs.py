@@ -7,6 +7,7 @@ from typing import Final
 
 from flowactor.cluster.protocol.calls import FailedMessage
 from flowactor.cluster.protocol.requests import Ended, EventView, RunView, StepView
+from flowactor.codec.escaping import escaped, escaped_message
 from flowactor.machine.events import Failure
 from flowactor.machine.replies import Started
 from flowactor.views.family import Branch, family
@@ -78,7 +79,8 @@ def ended(workflow_id: str, view: Ended) -> Json:
 
 def ended_text(workflow_id: str, view: Ended) -> str:
     """The reason why a run did not complete, as text."""
-    line = f"{workflow_id} {view.status.value}" + (f": {view.reason}" if view.reason else "")
+    reason = f": {escaped_message(view.reason)}" if view.reason else ""
+    line = f"{escaped(workflow_id)} {view.status.value}{reason}"
     below = () if view.failure is None else failure_lines(view.failure)
     return "\n".join([line, *(indent(text, "  ") for text in below)])
 
