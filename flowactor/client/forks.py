@@ -11,6 +11,7 @@ from attrs import evolve
 
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.fork_point import ForkPoint, fork_point
+from flowactor.client.fork_repeats import check_repeats
 from flowactor.cluster.protocol.requests import RunView
 from flowactor.codec.records import encode
 from flowactor.errors import InvalidInput
@@ -94,6 +95,7 @@ def fork_request(
     info = origin.info
     forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
     plan = _with_answers(_plan(origin, before, forked), origin, answers)
+    check_repeats(origin.rows, plan, before)
     if (size := len(encode(plan))) > FORK_BYTES_MAX:
         raise InvalidInput(
             f"the fork would keep {size} bytes of history, {FORK_BYTES_MAX} are allowed: fork"

@@ -10,8 +10,7 @@ from attrs import frozen
 from flowactor.errors import ConfigurationError
 from flowactor.library.copies import isolated
 from flowactor.machine.level import FAITHFUL_VALUES
-from flowactor.workflow import has_level, must_await, random, sleep
-from flowactor.workflow.at_most_once import at_most_once_calls
+from flowactor.workflow import has_level, must_await, noting_at_most_once, random, sleep
 from flowactor.workflow.scopes import span_seconds
 
 __all__ = ["BackOff", "exponential", "linear", "retry"]
@@ -104,10 +103,10 @@ def retry(
 
     @functools.wraps(function, updated=())
     async def call(*args: P.args, **kwargs: P.kwargs) -> R:
-        failed = 0
+        failed, unrepeatable = 0, list[str]()
         while True:
             try:
-                with at_most_once_calls() as unrepeatable:
+                with noting_at_most_once(unrepeatable):
                     return await function(*isolated(args), **isolated(kwargs))
             except Exception as error:
                 failed += 1

@@ -13,10 +13,10 @@ from flowactor.workflow import (
     checkpoint,
     logger,
     must_await,
+    noting_at_most_once,
     sleep,
     undoing,
 )
-from flowactor.workflow.at_most_once import at_most_once_calls
 from flowactor.workflow.cancellation import ContinuedAsNew
 from flowactor.workflow.undo_marks import SagaMarks
 
@@ -151,10 +151,10 @@ async def _until_done(
         The error of a compensation that must not be repeated: the call is wrong, or it has called
         an at-most-once step.
     """
-    seconds = _PAUSE_SECONDS_MIN
+    seconds, unrepeatable = _PAUSE_SECONDS_MIN, list[str]()
     while True:
         try:
-            with at_most_once_calls() as unrepeatable:
+            with noting_at_most_once(unrepeatable):
                 begun: object = undo(*args)
                 if inspect.isawaitable(begun):  # a lambda may have done its work already
                     await begun

@@ -20,6 +20,7 @@ Duties of the driver (a run actor, a test):
 
 from flowactor.machine.level import DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
 from flowactor.workflow.app import App, built_in
+from flowactor.workflow.at_most_once import noting_at_most_once
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.children import execute_child, start_child
 from flowactor.workflow.clock import (
@@ -189,6 +190,7 @@ __all__ = [
     "move_on_after",
     "move_on_at",
     "must_await",
+    "noting_at_most_once",
     "now",
     "open_nursery",
     "outcome_at_level",

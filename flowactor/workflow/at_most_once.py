@@ -5,18 +5,18 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-__all__ = ["at_most_once_calls", "note_call"]
+__all__ = ["note_call", "noting_at_most_once"]
 
 _LISTENERS: Final[ContextVar[tuple[list[str], ...]]] = ContextVar("at_most_once_calls", default=())
 
 
 @contextmanager
-def at_most_once_calls() -> Iterator[list[str]]:
-    """Collect the names of the at-most-once steps that this block and its branches call."""
-    before, names = _LISTENERS.get(), list[str]()
+def noting_at_most_once(names: list[str]) -> Iterator[None]:
+    """Add to ``names`` each at-most-once step that this block or its branches call."""
+    before = _LISTENERS.get()
     _LISTENERS.set((*before, names))
     try:
-        yield names
+        yield
     finally:
         _LISTENERS.set(before)  # reset() would refuse another context, as when a run leaves memory
 
