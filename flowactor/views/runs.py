@@ -64,7 +64,9 @@ def failure(value: Failure | None) -> Json | None:
     """A failure with its traceback, its causes and the members of an exception group."""
     if value is None:
         return None
-    document = shape(value, _RENAMED, without=("details", "retryable", "was_handled"))
+    document = shape(
+        value, _RENAMED, without=("details", "retryable", "was_handled", "was_cut_off")
+    )
     return document | {
         "cause": failure(value.cause),
         "traceback": "\n".join(frame_lines(value.traceback)),
