@@ -22,14 +22,25 @@ def check_repeats(origin: Iterable[HistoryRecord], plan: ForkPlan, before: str) 
     settled = {event.step for event in plan.events if isinstance(event, StepCompleted | StepEnded)}
     settled |= {command.step for command in plan.commands if isinstance(command, CancelStep)}
     kept = {command.step for command in plan.commands if isinstance(command, ScheduleStep)}
-    for call in (each for row in origin if isinstance(row, Advance) for each in row.commands):
-        if not isinstance(call, ScheduleStep) or not call.retry.at_most_once:
-            continue
+    commands = (each for row in origin if isinstance(row, Advance) for each in row.commands)
+    calls = [each for each in commands if isinstance(each, ScheduleStep)]
+    repeated = [call for call in calls if call.step not in settled]
+    for call in repeated:
         key = describe_key(call.step)
-        is_named = before in (call.name, key, f"{key}#0")
-        if not (call.step in settled or is_named or (before and call.step not in kept)):
+        is_asked = before in (call.name, key, f"{key}#0") or (before and call.step not in kept)
+        if call.retry.at_most_once and not is_asked:
+            # The same point as this fork: a later one might skip steps that a saga has compensated.
+            first = call if call.step in kept else next(c for c in repeated if c.step not in kept)
             raise InvalidInput(
                 f"the fork would run the at-most-once step {key} again, and the run may have had"
-                f" its effect already. If a second run is safe, fork with before={call.name!r}"
-                f" (--before {call.name}), or before an earlier step"
+                f" its effect already. If a second run is safe, fork with"
+                f" before={_name_of(first, calls)!r}"
             )
+
+
+def _name_of(call: ScheduleStep, calls: list[ScheduleStep]) -> str:
+    """The value of ``before`` for this call. A name alone means the last call of its step."""
+    if sum(other.name == call.name for other in calls) == 1:
+        return call.name
+    scope, name, occurrence = call.step
+    return f"{describe_key((scope, name, 0))}#{occurrence}"

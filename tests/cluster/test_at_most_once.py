@@ -80,6 +80,10 @@ class Transfer:
                 wired = await wire("slow")
                 await fail_once()
                 return wired
+            case "in a saga":
+                async with fa.saga() as saga:
+                    await saga.step(note, "reserved", undo=lambda _: note("released"))
+                    return await wire("refused")
             case "retried":
                 return await outcome_of(flows.retry(wire, flows.linear(1), attempts=3)("refused"))
             case "retried on request":
@@ -375,3 +379,13 @@ async def test_a_fork_does_not_repeat_the_step_of_another_branch(tmp_path, autoj
         await trio.sleep(2)
         with pytest.raises(fa.InvalidInput, match="would run the at-most-once step"):
             await run.fork(before=note, id="copy")
+
+
+async def test_the_refusal_of_a_fork_names_its_point(tmp_path, autojump_clock):
+    """After a saga has compensated, that point lies before the at-most-once step."""
+    async with cluster(tmp_path, APP, 1) as nodes:
+        run = await started(nodes, Transfer.run, "in a saga")
+        with pytest.raises(fa.WorkflowFailed):
+            await run.result()
+        with pytest.raises(fa.InvalidInput, match="fork with before='note#0'"):
+            await run.fork()
