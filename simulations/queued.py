@@ -1,21 +1,27 @@
 """A workload of a queue, a debounce and a schedule, and how the swarm draws it."""
 
+import datetime as dt
+import operator
+from collections import Counter
 from dataclasses import dataclass, field
+from itertools import pairwise
 from random import Random
-from typing import Final
+from typing import Annotated, Final, TypedDict
 
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.identity import DEBOUNCE_TYPE
+from flowactor.flows import Hold, Next, NextAll, edge, flow
+from flowactor.identity import DEBOUNCE_TYPE, QUEUE_TYPE, SCHEDULE_TYPE
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, Start
 from flowactor.simulation.world import World
+from flowactor.workflow import ISOLATED_NODES, has_level
 from flowactor.workflow.starting.schedules import Overlap
 from simulations import careless, workflows
 from simulations.families import moves_near
 
-__all__ = ["app_path", "check_debounced", "check_queued", "club", "with_queued"]
+__all__ = ["app_path", "check_debounced", "check_queued", "check_verdicts", "club", "with_queued"]
 
 CONCURRENCY: Final = 2
 QUIET: Final = 0.3
@@ -86,14 +92,84 @@ class Typist:
         return [(name, await fa.get_handle(name).result()) for name in names]
 
 
+@fa.workflow
+class Host:
+    """Holds the only slot of its key, and waits for a child that needs it. Its attribute ``queue``
+    names another queue.
+    """
+
+    async def run(self) -> bool:
+        """Return whether the queue has noticed the deadlock."""
+        fa.set_attributes(queue="club")
+        await fa.start_child(Idler.run, queue="booth", key="host")
+        for attempt in range(12):
+            if (await fa.get_actor(QUEUE_TYPE, "booth").update("view"))["deadlocked"]:
+                return True
+            await fa.sleep(2**attempt / 4)
+        return False
+
+
+@fa.workflow
+class Planner:
+    """Changes a schedule between two calendars with the same times, while times are due."""
+
+    async def run(self, pauses: list[float]) -> bool:
+        """Return whether each of the times has had an outcome."""
+        actor, call = fa.get_actor(SCHEDULE_TYPE, "plan"), fa.call(Draft.run, 0)
+        first = fa.Schedule("plan", call, every=1, jitter=1, catch_up=2, overlap="allow_all")
+        calendars = (first, evolve(first, every=None, cron="* * * * * *"))
+        for number, pause in enumerate(pauses):
+            await actor.update("put", calendars[number % 2], False)
+            await fa.sleep(pause)
+        view = await actor.update("view")
+        times = [dt.datetime.fromisoformat(event["time"]) for event in view["recent"]]
+        await actor.update("remove")
+        return all(later - time == dt.timedelta(seconds=1) for time, later in pairwise(times))
+
+
+class Votes(TypedDict):
+    votes: Annotated[Counter[str], operator.iadd]
+
+
+async def _call_voters(_: Votes, pauses: list[float]) -> NextAll[float]:
+    return NextAll(pauses)
+
+
+async def _vote(_: Votes, pause: float) -> Next[None]:
+    await fa.sleep(pause)
+    return Next(None, {"votes": Counter(yes=1)})
+
+
+async def _scribble(context: Votes, _: None) -> Hold:
+    context["votes"]["yes"] = 0
+    return Hold()
+
+
+_EDGES: Final = (edge(_call_voters, _vote), edge(_vote, _scribble))
+Voting = flow("Voting", _call_voters, *_EDGES, context=Votes(votes=Counter()))
+
+
+@fa.workflow
+class Ballot:
+    """Runs a flow whose rule and nodes change the context in place."""
+
+    async def run(self, pauses: list[float]) -> bool:
+        """Return whether each vote has counted once."""
+        votes = (await Voting.call(pauses)).context["votes"]["yes"]
+        return votes == len(pauses) or not has_level(ISOLATED_NODES)
+
+
 def club(rate: int, shards: int, overlap: Overlap) -> fa.App:
     """The app of the swarm with this workload. ``rate`` is per half second; 0 is no limit."""
     limit = fa.Rate(rate, per=0.5) if rate else None
-    own = (Door, Guest, Idler, Bouncer, Draft, Typist)
+    own = (Door, Guest, Idler, Bouncer, Draft, Typist, Host, Planner, Ballot)
     return fa.App(
         [*(known.cls for known in workflows.app.definitions), *own],
         name=f'club({rate}, {shards}, "{overlap}")',
-        queues=[fa.Queue("club", concurrency=CONCURRENCY, per_key=1, rate=limit, shards=shards)],
+        queues=[
+            fa.Queue("club", concurrency=CONCURRENCY, per_key=1, rate=limit, shards=shards),
+            fa.Queue("booth", per_key=1),
+        ],
         schedules=[fa.Schedule("beat", fa.call(Guest.run, "beat", ""), every=0.5, overlap=overlap)],
     )
 
@@ -124,6 +200,13 @@ def check_queued(world: World) -> None:
             raise CheckFailed("results", f"{name} ended with {inside!r}")
 
 
+def check_verdicts(world: World) -> None:
+    """The runs that check a rule themselves have found it to hold."""
+    for name in ("host", "planner", "ballot"):
+        if (verdict := world.results.get(name, True)) is not True:
+            raise CheckFailed("results", f"{name} ended with {verdict!r}")
+
+
 def with_queued(scenario: Scenario, depth: Depth) -> Scenario:
     """Add the workload. Nodes of the first release have no queues."""
     if scenario.old:
@@ -148,11 +231,16 @@ def with_queued(scenario: Scenario, depth: Depth) -> Scenario:
     typing = Random(f"typist {scenario.seed}")
     pauses = [round(typing.uniform(0, 1.3 * QUIET), 3) for _ in range(6)]
     acts.append(Start(begin, "Typist", "typist", (pauses,)))
+    acts += [
+        Start(begin, "Host", "host", queue="booth", key="host"),
+        Start(begin, "Planner", "planner", ([2 * pause + 0.3 for pause in pauses],)),
+        Start(begin, "Ballot", "ballot", (pauses,)),
+    ]
     scenario = evolve(
         scenario,
         app=app,
         acts=tuple(sorted((*scenario.acts, *acts), key=lambda act: act.at)),
-        invariants=(*scenario.invariants, check_queued, check_debounced),
+        invariants=(*scenario.invariants, check_queued, check_debounced, check_verdicts),
     )
     if depth is Depth.CORE:
         return evolve(scenario, direct_messages=chance.choice((0, 1, scenario.direct_messages)))

@@ -182,6 +182,7 @@ RULES: Final = (
     "time_starts_once",
     "overlap_follows_policy",
     "saga_undoes_last_first",
+    "update_is_merged_once",
     "slot_hand_off",
     "two_joiners",
     "voter_is_its_disk",

@@ -1,18 +1,23 @@
 """Mutants of queues and schedules."""
 
 import datetime as dt
+from random import Random
 from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.library import QueueActor, ScheduleActor
+from flowactor.library import QueueActor, ScheduleActor, flow_context
 from flowactor.machine import holds
+from flowactor.machine.archive import Archive
+from flowactor.machine.history_rows import HistoryRows
 from flowactor.machine.queue_news import QueueNews
 from flowactor.machine.replies import RunStatus
 from flowactor.simulation.faults import ClockJump, ClockOffset
 from flowactor.simulation.scenario import Depth, Scenario
+from flowactor.workflow import Cron
 from simulations import swarm
 from simulations.careless import with_careless
+from simulations.continuing import draw_tallies
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
 from simulations.queued import with_queued
@@ -27,6 +32,12 @@ def _without_leaps(scenario: Scenario) -> Scenario:
     return evolve(scenario, faults=tuple(kept))
 
 
+def _with_tallies(scenario: Scenario) -> Scenario:
+    acts = (*scenario.acts, *draw_tallies(Random(scenario.seed), scenario.seconds))
+    return evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
+
+
+CONTINUING: Final = Workload(lambda seed: _with_tallies(swarm.draw(seed)))
 QUEUED: Final = Workload(lambda seed: with_queued(_without_leaps(swarm.draw(seed)), Depth.CORE))
 CARELESS: Final = Workload(lambda seed: with_careless(swarm.draw(seed), Depth.CORE))
 
@@ -121,3 +132,40 @@ async def clean_up_is_not_awaited(
     if schedule.buffer:
         schedule.buffer.drop(1)
         await schedule._try_to_start(time)
+
+
+@mutant(ScheduleActor._save_due_times, rule="time_starts_once", workload=QUEUED)
+def change_drops_due_times(original: Original, schedule: ScheduleActor) -> None:
+    """A time that waits for its jitter vanishes when the calendar changes."""
+
+
+@mutant(
+    Cron.times_after,
+    rule="time_starts_once",
+    test="tests/queues/test_cron.py::test_the_nights_when_the_clocks_change",
+)
+def six_fields_ignore_daylight_saving(original: Original, cron: Cron, moment: dt.datetime) -> Any:
+    """A fixed time with seconds runs twice in autumn, and not at all in spring."""
+    return cron.old_schedule_times(moment)
+
+
+@mutant(QueueNews.sent, rule="slot_until_the_end", workload=QUEUED)
+def waiting_parent_is_not_reported(original: Original, *arguments: Any) -> None:
+    """A queue does not hear that one of its runs waits for a child in it."""
+
+
+@mutant(Archive._add_queue_row, rule="found_by_attributes", workload=QUEUED)
+def attribute_decides_the_queue(original: Original, *arguments: Any) -> None:
+    """A run that sets the attribute ``queue`` is selected as if it were in that queue."""
+
+
+@mutant(HistoryRows.keep_first_input, rule="one_open_run_per_id", workload=CONTINUING)
+def latest_input_is_kept(original: Original, rows: HistoryRows, run_id: Any, started: Any) -> None:
+    """A repeated start is compared with the input of a later continuation."""
+    original(rows, run_id, evolve(started, position=0))
+
+
+@mutant(flow_context._copied, rule="update_is_merged_once", workload=QUEUED)
+def context_is_copied_partly(original: Original, value: Any) -> Any:
+    """The nodes and the rules of a flow share whatever is not a plain container."""
+    return flow_context.partly_copied(value)
