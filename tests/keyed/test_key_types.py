@@ -193,6 +193,7 @@ class Wardrobe:
         return text
 
 
+@pytest.mark.long
 async def test_a_message_keeps_the_rules_under_which_it_began(autojump_clock, tmp_path):
     """A message that waits during the upgrade replays with plain keys; the next has typed ones."""
     async with cluster(tmp_path, fa.App([Wardrobe, echo]), 1, level=5) as c:

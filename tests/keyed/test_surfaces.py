@@ -89,6 +89,7 @@ def test_the_command_line_shows_and_repairs_failed_messages(node, failing):
     assert failing.failed_messages() == []
 
 
+@pytest.mark.long
 def test_the_dashboard_shows_and_repairs_failed_messages(node, failing):
     """Page by page, with buttons for each. The gauge counts those of both carts."""
     first, *_, before_last, last = (each.number for each in failing.failed_messages())
