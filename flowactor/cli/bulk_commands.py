@@ -133,7 +133,10 @@ async def fork(
     new_id: str | None,
     version: int,
 ) -> Exit:
-    """Go on from the step that failed, in a new run that keeps the results before it."""
+    """Go on from the step that failed, in a new run that keeps the results before it.
+
+    If a saga has compensated, the new run starts before the first compensated step.
+    """
     if where is not None:
         if new_id is not None or run_id:
             raise InvalidInput("--id and --run are for one run, not for --where")

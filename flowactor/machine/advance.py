@@ -253,7 +253,7 @@ def _of_fork(live: LiveState, run: RunState, send: Send) -> Send:
         live.lineage.add_child(run.run_id, send)
         rerun = live.lineage.rerun_for(run.run_id, send.target)
         return attrs.evolve(send, message=attrs.evolve(send.message, of_fork=True, rerun=rerun))
-    own = live.lineage.own_child(run.run_id, send.run_id)
+    own = live.lineage.own_child(run.run_id, send.target, send.run_id)
     if own is None:
         return send
     # Only a cancelled start wants no answer. Its workflow id may belong to a stranger.

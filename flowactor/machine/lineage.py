@@ -8,10 +8,11 @@ from flowactor.codec.records import decode, record
 from flowactor.identity import RunId, StepKey, slot_of
 from flowactor.machine.commands import Send
 from flowactor.machine.fork_plan import ForkedFrom
-from flowactor.machine.message_kinds import Address, Rerun, id_of_message
+from flowactor.machine.message_kinds import Address, Rerun, StartChild, id_of_message
 from flowactor.machine.messages.relations import Relations
 from flowactor.machine.messages.rows import ChainedRows
 from flowactor.machine.run_records import RunRecords
+from flowactor.machine.start_policy import IfTaken
 
 __all__ = ["Lineage", "Starter"]
 
@@ -93,11 +94,19 @@ class Lineage:
     def add_child(self, fork: RunId, start: Send) -> None:
         """Note a child under the run id in its handle, which the origin may have chosen."""
         self._origins.put(fork, f"child {start.run_id}", NamedChild(id_of_message(fork, start.key)))
+        assert isinstance(start.message, StartChild), "only a start names a child"
+        if start.message.if_closed in (IfTaken.REPLACE, IfTaken.RETRY):
+            self._origins.put(fork, f"latest {start.target}", NamedChild(RunId(start.run_id)))
 
-    def own_child(self, fork: RunId, named: str) -> RunId | None:
-        """See ``NamedChild``. None if ``named`` is in the handle of no child."""
+    def own_child(self, fork: RunId, workflow_id: str, named: str) -> RunId | None:
+        """See ``NamedChild``. None if ``named`` is in the handle of no child, or of a child whose
+        workflow id the fork has used again.
+        """
         child: NamedChild | None = self._origins.get(fork, f"child {named}")
-        return None if child is None else child.own
+        if child is None:
+            return None
+        latest: NamedChild | None = self._origins.get(fork, f"latest {workflow_id}")
+        return child.own if latest is None or latest.own == named else None
 
     def set_rerun(self, run_id: RunId, rerun: Rerun) -> None:
         """Note what a new run repeats."""

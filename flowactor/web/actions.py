@@ -132,7 +132,8 @@ async def _fork(handle: WorkflowHandle[Any], form: Form) -> bool:
 FORK: Final = Action(
     "fork",
     "Fork",
-    "Go on from the step that failed, in a new run that keeps the results before it.",
+    "Go on from the step that failed, in a new run that keeps the results before it. If a saga has"
+    " compensated, the new run starts before the first compensated step.",
     _fork,
     "forked",
     "forked or replaced before",

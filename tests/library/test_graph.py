@@ -544,6 +544,6 @@ def test_the_library_uses_public_names_only():
         "flow_context": {"ISOLATED_NODES", "has_level"},
         "flow_run": {"ISOLATED_NODES", "has_level"},
         "graph_workflow": {"must_await"},
-        "saga": {"at_most_once_calls", "must_await", "undoing"},
+        "saga": {"ContinuedAsNew", "SagaMarks", "at_most_once_calls", "must_await", "undoing"},
         "supervisor": {"must_await"},
     }

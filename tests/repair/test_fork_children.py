@@ -67,7 +67,19 @@ class Retrier:
                 await fa.execute_child(Line.run, [name], id="job", if_closed="retry")
 
 
-APP = fa.App([Line, Invoice, Order, Welcome, Launcher, Retrier])
+@fa.workflow
+class Replacer:
+    async def run(self) -> list[str]:
+        await work("look")
+        old = await fa.start_child(Line.run, ["old"], id="job")
+        await old.result()
+        new = await fa.start_child(Line.run, ["new"], 1, id="job", if_closed="replace")
+        with suppress(fa.AlreadyClosed):
+            await old.terminate()
+        return await new.result()
+
+
+APP = fa.App([Replacer, Line, Invoice, Order, Welcome, Launcher, Retrier])
 
 
 @pytest.fixture
@@ -180,3 +192,10 @@ async def test_a_retry_after_the_point_runs_the_child_again(node, autojump_clock
         await run.result()
         await (await run.fork(work)).result()
         assert counts(["first", "second"]) == [1, 2]
+
+
+async def test_the_handle_of_a_replaced_child_does_not_reach_the_new_run(node, autojump_clock):
+    """Other handles of a fork's children follow their workflow ids."""
+    async with node() as client:
+        run = await client.start(Replacer.run)
+        assert await run.result() == await (await run.fork(work)).result() == ["new"]

@@ -9,6 +9,7 @@ import pytest
 
 import flowactor as fa
 from tests.cli.conftest import Commands
+from tests.repair import test_fork_sagas as sagas
 from tests.repair.workflows import APP, BROKEN, Line
 from tests.web.conftest import Visitor
 
@@ -119,3 +120,27 @@ def test_import_reports_each_run_and_goes_on_after_a_refusal(node, tmp_path):
     assert (run["id"], run["outcome"]) == ("gone", "unchanged")
     with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
         assert "Fork of" in visitor.send_form("/run?id=gone", action="fork").text
+
+
+@pytest.mark.long
+def test_commands_and_the_dashboard_fork_a_saga_before_its_compensated_steps(tmp_path):
+    """This holds for one run and for a selection."""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
+    with (
+        fa.sync.Node(sagas.APP, config) as own,
+        Visitor(base_url=f"http://{own.web_address}", timeout=30) as visitor,
+    ):
+        command = Commands(own.address)
+        ways = {
+            "one": lambda: command.json("fork", "one"),
+            "many": lambda: command.json("fork", "--where", "id_prefix=many", "--yes"),
+            "page": lambda: visitor.send_form("/run?id=page", action="fork"),
+        }
+        for name, fork in ways.items():
+            sagas.EFFECTS.clear()
+            sagas.DOWN.add("ship")
+            own.client.start(sagas.Order.run, "branches", id=name).wait(30)
+            sagas.DOWN.clear()
+            fork()
+            own.client.get_handle(name).result(30)
+            sagas.assert_everything_once()
