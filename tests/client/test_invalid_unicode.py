@@ -39,6 +39,7 @@ CALLS = {
     "actor": lambda client: client.get_actor(Cart, BAD).signal(Cart.empty),
     "variable": lambda client: client.variable(BAD, int).set(1),
     "prefix": lambda client: client.select(id_prefix=BAD).count(),
+    "selected type": lambda client: client.select(type=BAD).count(),
     "bulk": lambda client: client.get_bulk(BAD).report(),
 }
 

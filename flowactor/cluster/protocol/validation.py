@@ -187,6 +187,8 @@ def _check(name: str, value: Any, kind: type) -> None:
         _check_nested(name, tuple(map(to_plain, value)))
     elif isinstance(value, tuple | StartRun | RunDetails | ForkedFrom):
         items = value if isinstance(value, tuple) else (value,)
+        for text in filter(lambda item: isinstance(item, str), items):
+            _utf8_bytes(name, text)
         for item in filter(lambda item: attrs.has(type(item)), items):
             cls: type = type(item)
             for inner, inner_kind in _fields(cls):
