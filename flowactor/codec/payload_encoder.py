@@ -170,6 +170,7 @@ def _text_encoder(cls: type) -> Encode:
 
 def _as_base(value: Any, cls: Any) -> Any:
     """The equal ``cls`` for an object of a subclass. ``pandas.NaT``, for example, has none."""
+    plain: Any
     if cls is dt.timedelta:
         plain = cls.__pos__(value)
     elif cls is dt.datetime:
@@ -351,7 +352,7 @@ def _other_attributes(value: Any) -> dict[str, Any]:
     """The attributes that readers do not take from ``"state"``: slots, and those of a subclass of a
     named tuple.
     """
-    kind = type(value)
+    kind: type = type(value)
     found = dict(getattr(value, "__dict__", ())) if is_named_tuple(kind) else {}
     for name, slot in slots_of(kind).items():
         with suppress(AttributeError):  # it is not set
@@ -369,7 +370,8 @@ def _each_encoder(hint: Any, accepted: Any, declared: type, *, ordered: bool) ->
             raise unstorable(value) or expected(describe(hint), value)
         if hook is None:
             hook = to_wire(element)
-        items = list(map(hook, value if type(value) is declared else _content(value)))
+        content: Any = value if type(value) is declared else _content(value)
+        items = list(map(hook, content))
         items = items if ordered else _sorted(items)
         is_plain = declared is list and type(value) is list
         return items if is_plain else _with_class(value, declared, items)

@@ -84,7 +84,7 @@ def _bytearray(plain: Any) -> bytearray:
 
 
 def _pattern(plain: Any) -> re.Pattern[Any]:
-    source, flags = (*plain, 0) if len(plain) == 1 else plain
+    source, flags = plain[0], 0 if len(plain) == 1 else plain[1]
     if CALL.source and (len(source) > PATTERN_CHARACTERS_MAX or flags & re.DEBUG):
         raise TypeMismatch(
             f"a pattern may have at most {PATTERN_CHARACTERS_MAX} characters, and not re.DEBUG"
@@ -284,13 +284,16 @@ def set_attributes(made: Any, attributes: Mapping[str, Any]) -> None:
     """Put attributes into the slots or the ``__dict__`` of an object. Calls no code of its class.
     Those that the class has no place for any more are dropped.
     """
-    slots = slots_of(type(made))
-    for name, value in dict.items(attributes):  # type: ignore[arg-type]
+    if type(attributes) is not dict:
+        raise TypeMismatch("the attributes of an object are malformed")
+    cls: type = type(made)
+    slots = slots_of(cls)
+    for name, value in attributes.items():
         if type(name) is not str:
             raise TypeMismatch("the name of an attribute must be a string")
         if name in slots:
             slots[name].__set__(made, value)
-        elif type(made).__dictoffset__:
+        elif cls.__dictoffset__:
             vars(made)[name] = value
 
 

@@ -9,9 +9,15 @@ from attrs import frozen
 
 from flowactor.errors import ConfigurationError
 from flowactor.library.copies import isolated
-from flowactor.machine.level import FAITHFUL_VALUES
-from flowactor.workflow import has_level, must_await, noting_at_most_once, random, sleep
-from flowactor.workflow.scopes import span_seconds
+from flowactor.workflow import (
+    FAITHFUL_VALUES,
+    has_level,
+    must_await,
+    noting_at_most_once,
+    random,
+    sleep,
+    span_seconds,
+)
 
 __all__ = ["BackOff", "exponential", "linear", "retry"]
 

@@ -8,9 +8,14 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.errors import ConfigurationError, InvalidInput
-from flowactor.machine.level import FAITHFUL_VALUES
-from flowactor.workflow import ONE_CRON, Cron, checked_cron, has_level
-from flowactor.workflow.scopes import span_seconds
+from flowactor.workflow import (
+    FAITHFUL_VALUES,
+    ONE_CRON,
+    Cron,
+    checked_cron,
+    has_level,
+    span_seconds,
+)
 
 __all__ = ["Timetable", "cron", "daily", "every", "monthly", "once", "weekly"]
 

@@ -18,7 +18,7 @@ Duties of the driver (a run actor, a test):
 7. In an event loop, pass the interpreter a ``CallUserCode`` that hides the loop.
 """
 
-from flowactor.machine.level import DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
+from flowactor.machine.level import DUE_TIMES_STAY, FAITHFUL_VALUES, ISOLATED_NODES, ONE_CRON
 from flowactor.workflow.app import App, built_in
 from flowactor.workflow.at_most_once import noting_at_most_once
 from flowactor.workflow.cancellation import Cancelled
@@ -109,6 +109,7 @@ from flowactor.workflow.variables import Variable, variable
 
 __all__ = [
     "DUE_TIMES_STAY",
+    "FAITHFUL_VALUES",
     "ISOLATED_NODES",
     "ONE_CRON",
     "Activated",

@@ -57,7 +57,8 @@ def span_seconds(span: Span | None) -> float:
 
 def _infinite_if_huge(seconds: float) -> float:
     """An integer may be too large for a float, and a float too large for a record."""
-    is_huge = isinstance(seconds, int | float) and abs(seconds) > _LONGEST_SECONDS
+    given: object = seconds
+    is_huge = isinstance(given, int | float) and abs(given) > _LONGEST_SECONDS
     if is_huge and has_level(FAITHFUL_VALUES):
         return math.inf if seconds > 0 else -math.inf
     return seconds
