@@ -191,9 +191,11 @@ async def test_code_swallows_its_cancellation(cluster):
 
 async def test_steps_misbehave_on_asyncio_and_in_a_process(cluster):
     """Others are served, also if a worker process never lets go of the interpreter's lock."""
-    async with culprits(cluster, "process-clutches", "asyncio-blocks", "asyncio-loops") as runs:
-        await assert_others_are_served(cluster)
-        await assert_can_be_ended(cluster, runs)
+    # Asyncio steps share one loop, so the second can only begin when the first has ended.
+    for names in (("process-clutches", "asyncio-blocks"), ("asyncio-loops",)):
+        async with culprits(cluster, *names) as runs:
+            await assert_others_are_served(cluster)
+            await assert_can_be_ended(cluster, runs)
 
 
 @pytest.mark.parametrize("name", ["thread-clutches", "trio-clutches", "workflow-clutches"])
