@@ -299,6 +299,10 @@ def must_await(function: F) -> F:
 
 # -- step bodies ----------------------------------------------------------------------------------
 
+_THREAD_RUNNERS: Final = frozenset(
+    {"threading", "concurrent.futures.thread", "concurrent.futures.process", "multiprocessing.pool"}
+)
+"""They call a function without the context of the step that passed it, and never await."""
 _STEP_BODY: Final[contextvars.ContextVar["StepBody"]] = contextvars.ContextVar("flowactor_body")
 
 
@@ -333,8 +337,15 @@ def watched_in_step(body: Body, name: str, caller: FrameType, *, is_plain: bool)
     """What code outside workflows gets for its call of the step ``name``.
 
     Raises:
-        WorkflowMisuse: the caller is a plain step, and discards or tests the value.
+        WorkflowMisuse: the caller is a plain step, and discards or tests the value. Or the step
+            is the target of a thread or a pool.
     """
+    if caller.f_globals.get("__name__") in _THREAD_RUNNERS and type(body) is CoroutineType:
+        body.close()
+        raise WorkflowMisuse(
+            f"a thread or a pool calls step {name} without await, so it never runs. Pass"
+            f" {name}.function if it is a plain step, or await the step in async code"
+        )
     owner = _STEP_BODY.get(None)
     if owner is None or type(body) is not CoroutineType or (use := use_at(caller)) is _AWAITED:
         return body

@@ -9,6 +9,7 @@ import linecache
 import logging
 import re
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
@@ -451,6 +452,9 @@ def plain_calls(how: str) -> None:
             calls = [reserve() for _ in range(2)]  # here
             len(calls)
             return
+        case "pool":
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(reserve).result()
         case "function":
             reserve.function()
         case "asyncio":
@@ -484,6 +488,12 @@ def test_a_plain_step_can_run_another_step(how):
     DONE.clear()
     Driver(plain_calls.run, how).run()
     assert DONE == ["reserved", "shipped"]
+
+
+def test_a_plain_step_cannot_skip_another_step_in_a_thread_pool():
+    """The pool would return the coroutine as if it were the result."""
+    with pytest.raises(fa.WorkflowMisuse, match=r"Pass reserve\.function"):
+        Driver(plain_calls.run, "pool").run()
 
 
 def test_an_async_step_cannot_skip_another_step():
