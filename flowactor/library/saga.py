@@ -10,6 +10,8 @@ from flowactor.errors import AlreadyClosed, InvalidInput, NotFound, WorkflowMisu
 from flowactor.workflow import (
     Cancelled,
     CancelScope,
+    ContinuedAsNew,
+    SagaMarks,
     checkpoint,
     logger,
     must_await,
@@ -17,8 +19,6 @@ from flowactor.workflow import (
     sleep,
     undoing,
 )
-from flowactor.workflow.cancellation import ContinuedAsNew
-from flowactor.workflow.undo_marks import SagaMarks
 
 __all__ = ["Saga", "saga"]
 

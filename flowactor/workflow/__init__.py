@@ -21,7 +21,7 @@ Duties of the driver (a run actor, a test):
 from flowactor.machine.level import DUE_TIMES_STAY, FAITHFUL_VALUES, ISOLATED_NODES, ONE_CRON
 from flowactor.workflow.app import App, built_in
 from flowactor.workflow.at_most_once import noting_at_most_once
-from flowactor.workflow.cancellation import Cancelled
+from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
 from flowactor.workflow.children import execute_child, start_child
 from flowactor.workflow.clock import (
     checkpoint,
@@ -103,7 +103,7 @@ from flowactor.workflow.step_calls import (
 )
 from flowactor.workflow.steps import PlainStep, RetryPolicy, Step, compute, step
 from flowactor.workflow.streams import Stream
-from flowactor.workflow.undo_marks import undoing
+from flowactor.workflow.undo_marks import SagaMarks, undoing
 from flowactor.workflow.updates import Update, result_of, update
 from flowactor.workflow.variables import Variable, variable
 
@@ -120,6 +120,7 @@ __all__ = [
     "CallUserCode",
     "CancelScope",
     "Cancelled",
+    "ContinuedAsNew",
     "Cron",
     "Divergence",
     "HandlerDefinition",
@@ -144,6 +145,7 @@ __all__ = [
     "RunHandle",
     "RunInfo",
     "RunOptions",
+    "SagaMarks",
     "Schedule",
     "ScheduleEvent",
     "ScheduleView",
