@@ -51,7 +51,7 @@ def isolated(value: T) -> T:
 
 def _copy(value: Any, memo: dict[int, Any]) -> Any:
     """Like ``copy.deepcopy``, which is several times slower for the most common types."""
-    kind = type(value)
+    kind: Any = type(value)
     if kind in _ATOMS:
         return value
     if id(value) in memo:

@@ -126,7 +126,7 @@ class Declarations:
             return Rejected("InvalidInput", f"{actor!r} is no queue")
         item = (news.what, run.workflow_id, run.run_id, news.ticket, news.key, news.priority)
         if news.parent:
-            item = (news.what, news.parent[0], news.parent[1], 0, news.child, 0)
+            item = (news.what, news.parent[0], RunId(news.parent[1]), 0, news.child, 0)
         self._news.setdefault(actor, []).append(item)
         return Done()
 

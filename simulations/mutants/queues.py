@@ -150,12 +150,16 @@ def six_fields_ignore_daylight_saving(original: Original, cron: Cron, moment: dt
 
 
 @mutant(QueueNews.sent, rule="slot_until_the_end", workload=QUEUED)
-def waiting_parent_is_not_reported(original: Original, *arguments: Any) -> None:
+def waiting_parent_is_not_reported(
+    original: Original, news: QueueNews, run: Any, send: Any, runs: Any
+) -> None:
     """A queue does not hear that one of its runs waits for a child in it."""
 
 
 @mutant(Archive._add_queue_row, rule="found_by_attributes", workload=QUEUED)
-def attribute_decides_the_queue(original: Original, *arguments: Any) -> None:
+def attribute_decides_the_queue(
+    original: Original, archive: Archive, run: Any, filing: Any, queue: Any
+) -> None:
     """A run that sets the attribute ``queue`` is selected as if it were in that queue."""
 
 

@@ -1,6 +1,7 @@
 """A run that holds a slot, and waits for a child that needs one."""
 
 import logging
+from functools import partial
 
 import pytest
 import trio
@@ -9,6 +10,8 @@ import flowactor as fa
 from tests.cluster.harness import cluster
 from tests.messages.conftest import add_group
 from tests.queues.jobs import Job
+
+long = partial(pytest.param, marks=pytest.mark.long)
 
 
 @fa.workflow
@@ -39,13 +42,12 @@ def reports(caplog):
 @pytest.mark.parametrize(
     ("limits", "bosses", "stuck"),
     [
-        ({"per_key": 1}, [("a", "a", "execute"), ("b", "c", "execute")], 1),
-        ({"per_key": 1}, [("a", "b", "execute"), ("b", "a", "start")], 2),
-        ({"concurrency": 2}, [("", "", "start"), ("", "", "through a child")], 2),
-        ({"concurrency": 2}, [("", "", "fan out")], 0),
-        ({"per_key": 1}, [("a", "a", "abandon")], 0),
+        pytest.param({"per_key": 1}, [("a", "a"), ("b", "c")], 1, id="own key"),
+        long({"per_key": 1}, [("a", "b"), ("b", "a", "start")], 2, id="each other's key"),
+        long({"concurrency": 2}, [("", ""), ("", "", "through a child")], 2, id="all slots"),
+        long({"concurrency": 2}, [("", "", "fan out")], 0, id="only busy"),
+        long({"per_key": 1}, [("a", "a", "abandon")], 0, id="does not wait"),
     ],
-    ids=["own key", "each other's key", "all slots", "only busy", "does not wait"],
 )
 async def test_only_a_deadlock_is_reported(autojump_clock, tmp_path, caplog, limits, bosses, stuck):
     """The warning comes once and names the queue. A higher limit ends the deadlock."""

@@ -223,6 +223,7 @@ async def test_a_change_keeps_a_time_that_waits_for_its_jitter(autojump_clock, n
             assert await outcomes(c.client(1), name) == [(time, "started")], name
 
 
+@pytest.mark.long
 async def test_a_change_keeps_the_times_of_an_outage(autojump_clock, nodes):
     """The nodes come back with a new calendar. Each old time is started or counted as missed."""
     options = {"overlap": "allow_all", "catch_up": 200}

@@ -1,5 +1,6 @@
 """``select(queue=)`` finds the runs of a queue, whatever their attribute ``queue`` says."""
 
+import pytest
 import trio
 
 import flowactor as fa
@@ -65,6 +66,7 @@ async def test_the_queue_and_the_attribute_are_selected_separately(autojump_cloc
         assert await selection.count() == 0
 
 
+@pytest.mark.long
 async def test_an_older_cluster_selects_by_the_attribute(autojump_clock, tmp_path):
     """Its nodes may not know the criterion, so a stored bulk operation must not contain it."""
     async with cluster(tmp_path, APP, 1, level=5) as c:
@@ -82,6 +84,7 @@ def test_a_request_to_an_older_node_has_the_attribute_instead():
     assert new.for_level(5).body.criteria == Criteria(attributes=(("queue", "sq"),))
 
 
+@pytest.mark.long
 async def test_an_imported_run_is_selected_by_the_queue_in_its_history(autojump_clock, tmp_path):
     """Its export has only the attribute."""
     async with cluster(tmp_path, APP, 1) as c:
