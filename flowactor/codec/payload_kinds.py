@@ -23,6 +23,7 @@ from flowactor.codec.payload_types import (
     TEXTS,
     TypeMismatch,
     describe,
+    expected,
     find_imported,
     is_any,
     is_enum,
@@ -73,13 +74,13 @@ def _complex(plain: Any) -> complex:
 
 def _fraction(plain: Any) -> fractions.Fraction:
     if type(plain) not in (str, int, float) or has_large_exponent(plain):
-        raise ValueError(plain)
+        raise expected("fractions.Fraction", plain)
     return fractions.Fraction(plain)
 
 
 def _bytearray(plain: Any) -> bytearray:
     if not isinstance(plain, bytes | list | tuple):
-        raise TypeError(plain)  # ``bytearray(n)`` would allocate n bytes
+        raise expected("bytearray", plain)  # ``bytearray(n)`` would allocate n bytes
     return bytearray(plain)
 
 

@@ -111,7 +111,10 @@ def first_mismatch(error: BaseException) -> TypeMismatch:
     if isinstance(error, TypeMismatch):
         return error
     if isinstance(error, cattrs.ForbiddenExtraKeysError):
-        extra = ", ".join(map(repr, sorted(error.extra_fields)))
+        names: set[Any] = error.extra_fields  # a caller's keys need not be strings
+        extra = ", ".join(
+            map(shown, sorted(names, key=lambda x: x if type(x) is str else shown(x)))
+        )
         return TypeMismatch(f"{type_name(error.cl)} has no field {extra}")
     if isinstance(error, cattrs.BaseValidationError):
         first = error.exceptions[0]

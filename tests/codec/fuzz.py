@@ -39,8 +39,8 @@ from tests.codec import undeclared
 from tests.codec.unusual_values import UNUSUAL
 
 CAP_BYTES = 512 * 2**20
-CASE_BYTES_MAX = 6 * 2**20
-"""Inputs have a few hundred bytes. The first use of a class generates code, which takes more."""
+CASE_BYTES_MAX = 2 * 2**20
+"""Inputs have a few hundred bytes. What only the first use of a class takes is not counted."""
 LARGE = 30_000_000
 
 
@@ -178,6 +178,11 @@ def inputs(seed: int, cases: int) -> Iterator[tuple[bytes, str, Any, str]]:
         for declared in (hint, Any):
             with contextlib.suppress(InvalidInput):
                 valid.append((cbor2.loads(payloads.encode_payload(value, declared, "")), hint))
+    for name in NAMES:  # every type gets each of the values that stand for a large one
+        for atom in (LARGE, "1e30000000", {"x": 1}):
+            for parts in ((name, atom), (name, cbor2.undefined, atom)):
+                plain = CBORTag(27, parts)
+                yield cbor2.dumps(plain), json.dumps([as_json(plain)]), Any, rng.choice(ERRORS)
     for _ in range(cases):
         plain, hint = rng.choice(rng.choice([valid, valid[-20:]]))
         plain, hint = (made_up(rng), Any) if rng.random() < 0.4 else (mutated(rng, plain), hint)
@@ -199,8 +204,12 @@ def fuzz(seed: int, cases: int) -> int:
             fault = f"ran {undeclared.RAN}" if undeclared.RAN else ""
         except Exception as error:  # noqa: BLE001  # any other than the typed error is a fault
             fault = f"raised {error!r:.200}"
-        if (peak := tracemalloc.get_traced_memory()[1]) > CASE_BYTES_MAX:
-            fault = f"took {peak} bytes"
+        if tracemalloc.get_traced_memory()[1] > CASE_BYTES_MAX and not fault:
+            re.purge()
+            tracemalloc.clear_traces()
+            read_everywhere(*case)  # a table of the interpreter that grew does not grow again
+            if (peak := tracemalloc.get_traced_memory()[1]) > CASE_BYTES_MAX:
+                fault = f"took {peak} bytes"
         if fault:
             faults += 1
             sys.stderr.write(f"{fault}: {case[0].hex():.600} {case[1]:.300} {case[2]} {case[3]}\n")

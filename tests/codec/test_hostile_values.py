@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tracemalloc
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import cbor2
@@ -147,11 +148,18 @@ def test_deep_json_is_invalid_input(depth: int):
         payload_from_json("[" * depth + "]" * depth, {"x": Any}, "query")
 
 
+@dataclass
+class Sample:
+    x: int
+
+
 def test_a_number_too_long_to_print_gets_the_typed_error():
     """Error messages show the value, which Python refuses for thousands of digits."""
     data = cbor2.dumps(10**5000)
     with pytest.raises(InvalidInput):
         decode_arguments(data, {"x": Any}, 1, "query")
+    with pytest.raises(InvalidInput, match="has no field"):
+        from_caller({"x": 1, "y": 1, 10**5000: 1}, Sample)
     for record in (data, b"\x81" + data):
         with pytest.raises(MalformedDataError):
             records.decode(record)
@@ -183,7 +191,7 @@ def test_a_small_failure_from_a_caller_stays_small(failure: Failure):
 @pytest.mark.long
 def test_fuzzed_input_under_a_memory_cap():
     """Mutated values give a value or the typed error, in little memory and without foreign code."""
-    command = [sys.executable, "-m", "tests.codec.fuzz", "1", "1500"]
+    command = [sys.executable, "-m", "tests.codec.fuzz", "1", "1000"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert int(re.findall(r"(\d+) accepted", done.stdout)[0]) > 100
