@@ -9,9 +9,11 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.machine.level import ONLY_FAILURES_COUNT
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, Start
 from flowactor.simulation.world import World, current_world
+from flowactor.workflow import has_level
 from simulations.families import moves_near
 
 __all__ = ["WORKFLOWS", "check_payouts", "with_payouts"]
@@ -23,6 +25,8 @@ REFUSED: Final = 2
 TOO_SLOW: Final = 4
 """The number of the transfer that exceeds its timeout."""
 REMINDERS: Final = 3
+OLDER: Final = "reminder of an older run"
+"""In a run that started below level 6, attempts that were cut off count, too."""
 
 
 @fa.step(at_most_once=True, start_to_close=1)
@@ -36,9 +40,9 @@ async def transfer(number: int) -> str:
 
 
 @fa.step(retry=fa.RetryPolicy(initial_interval=0.05, maximum_attempts=REMINDERS))
-async def remind_the_bank() -> None:
+async def remind_the_bank(kind: str) -> None:
     """Fails at the end of every attempt that is not cut off."""
-    call = (fa.step_info().workflow_id, "reminder")
+    call = (fa.step_info().workflow_id, kind)
     await current_world().ledger("calls").record(call, seconds=0.4)
     raise ConnectionError("the bank does not answer")
 
@@ -52,7 +56,7 @@ class Payout:
         for number in range(0, TRANSFERS, 2):
             outcomes += await fa.gather(self._pay(number), self._pay(number + 1))
         with suppress(ConnectionError):
-            await remind_the_bank()
+            await remind_the_bank("reminder" if has_level(ONLY_FAILURES_COUNT) else OLDER)
         return outcomes
 
     async def _pay(self, number: int) -> str:
@@ -82,7 +86,8 @@ def check_payouts(world: World) -> None:
             expected = {REFUSED: "refused", TOO_SLOW: "unknown"}.get(number, "paid")
             if outcome != "unknown" and (outcome != expected or not made[name, number]):
                 raise CheckFailed("payouts", f"transfer {number} of {name} is not {outcome}")
-        if (failures := world.ledger("calls").values.count((name, "reminder"))) < REMINDERS:
+        calls = world.ledger("calls").values
+        if (failures := calls.count((name, "reminder"))) < REMINDERS and (name, OLDER) not in calls:
             raise CheckFailed("payouts", f"{name} gave up after {failures} failures")
 
 

@@ -44,7 +44,8 @@ class RetryRule:
 
     ``attempts_max`` includes the first attempt. 0 means no limit, also for ``maximum_ns``.
     ``non_retryable`` lists error types as ``module.Name`` or ``Name``. The body of a step that is
-    ``at_most_once`` starts only after the log has recorded that, and never starts again.
+    ``at_most_once`` starts only after the log has recorded that, and never starts again. With
+    ``counts_only_failures``, a change of the run's owner does not use up an attempt.
     """
 
     initial_ns: int
@@ -53,6 +54,7 @@ class RetryRule:
     attempts_max: int
     non_retryable: tuple[str, ...] = ()
     at_most_once: bool = since(6, default=False)
+    counts_only_failures: bool = since(6, default=False)
 
 
 @record(21)
@@ -75,8 +77,8 @@ class ScheduleStep:
 
     @property
     def level(self) -> int:
-        """The lowest level of a group that can record this command (``level.AT_MOST_ONCE``)."""
-        return 6 if self.retry.at_most_once else 1
+        """The lowest level of a group that can record this command."""
+        return 6 if self.retry.at_most_once or self.retry.counts_only_failures else 1
 
 
 @record(22)

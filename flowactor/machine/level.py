@@ -39,6 +39,7 @@ __all__ = [
     "FILINGS",
     "FIRST_INPUTS",
     "IMPORTS",
+    "INSTALLED_LINES",
     "ISOLATED_NODES",
     "KEYED_ACTORS",
     "LONG_LIVES",
@@ -175,15 +176,20 @@ was installed as a package, and in the methods of stored values and of module-le
 runs keep the order of the process there.
 """
 
+INSTALLED_LINES: Final = 6
+"""In runs that start at this level or a later one, errors about foreign awaits and endless loops
+name the right line in a program that was installed as a package. Older runs take it for a library.
+"""
+
 AT_MOST_ONCE: Final = 6
 """From this level on there are at-most-once steps. Below it, a run that calls one is parked until
 the level rises.
 """
 
 ONLY_FAILURES_COUNT: Final = 6
-"""From this level on, an attempt that was cut off by a change of its run's owner, or by the
-shutdown of an asyncio loop, does not count towards ``maximum_attempts``. Before, a change of the
-owner never ended a step but left fewer retries, and the shutdown of a loop was a failure.
+"""In runs that start at this level or a later one, an attempt that was cut off by a change of the
+owner, or by the shutdown of an asyncio loop, does not count towards ``maximum_attempts``. In older
+runs, a change of the owner leaves fewer retries, and the shutdown of a loop is a failure.
 """
 
 ISOLATED_NODES: Final = 6

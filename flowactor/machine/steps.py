@@ -24,7 +24,6 @@ from flowactor.limits import CUT_OFF_RETRY_SECONDS, NANOSECONDS, RETRY_WAIT_SECO
 from flowactor.machine.commands import RetryRule
 from flowactor.machine.events import Failure, StepEnded
 from flowactor.machine.history import AttemptFailed, AttemptStarted
-from flowactor.machine.level import ONLY_FAILURES_COUNT
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import ProgressRecorded
 from flowactor.machine.operations import FailAttempt
@@ -145,7 +144,7 @@ def restart_steps(live: LiveState, run: RunState) -> None:
         if step.state is not StepState.RUNNING or live.starts_in_this_entry(run, key):
             continue
         if not step.rule.at_most_once:
-            if live.level >= ONLY_FAILURES_COUNT:
+            if step.rule.counts_only_failures:
                 _leave_uncounted(step)
             _next_attempt(live, run, step)
         elif live.progress.has_started(run.run_id, key):

@@ -2,7 +2,9 @@
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from contextvars import Context, copy_context
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -134,42 +136,23 @@ class _TrioHost(HostLoop):
             self._end(job, outcome)
 
 
-class _BodyTask(asyncio.Task[None]):
-    """The task of a body. It knows whether the body cancelled it, or the program around it did.
-
-    Attributes:
-        step_context: for ``WatchedAsyncio``.
-    """
-
-    job: Job
-    step_context: Context
-    is_cancelled_from_outside = False
-
-    def cancel(self, msg: Any = None) -> bool:
-        if not self.done() and current_step() is not self.job.info:
-            self.is_cancelled_from_outside = True
-        return super().cancel(msg)
-
-
 class _AsyncioHost(HostLoop):
     """Bodies are tasks of asyncio."""
 
     def __init__(self, host: AsyncioLoop, watch: BlockWatch) -> None:
         super().__init__(host, watch)
         self._loop: Final = host.loop
-        self._running: Final[set[_BodyTask]] = set()
-        self._cancelled: Final[set[Job]] = set()
+        self._running: Final[set[asyncio.Task[None]]] = set()
+        self._cancelled: Final[set[Job]] = set()  # by the node
+        self._cancelled_from_outside: Final[set[Job]] = set()  # by anything but their own body
 
     def _start(self, job: Job, context: Context) -> None:
-        task = _BodyTask(self._live(job), loop=self._loop, context=context)
-        task.job, task.step_context = job, context
+        task = self._loop.create_task(self._live(job, context), context=context)
         self._running.add(task)
-        task.add_done_callback(self._task_ended)
+        task.add_done_callback(partial(self._task_ended, job))
 
-    def _task_ended(self, task: _BodyTask) -> None:
+    def _task_ended(self, job: Job, task: asyncio.Task[None]) -> None:
         self._running.discard(task)
-        job = task.job
-        del task.job  # the job refers to the task
         if task.cancelled() and job.take(self):  # before its first line
             self._end(job, _cut_off(job))
 
@@ -191,10 +174,18 @@ class _AsyncioHost(HostLoop):
         self._loop.call_soon(count)
         return watched
 
-    async def _live(self, job: Job) -> None:
+    def _note_cancel(self, job: Job, cancel: Callable[..., bool], msg: object = None) -> bool:
+        if current_step() is not job.info:
+            self._cancelled_from_outside.add(job)
+        return cancel(msg)
+
+    async def _live(self, job: Job, context: Context) -> None:
         if not job.take(self):
             return
-        job.running = asyncio.current_task()
+        task: Any = asyncio.current_task()
+        job.running, task.step_context = task, context  # the context is for ``WatchedAsyncio``
+        # The program's task factory chooses the class of the task, so a subclass cannot do this.
+        task.cancel = partial(self._note_cancel, job, task.cancel)
         try:
             self._end(job, await self._perform(job))
         except GeneratorExit:  # the loop was closed, and the task is discarded
@@ -202,16 +193,18 @@ class _AsyncioHost(HostLoop):
         except BaseException as stop:  # noqa: BLE001  # raised where the node waits for the body
             self._interrupt(job, stop)
         finally:
+            del task.cancel
             self._cancelled.discard(job)
+            self._cancelled_from_outside.discard(job)
 
     async def _perform(self, job: Job) -> Outcome | None:
         try:
             with step_context(job.info):
                 return await job.call.invoke()
         except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
-            task: _BodyTask = job.running
+            task = job.running
             by_node = job in self._cancelled
-            by_program = task.is_cancelled_from_outside and task.cancelling() and not by_node
+            by_program = job in self._cancelled_from_outside and task.cancelling() and not by_node
             if isinstance(error, asyncio.CancelledError) and task.cancelling():
                 job.info.stopped_at[:] = stopped_at(error)
                 if by_node:
@@ -231,7 +224,7 @@ def _cut_off(job: Job, error: Failure | None = None) -> Failure:
     """The program cancelled the body or closed its event loop, as it does when it shuts down. The
     attempt does not count. ``error`` is what the body raised in response.
     """
-    if job.info.level < ONLY_FAILURES_COUNT:
+    if min(job.info.level, job.call.run_level) < ONLY_FAILURES_COUNT:
         return error or _lost_its_task(job)
     return evolve(_lost_its_task(job), cause=error, was_cut_off=True)
 

@@ -47,6 +47,7 @@ class StepCall:
         heartbeat: after so many seconds without a heartbeat an attempt is lost; 0 means never.
         is_undo: a saga calls it to undo something.
         at_most_once: the code of this node declares it so. The call may be older than that code.
+        run_level: the level at which the calling run started.
     """
 
     name: str
@@ -61,6 +62,7 @@ class StepCall:
     heartbeat: float = 0.0
     is_undo: bool = False
     at_most_once: bool = False
+    run_level: int = 1
 
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
@@ -77,6 +79,7 @@ class StepCall:
             self.heartbeat,
             self.is_undo,
             self.at_most_once,
+            self.run_level,
         )
 
     async def invoke(self) -> bytes:

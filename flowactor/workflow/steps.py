@@ -28,6 +28,7 @@ from flowactor.identity import StepKey
 from flowactor.limits import ENDLESS_NS, NANOSECONDS
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.events import Failure
+from flowactor.machine.level import ONLY_FAILURES_COUNT
 from flowactor.workflow import call_sites
 from flowactor.workflow.at_most_once import note_call
 from flowactor.workflow.context import ACTIVE, current
@@ -144,6 +145,13 @@ class _Plan:
     slots: int = 1
     heartbeat: float = 0.0
     where: str = field(init=False)
+    retry_of_new_runs: RetryRule = field(init=False)
+
+    @retry_of_new_runs.default
+    def _retry_of_new_runs(self) -> RetryRule:
+        """The machine does not know at which level a run started, so the command tells it."""
+        rule = self.retry
+        return evolve(rule, counts_only_failures=True) if rule.attempts_max else rule
 
     @where.default
     def _where(self) -> str:
@@ -550,6 +558,7 @@ class AwaitedStep(Wait):
             plan.heartbeat,
             self.is_undo,
             plan.retry.at_most_once,
+            self._scheduler.level,
         )
 
 
@@ -577,7 +586,7 @@ async def _perform(
             key,
             plan.name,
             arguments,
-            plan.retry,
+            plan.retry_of_new_runs if scheduler.level >= ONLY_FAILURES_COUNT else plan.retry,
             plan.start_to_close_ns,
             plan.schedule_to_close_ns,
             plan.local,

@@ -1,6 +1,7 @@
 """Steps: attempts, back-off and permanent failure. Stamps are seconds of log time."""
 
 import pytest
+from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.machine import OperationRefused, StepsDue, StepState
@@ -252,15 +253,16 @@ def test_attempts_are_in_the_history(group, make_step):
     ]
 
 
-@pytest.mark.parametrize(("level", "failures"), [(5, 2), (6, 3)])
-def test_a_change_of_the_owner_does_not_use_up_an_attempt(make_group, make_step, level, failures):
-    """From level 6 on, a step with three attempts may fail three times after it was cut off."""
+@pytest.mark.parametrize(("is_new", "failures"), [(False, 2), (True, 3)])
+def test_a_change_of_the_owner_does_not_use_up_an_attempt(make_group, make_step, is_new, failures):
+    """A step with three attempts may still fail three times, unless its run is an older one."""
     group = make_group()
-    group.apply(RaiseLevel(level, "test"))
+    group.apply(RaiseLevel(6, "test"))
     for node in group.voters:
         group.announce(node, ("T", 1))
     group.start(at=0)
-    group.advance(make_step(attempts=3))
+    step = make_step(attempts=3)
+    group.advance(evolve(step, retry=evolve(step.retry, counts_only_failures=is_new)))
     group.apply(ReassignRuns(1, 1))
     for number in range(1, failures + 1):
         assert not group.run().inbox

@@ -21,6 +21,11 @@ from tests.repair.test_levels import upgrade
 from tests.repair.workflows import BROKEN, Line, counts, work
 
 
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=3))
+async def limited() -> None:
+    pass
+
+
 @fa.workflow
 class Report:
     async def run(self, rounds: int = 1, seconds: float = 0) -> dt.datetime | None:
@@ -58,7 +63,7 @@ class Payer:
         return await fa.get_handle(account).update(Account.deposit, 5, id=payment)
 
 
-APP = fa.App([Line, Report, Account, Payer], queues=[fa.Queue("q", concurrency=1)])
+APP = fa.App([limited, Line, Report, Account, Payer], queues=[fa.Queue("q", concurrency=1)])
 
 
 @pytest.fixture
@@ -147,6 +152,18 @@ async def test_an_old_client_can_export_and_fork(nodes, autojump_clock):
             assert new not in repr(old.rows)
         await client._sender.change(forks.fork_request(old, "", run.id, "1" * 32, 0))
         assert await client.get_handle(run.id, workflow=Report.run).result(5) == time
+
+
+async def test_an_old_client_can_export_a_step_with_limited_attempts(nodes, autojump_clock):
+    """It cannot decode the flag that says how attempts are counted."""
+    async with nodes() as c:
+        client = c.client(1)
+        run = await client.start(limited.run)
+        await run.wait()
+        serve = readable_at(FAITHFUL_FORKS - 1, client._sender.send_as_it_is)
+        part = await serve(Request(0, 0, "", 0, 0, ExportHistory(run.id, "", 0, 0)))
+        assert "counts_only_failures=True" in repr((await run.export()).rows)
+        assert "counts_only_failures=False" in repr([*map(records.decode, part.pieces)])
 
 
 async def paid(client, count, padding=0):

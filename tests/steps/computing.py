@@ -139,3 +139,10 @@ class Computes:
 
 
 app = fa.App([Computes, Fails, ProcessId, changes_context, logs, naps, starts_programs, uses_pools])
+
+
+@fa.step(at_most_once=True, process=True)
+def kills_its_process(path: str) -> None:
+    with open(path, "a") as starts:  # noqa: PTH123
+        starts.write("x")
+    os._exit(3)

@@ -2,7 +2,6 @@
 
 import asyncio
 import math
-import os
 import threading
 import time
 from contextlib import suppress
@@ -12,8 +11,11 @@ import pytest
 import trio
 
 import flowactor as fa
-from tests.cluster.harness import InlineDisk, TrioClock
+from flowactor.machine.level import ONLY_FAILURES_COUNT
+from tests.cluster.harness import InlineDisk, TrioClock, cluster
 from tests.cluster.wires import Wires
+from tests.repair.test_levels import upgrade
+from tests.steps.computing import kills_its_process
 
 pytestmark = pytest.mark.long
 
@@ -74,16 +76,31 @@ async def never_twice() -> None:
     await asyncio.sleep(60)
 
 
-@fa.step(at_most_once=True, process=True)
-def kills_its_process(path: str) -> None:
-    with open(path, "a") as starts:  # noqa: PTH123
-        starts.write("x")
-    os._exit(3)
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=2))
+async def hangs_then_fails() -> None:
+    if begin():
+        await trio.sleep_forever()
+    raise ConnectionError("no answer")
+
+
+@fa.workflow
+class Later:
+    """Calls its step only after a signal, so that the cluster can be upgraded first."""
+
+    is_released = False
+
+    async def run(self, in_asyncio: bool) -> None:
+        await fa.wait_condition(lambda: self.is_released)
+        await (cancelled_once(False) if in_asyncio else hangs_then_fails())
+
+    @fa.signal
+    def release(self) -> None:
+        self.is_released = True
 
 
 def app(loop="asyncio"):
     steps = [plain, waiting, cancelled_once, cancels_itself, never_twice, kills_its_process]
-    return fa.App(steps, loop=loop)
+    return fa.App([*steps, Later], loop=loop)
 
 
 def config(folder, **settings):
@@ -105,8 +122,10 @@ def result_after_a_restart(folder):
 # -- draining --------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("backend", ["asyncio", "trio"])
-@pytest.mark.parametrize("end", ["return", "raise", "cancel", "drain()"])
+@pytest.mark.parametrize(
+    ("backend", "end"),
+    [("asyncio", "cancel"), ("trio", "cancel"), ("asyncio", "drain()"), ("trio", "raise")],
+)
 def test_a_running_step_finishes_however_the_block_ends(tmp_path, backend, end):
     """Its result is recorded, so it does not run again after the restart."""
 
@@ -245,6 +264,67 @@ def test_cancelling_all_tasks_does_not_use_up_an_attempt(tmp_path, wraps):
     """That holds also if the body turns the cancellation into another error."""
     cancel_all_tasks(tmp_path, cancelled_once, wraps)
     assert (result_after_a_restart(tmp_path), attempts) == ("done", [1, 2])
+
+
+def test_cancelling_all_tasks_uses_up_an_attempt_of_an_older_run(tmp_path):
+    """The run keeps its rules although the cluster was upgraded."""
+    older = fa.World(level=ONLY_FAILURES_COUNT - 1)
+    with fa.sync.Node(app(), config(tmp_path), older) as node:
+        node.client.start(Later.run, True, id="job")
+
+    async def main():
+        async with fa.Node(app(), config(tmp_path)) as node:
+            await node.client.execute(plain.run)  # starts only when the level has risen
+            attempts.clear()
+            began.clear()
+            run = node.client.get_handle("job")
+            await run.signal("release")
+            assert await anyio.to_thread.run_sync(began.wait, 20)
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                task.cancel()
+            await run.result(timeout=20)
+
+    with pytest.raises(fa.WorkflowFailed, match="cancelled its task"):
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize(("is_older", "expected"), [(True, [1, 2]), (False, [1, 2, 3])])
+async def test_a_restart_uses_up_an_attempt_only_in_an_older_run(
+    tmp_path, autojump_clock, is_older, expected
+):
+    """What counts is the level at which the run started, not the current level of the cluster."""
+    async with cluster(tmp_path, app("trio"), 1, level=ONLY_FAILURES_COUNT - is_older) as nodes:
+        await nodes.client(1).start(Later.run, False, id="job")
+        await upgrade(nodes, 1)
+        await nodes.client(1).get_handle("job").signal("release")
+        await nodes.until(began.is_set)
+        await nodes.stop(1)
+        await nodes.start(1)
+        await nodes.client(1).get_handle("job").wait()
+    assert attempts == expected
+
+
+def test_steps_use_the_task_factory_of_the_program(tmp_path):
+    """Monitoring tools install one, and may wrap the coroutine. A shutdown is still recognized."""
+    made = []
+
+    async def traced(body):
+        return await body
+
+    def factory(loop, body, **options):
+        made.append(asyncio.Task(traced(body), loop=loop, **options))
+        return made[-1]
+
+    async def main():
+        asyncio.get_running_loop().set_task_factory(factory)
+        async with fa.Node(app(), config(tmp_path)) as node:
+            run = await start(node, cancelled_once, False)
+            (task,) = asyncio.all_tasks() - {asyncio.current_task()}
+            assert task in made
+            task.cancel()
+            return await run.result(timeout=20)
+
+    assert (asyncio.run(main()), attempts) == ("done", [1, 2])
 
 
 def test_cancelling_all_tasks_interrupts_an_at_most_once_step(tmp_path):

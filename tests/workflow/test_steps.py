@@ -232,7 +232,7 @@ def test_a_time_out_names_its_kind(kind: str):
     (command,) = driver.steps.values()
     assert isinstance(command, ScheduleStep)
     assert command.retry == RetryRule(
-        NANOSECONDS // 2, 3000, 20 * NANOSECONDS, 2, ("builtins.ValueError",)
+        NANOSECONDS // 2, 3000, 20 * NANOSECONDS, 2, ("builtins.ValueError",), False, True
     )
     assert (command.start_to_close_ns, command.schedule_to_close_ns) == (2 * 10**9, 10_500_000_000)
     driver.fail_step("slow", fa.StepTimedOut(f"{kind} passed", kind))
