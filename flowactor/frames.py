@@ -1,9 +1,19 @@
 """Tells the user's code apart from that of flowactor, of other packages and of Python."""
 
+from collections.abc import Iterable
 from sys import stdlib_module_names
 from types import FrameType
+from typing import Final
 
-__all__ = ["is_user", "top_package", "user_line"]
+__all__ = ["add_to_program", "is_installed", "is_library", "is_user", "top_package", "user_line"]
+
+_PROGRAM: Final[set[str]] = set()
+"""The installed top-level packages that contain the workflows of an app."""
+
+
+def add_to_program(packages: Iterable[str]) -> None:
+    """Treat these installed top-level packages as the user's code."""
+    _PROGRAM.update(packages)
 
 
 def top_package(frame: FrameType) -> str:
@@ -12,15 +22,23 @@ def top_package(frame: FrameType) -> str:
     return name.partition(".")[0]
 
 
+def is_installed(frame: FrameType) -> bool:
+    """True if the code belongs to an installed package, which may be the user's program."""
+    return "site-packages" in frame.f_code.co_filename
+
+
+def is_library(frame: FrameType) -> bool:
+    """True if the code belongs to an installed package that is not the user's program."""
+    return is_installed(frame) and top_package(frame) not in _PROGRAM
+
+
 def is_user(frame: FrameType) -> bool:
-    """True if the code is neither the standard library's, nor flowactor's, nor of a package that
-    was installed.
-    """
+    """True if the code does not belong to the standard library, flowactor or another library."""
     top = top_package(frame)
     return (
         (top not in stdlib_module_names or top == "__main__")
         and top != "flowactor"
-        and "site-packages" not in frame.f_code.co_filename
+        and not is_library(frame)
     )
 
 

@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, nullcontext
 from types import FrameType
 from typing import Any, Final
 
+from flowactor.frames import is_library
 from flowactor.limits import NOTICED_ACTIVATIONS, NOTICED_CALLS
 from flowactor.workflow.logs import logger
 from flowactor.workflow.nondeterminism import CURES, name_of
@@ -107,12 +108,12 @@ def _user_call(frame: FrameType | None, name: str, outside: bool) -> tuple[Frame
     while frame is not None:
         module: str = frame.f_globals.get("__name__", "")
         top = module.partition(".")[0]
-        is_library = "site-packages" in frame.f_code.co_filename
-        if top in _HARMLESS or (is_library and not outside):
+        in_library = is_library(frame)
+        if top in _HARMLESS or (in_library and not outside):
             return None
         is_standard = top in sys.stdlib_module_names and top != "__main__"
-        if not (is_standard or is_library or frame.f_code.co_filename.startswith("<")):
+        if not (is_standard or in_library or frame.f_code.co_filename.startswith("<")):
             return frame, shown
-        shown = f"{top if is_library or top == 'asyncio' else module}.{frame.f_code.co_name}"
+        shown = f"{top if in_library or top == 'asyncio' else module}.{frame.f_code.co_name}"
         frame = frame.f_back
     return None

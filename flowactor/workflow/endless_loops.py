@@ -32,11 +32,11 @@ def turns_allowed(level: int, recorded: int | None) -> int:
     return LOOP_TURNS_REPLAYED_MAX
 
 
-def describe_loop(task: Task, turns: int) -> tuple[EndlessLoop, str]:
+def describe_loop(task: Task, turns: int, level: int) -> tuple[EndlessLoop, str]:
     """The error for ``task``, which was stopped at an ``await`` after so many turns, and the site
-    of that ``await``.
+    of that ``await``. ``level`` is that of the run.
     """
-    frame = foreign_awaits.frame_of(task.coroutine)
+    frame = foreign_awaits.frame_of(task.coroutine, level)
     file, line = (frame.f_code.co_filename, frame.f_lineno) if frame is not None else ("?", 0)
     cure = _LEAVE if task.status.cancelled else _WAIT
     error = EndlessLoop(

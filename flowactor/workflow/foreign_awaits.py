@@ -18,7 +18,9 @@ from types import CoroutineType, FrameType
 from typing import Any, Final
 
 from flowactor.errors import ForeignAwait
-from flowactor.machine.level import MISUSE_IS_EXPLAINED
+from flowactor.frames import is_installed, is_library
+from flowactor.limits import LEVEL
+from flowactor.machine.level import INSTALLED_LINES, MISUSE_IS_EXPLAINED
 from flowactor.workflow.tracebacks import place_of
 
 __all__ = ["chain_of", "frame_of", "refusal", "translated", "waits_at"]
@@ -74,7 +76,7 @@ def refusal(body: Any, awaited: object, level: int) -> ForeignAwait:
     ``level`` is that of the run.
     """
     chain = chain_of(body)
-    at = _innermost(chain)
+    at = _innermost(chain, level)
     what = chain[at + 1] if at + 1 < len(chain) else awaited
     name = (
         _name(what)
@@ -91,14 +93,14 @@ def refusal(body: Any, awaited: object, level: int) -> ForeignAwait:
 
 def waits_at(body: Any) -> str:
     """File and line of the innermost await in user code of the coroutine ``body``."""
-    frame = frame_of(body)
+    frame = frame_of(body, LEVEL)
     return f"{frame.f_code.co_filename}:{frame.f_lineno}" if frame is not None else "?:0"
 
 
-def frame_of(body: Any) -> FrameType | None:
-    """The frame of this await."""
+def frame_of(body: Any, level: int) -> FrameType | None:
+    """The frame of this await. ``level`` is that of the run."""
     chain = chain_of(body)
-    return _frame(chain[_innermost(chain)])
+    return _frame(chain[_innermost(chain, level)])
 
 
 def translated(error: BaseException, level: int) -> BaseException:
@@ -114,7 +116,7 @@ def translated(error: BaseException, level: int) -> BaseException:
     traceback = error.__traceback__
     while traceback is not None:
         frame = traceback.tb_frame
-        if _is_user_frame(frame):
+        if _is_user_frame(frame, level):
             user, called, complained = (frame, traceback.tb_lineno), "", False
         else:
             complained = complained or _top(frame) in _LIBRARIES
@@ -203,9 +205,9 @@ def chain_of(body: Any) -> list[Any]:
     return chain
 
 
-def _innermost(chain: list[Any]) -> int:
+def _innermost(chain: list[Any], level: int) -> int:
     """Index of the last link that is user code."""
-    return max((i for i, link in enumerate(chain) if _is_user_code(link)), default=0)
+    return max((i for i, link in enumerate(chain) if _is_user_code(link, level)), default=0)
 
 
 def _place(link: Any) -> tuple[str, int]:
@@ -221,19 +223,19 @@ def _frame(link: Any) -> FrameType | None:
     return None
 
 
-def _is_user_code(link: Any) -> bool:
+def _is_user_code(link: Any, level: int) -> bool:
     """Only ``async def`` code contains awaits. A generator implements an awaitable."""
     frame = _frame(link)
-    return isinstance(link, CoroutineType) and frame is not None and _is_user_frame(frame)
+    return isinstance(link, CoroutineType) and frame is not None and _is_user_frame(frame, level)
 
 
-def _is_user_frame(frame: FrameType) -> bool:
+def _is_user_frame(frame: FrameType, level: int) -> bool:
     top = _top(frame)
     return (
         top not in _LIBRARIES
         and top not in sys.stdlib_module_names
         and not frame.f_globals.get("__name__", "").startswith(_ENGINE)
-        and "site-packages" not in frame.f_code.co_filename
+        and not (is_library(frame) if level >= INSTALLED_LINES else is_installed(frame))
     )
 
 

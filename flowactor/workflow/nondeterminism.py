@@ -12,6 +12,7 @@ from types import FrameType
 from typing import Any, Final
 
 from flowactor.errors import DeterminismViolation
+from flowactor.frames import is_user
 
 __all__ = ["CURES", "C_EVENTS", "may_raise", "name_of", "watch"]
 
@@ -85,8 +86,7 @@ def _caller(frame: FrameType | None) -> FrameType | None:
         if top == "logging":
             return None  # the timestamp of a log line does not affect the run
         if top not in sys.stdlib_module_names or top == "__main__":
-            is_user = top != "flowactor" and "site-packages" not in frame.f_code.co_filename
-            return frame if is_user else None
+            return frame if is_user(frame) else None
         frame = frame.f_back
     return None
 

@@ -22,12 +22,13 @@ class Program:
     the installed distributions that define ``owners``.
 
     Attributes:
+        packages: the installed top-level packages of the program.
         functions: the functions of the program that the class may call.
         libraries: the other installed packages whose functions or classes these name.
     """
 
     def __init__(self, cls: type, owners: Iterable[type]) -> None:
-        self._packages: Final = {name for each in owners for name in _distribution(each.__module__)}
+        self.packages: Final = {name for each in owners for name in _distribution(each.__module__)}
         self.functions: Final[list[types.FunctionType]] = []
         self.libraries: Final[set[str]] = set()
         waiting: list[Any] = [cls]
@@ -69,14 +70,14 @@ class Program:
             is_class = _is(used, type) and not issubclass(used, BaseException)
             if is_class or _is(used, types.FunctionType, types.BuiltinFunctionType):
                 top = _top(used.__module__)
-                if top != "flowactor" and top not in self._packages and _folder(used.__module__):
+                if top != "flowactor" and top not in self.packages and _folder(used.__module__):
                     self.libraries.add(top)
 
     def _owns(self, module: str | None) -> bool:
         top = _top(module)
         if top in _NEVER_PROGRAM or _is_standard(top):
             return False
-        return top in self._packages or not _folder(module)
+        return top in self.packages or not _folder(module)
 
 
 def _is(item: object, *kinds: type) -> bool:

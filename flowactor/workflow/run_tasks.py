@@ -86,6 +86,6 @@ class RunTasks:
         """End the run now: ``task``, by default the main one, was stopped in an endless loop."""
         stopped = task or self._main
         assert stopped is not None, "code that runs has a task"
-        error, self.site = describe_loop(stopped, turns)
+        error, self.site = describe_loop(stopped, turns, self._scheduler.level)
         self.loop_turns = turns
         self.exit(error)

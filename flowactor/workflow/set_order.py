@@ -24,6 +24,7 @@ from weakref import WeakKeyDictionary
 from flowactor.codec import payloads
 from flowactor.codec.value_classes import watch_classes
 from flowactor.errors import InvalidInput
+from flowactor.frames import add_to_program
 from flowactor.machine.level import SETS_IN_ORDER, SETS_IN_WHOLE_PROGRAM
 from flowactor.workflow.context import ACTIVE
 from flowactor.workflow.program_code import Program, functions_before_level_6, names_in
@@ -140,6 +141,7 @@ def order_sets(cls: type) -> None:
             for function in functions_before_level_6(cls):
                 _compile_again(function, SETS_IN_ORDER)
             program = Program(cls, cls.__mro__)
+            add_to_program(program.packages)
             _UNORDERED[cls] = (
                 *sorted(f"the installed package {name}" for name in program.libraries),
                 *sorted({f"{name} (no usable source)" for name in _compile_all(program)}),

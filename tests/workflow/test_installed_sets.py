@@ -1,4 +1,4 @@
-"""Sets have one order in a program that was installed with pip, and in methods of stored values."""
+"""A program that was installed with pip: its sets have one order, and errors name its lines."""
 
 import importlib
 import itertools
@@ -13,7 +13,8 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster import hash_seed
-from flowactor.machine.level import SETS_IN_WHOLE_PROGRAM
+from flowactor.machine.events import RunStarted
+from flowactor.machine.level import INSTALLED_LINES, SETS_IN_WHOLE_PROGRAM
 from flowactor.observability.event_log import level_of
 from flowactor.observability.events import (
     HashSeedNotFixed,
@@ -21,6 +22,7 @@ from flowactor.observability.events import (
     SetOrderNotGuaranteed,
     StepStarted,
 )
+from flowactor.workflow import Interpreter, summary
 from tests.workflow.driver import Driver
 
 NAMES = {first + second for first, second in itertools.product("abcde", repeat=2)}
@@ -73,6 +75,24 @@ FILES = {
         class Role(enum.Enum):
             ADMIN = 1
             def listed(self): return list({a + b for a in "abcde" for b in "abcde"})
+    """,
+    "shop/careless.py": """
+        import asyncio, sys, time
+        import flowactor as fa
+        from flowactor.frames import is_user
+
+        @fa.workflow
+        class Careless:
+            async def run(self, how: str) -> object:
+                return await getattr(self, how)()
+
+            async def clock(self):
+                return time.time()
+
+            async def foreign(self):
+                await asyncio.sleep(1)
+
+        def frame(): return sys._getframe()
     """,
     "shop/flows.py": """
         from typing import Any
@@ -165,6 +185,25 @@ def test_older_runs_of_an_installed_program_keep_the_order_of_the_process(shop):
     level = SETS_IN_WHOLE_PROGRAM - 1
     assert sorted(NAMES) not in Driver(shop.Helpers, NAMES, level=level).run()
     assert Driver(shop.Declared, [shop.Data(NAMES)], level=level).run() != sorted(NAMES)
+
+
+def test_errors_name_the_lines_of_an_installed_program(shop, caplog):
+    """Its code is not taken for a library. The errors of older runs stay as they were recorded."""
+    careless = importlib.import_module("shop.careless")
+    workflow = careless.Careless
+    fa.App([workflow])
+    with pytest.raises(fa.ForeignAwait, match=r"shop/careless\.py:15 uses asyncio\.sleep"):
+        Driver(workflow, "foreign").run()
+    with pytest.raises(RuntimeError, match="no running event loop"):
+        Driver(workflow, "foreign", level=INSTALLED_LINES - 1).run()
+    assert careless.is_user(careless.frame())
+
+    driver = Driver(workflow, "clock", replays=False)
+    assert "shop/careless.py:12 calls time.time" in caplog.text
+    started = [RunStarted(driver.definition.run.encode(("clock",), {}), INSTALLED_LINES)]
+    strict = Interpreter(driver.definition, driver.info, strict=True)
+    (ended,) = strict.activate(0, started).commands
+    assert "careless.py:12 calls time.time" in summary(ended.failure)
 
 
 def test_methods_of_arguments_and_results_have_ordered_sets(shop):
