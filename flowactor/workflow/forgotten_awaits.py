@@ -3,8 +3,9 @@ counts as true.
 
 A call that is awaited on the spot is left alone. Any other call of a step or of a ``must_await``
 function returns a ``NotAwaited``, which works like the coroutine, but notices when it is discarded
-or used as if it were the result. For the program's own async functions, Python reports coroutines
-that are destroyed before they started.
+or used as if it were the result. A call that is stored where no ``await`` can follow fails the run
+at its end. For the program's own async functions, Python reports coroutines that are destroyed
+before they started.
 
 Replays must find the same mistakes at the same moments, and the garbage collector runs at any
 moment. So a coroutine that is destroyed counts only if the running instruction discards it.
@@ -16,15 +17,17 @@ import inspect
 import sys
 import warnings
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine, Generator
-from inspect import CORO_CREATED, getcoroutinestate
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator
+from inspect import CO_COROUTINE, CORO_CREATED, getcoroutinestate
 from types import CoroutineType, FrameType
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 
 from flowactor.errors import ReadOnlyViolation, WorkflowMisuse
+from flowactor.frames import is_user, top_package
 from flowactor.machine.level import EVERY_AWAIT_IS_CHECKED, MISUSE_IS_EXPLAINED
 from flowactor.workflow.call_values import Use, is_dropping, may_last, use_at
 from flowactor.workflow.context import ACTIVE
+from flowactor.workflow.later_awaits import may_await_later
 from flowactor.workflow.tracebacks import place_of
 
 __all__ = ["ForgottenAwaits", "StepBody", "must_await", "watched", "watched_in_step"]
@@ -54,12 +57,14 @@ class _Suspect(NamedTuple):
 class ForgottenAwaits:
     """The calls without ``await`` in one run, or in one attempt of a step."""
 
-    __slots__ = ("_failed", "_found", "_suspects")
+    __slots__ = ("_failed", "_found", "_stored", "_suspects")
 
     def __init__(self) -> None:
         self._suspects: tuple[_Suspect, ...] = ()
         self._found: tuple[str | NotAwaited, ...] = ()
         self._failed: tuple[tuple[tuple[int, ...], str], ...] = ()
+        self._stored: dict[str, bool] | None = None  # whether a call of each line was awaited
+        _watch_coroutines()
 
     def suspect(self, body: Body, name: str, kind: str, caller: FrameType) -> None:
         """Apply the rule of older runs: the bytecode shows that the value of the call is lost, and
@@ -73,6 +78,24 @@ class ForgottenAwaits:
         """Report a mistake, or a call that is a mistake unless it is awaited next."""
         if not (self._found and isinstance(self._found[-1], str)):  # the first one is enough
             self._found += (found,)
+
+    def note_stored(self, text: str) -> None:
+        """Report a stored call that the calling task cannot await. Another task still may."""
+        if self._stored is None:
+            self._stored = {}
+        self._stored.setdefault(text, False)
+
+    def note_awaited(self, text: str) -> None:
+        """A call is awaited or closed. That shows that its line is not a mistake."""
+        if self._stored is not None and text in self._stored:
+            self._stored[text] = True
+
+    def never_awaited(self) -> WorkflowMisuse | None:
+        """For a run that succeeds: the error for a line whose stored calls never ran, if any."""
+        for text, is_awaited in (self._stored or {}).items():
+            if not is_awaited:
+                return WorkflowMisuse(text)
+        return None
 
     def error(self, result: object = None) -> WorkflowMisuse | None:
         """The error for a mistake since the last time, if any. ``result`` is the result of a task
@@ -160,7 +183,9 @@ class NotAwaited:
 
     def _taken(self) -> Body:
         """The coroutine itself, for code that takes care of it."""
-        self._owner = None
+        if self._owner is not None:
+            self._owner.note_awaited(self._text)
+            self._owner = None
         return self._body
 
     def _is_waiting(self) -> bool:
@@ -228,6 +253,13 @@ def _is_ours(frame: FrameType) -> bool:
     return module.startswith(("flowactor.workflow.", "flowactor.library."))
 
 
+def _program_frames(frame: FrameType | None) -> Iterator[FrameType]:
+    """The frame and its callers, up to where flowactor has called the program."""
+    while frame is not None and not _is_ours(frame):
+        yield frame
+        frame = frame.f_back
+
+
 def _current() -> ForgottenAwaits | None:
     """Where the running code reports its mistakes. Queries must not change their run."""
     scheduler = ACTIVE.scheduler
@@ -274,7 +306,10 @@ def watched(body: Body, name: str, caller: FrameType, kind: str = "step ") -> Bo
         if not scheduler.is_in_query:
             scheduler.forgotten.failure(str(error))
         raise error
-    return _guarded(body, scheduler.forgotten, _text(caller, kind, name), use)
+    text = _text(caller, kind, name)
+    if use is None and not any(map(may_await_later, _program_frames(caller))):
+        scheduler.forgotten.note_stored(text)
+    return _guarded(body, scheduler.forgotten, text, use)
 
 
 def must_await(function: F) -> F:
@@ -292,9 +327,18 @@ def must_await(function: F) -> F:
             args = tuple(each._taken() if type(each) is NotAwaited else each for each in args)  # noqa: SLF001
         return watched(function(*args, **kwargs), name, sys._getframe(1), "")  # noqa: SLF001
 
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(call)
+    if level:  # the others were released as plain functions that return a coroutine
+        _mark_as_async(call)
     return cast("F", call)
+
+
+def _mark_as_async(function: Callable[..., Body]) -> None:
+    """Make ``inspect.iscoroutinefunction`` true, which ``mock.patch`` and decorators rely on."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(function)
+    else:  # only introspection reads the flag: it is an instruction that creates a coroutine
+        code = function.__code__
+        function.__code__ = code.replace(co_flags=code.co_flags | CO_COROUTINE)
 
 
 # -- step bodies ----------------------------------------------------------------------------------
@@ -315,6 +359,7 @@ class StepBody(ForgottenAwaits):
 
     def __init__(self, *, is_plain: bool) -> None:
         self._suspects = self._found = self._failed = ()
+        self._stored = None
         self.is_plain: Final = is_plain
 
     def failure(self, text: str) -> WorkflowMisuse:
@@ -365,22 +410,52 @@ def watched_in_step(body: Body, name: str, caller: FrameType, *, is_plain: bool)
 
 # -- the program's own coroutines -----------------------------------------------------------------
 
-_PYTHON_WARNS: Final[Callable[[Any], None]] = vars(warnings)["_warn_unawaited_coroutine"]
+_HOOK: Final = "_warn_unawaited_coroutine"
+"""The function of ``warnings`` that Python calls when it destroys a coroutine that has not started.
+The warning itself would not do, because the program's filters may suppress it.
+"""
+_NOT_REPLAYED: Final = frozenset({"logging", "weakref", "importlib", "_frozen_importlib"})
+"""They call the program at moments that differ between the owner and a replay."""
 
 
-def _never_awaited(body: Any) -> None:
-    """Python calls this when it destroys a coroutine that has not started."""
-    frame = sys._getframe().f_back  # noqa: SLF001
-    owner = None if ACTIVE.scheduler is None else _current()
-    if owner is not None and frame is not None and is_dropping(frame):
-        while _is_ours(frame) and frame.f_back is not None:
-            frame = frame.f_back
-        owner.add(_text(frame, "", body.__name__))
-    elif body.cr_origin is not None:  # the warning shows where the coroutine was created
-        _PYTHON_WARNS(body)
-    else:  # Python's own function would blame this line
-        text = f"coroutine '{body.__qualname__}' was never awaited"
-        warnings.warn(text, RuntimeWarning, stacklevel=2, source=body)
+class _NeverStarted:
+    """Replaces the hook. Coroutines that are not a workflow's mistake get the usual treatment."""
+
+    def __init__(self, usual: Callable[[Any], None]) -> None:
+        self._usual: Final = usual
+        self._is_pythons: Final = getattr(usual, "__module__", "") in ("warnings", "_py_warnings")
+
+    def __call__(self, body: Any) -> None:
+        frame = sys._getframe().f_back  # noqa: SLF001
+        owner = None if ACTIVE.scheduler is None else _current()
+        if owner is not None and frame is not None and _is_mistake(frame):
+            while _is_ours(frame) and frame.f_back is not None:
+                frame = frame.f_back
+            owner.add(_text(frame, "", body.__name__))
+        elif body.cr_origin is not None or not self._is_pythons:
+            self._usual(body)
+        else:  # Python's own function would blame this line
+            text = f"coroutine '{body.__qualname__}' was never awaited"
+            warnings.warn(text, RuntimeWarning, stacklevel=2, source=body)
 
 
-vars(warnings)["_warn_unawaited_coroutine"] = _never_awaited
+def _is_mistake(frame: FrameType) -> bool:
+    """True if workflow code discards a value in this frame. Finalizers and log handlers also run in
+    the middle of workflow code, but a replay does not repeat them.
+    """
+    return (
+        is_dropping(frame)
+        and (is_user(frame) or _is_ours(frame))
+        and not isinstance(sys.exception(), GeneratorExit)
+        and not any(
+            each.f_code.co_name == "__del__" or top_package(each) in _NOT_REPLAYED
+            for each in _program_frames(frame)
+        )
+    )
+
+
+def _watch_coroutines() -> None:
+    """Install the hook when a run begins, so that a process without workflow code never has it."""
+    usual = vars(warnings).get(_HOOK)
+    if usual is not None and type(usual) is not _NeverStarted:
+        vars(warnings)[_HOOK] = _NeverStarted(usual)

@@ -347,9 +347,10 @@ class Scheduler:
                     break
                 wait = run(body.throw, refusal)
         except StopIteration as stop:
-            self._finish(task, stop.value, self.forgotten.at_end(task.path, stop.value))
+            forgotten = self.forgotten.at_end(task.path, stop.value)
+            self._finish(task, stop.value, forgotten or self._never_awaited(task))
         except ContinuedAsNew:
-            self._finish(task, None, self._overlooked(task))
+            self._finish(task, None, self._overlooked(task) or self._never_awaited(task))
         except Cancelled as cancelled:
             self._finish(task, None, self._overlooked(task) or cancelled)
         except (Exception, BaseExceptionGroup) as raised:  # noqa: BLE001  # passed to its parent
@@ -364,6 +365,10 @@ class Scheduler:
         if self.level < EVERY_AWAIT_IS_CHECKED:
             return None
         return self.forgotten.at_end(task.path, None)
+
+    def _never_awaited(self, task: Task) -> WorkflowMisuse | None:
+        """The error for a stored call that never ran, if the task that succeeds is the main one."""
+        return self.forgotten.never_awaited() if task.path == self.root_path else None
 
     def _finish(self, task: Task, value: Any, error: BaseException | None) -> None:
         del self._tasks[task]

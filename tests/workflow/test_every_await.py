@@ -8,10 +8,12 @@ import inspect
 import linecache
 import logging
 import re
+import warnings
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
+from unittest import mock
 
 import pytest
 import trio
@@ -25,7 +27,11 @@ from tests.workflow import test_forgotten_awaits as older
 from tests.workflow.driver import Driver, complete
 from tests.workflow.flows import echo
 
-pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+pytestmark = [
+    pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
+    # CPython fails to issue that warning if it collects garbage while it builds a named tuple.
+    pytest.mark.filterwarnings("ignore:Exception ignored in. <coroutine object"),
+]
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -125,6 +131,14 @@ def test_every_public_coroutine_must_be_awaited(name):
             raise LookupError
 
     assert_fails_before_paying(code)
+
+
+@pytest.mark.parametrize("name", ["sleep", "gather", "wait_condition", "compute", "Lock.acquire"])
+def test_checked_functions_still_look_async(name):
+    """Decorators and ``mock.patch`` choose what to do by asking ``inspect`` or ``asyncio``."""
+    assert inspect.iscoroutinefunction(public_coroutines()[name])
+    with mock.patch(f"flowactor.{name}") as patched:
+        assert isinstance(patched, mock.AsyncMock)
 
 
 # -- all ways to lose a call ----------------------------------------------------------------------
@@ -228,6 +242,70 @@ def test_older_runs_keep_their_result(name):
     """Their histories were written without these checks."""
     workflow = workflow_of(getattr(Mistakes, name))
     assert Driver(workflow, level=EVERY_AWAIT_IS_CHECKED - 1).run() == "paid"
+
+
+@fa.workflow
+class Stores:
+    """Stores a call in the way that it is told, and never uses it."""
+
+    async def run(self, how: str, continues: bool) -> int:
+        calls, by_name = [], {}
+        match how:
+            case "attribute":
+                self.delay = fa.sleep(86_400)  # here
+            case "append":
+                for number in (1, 2):
+                    calls.append(echo(number))  # noqa: PERF401  # here
+            case "item":
+                by_name["first"] = echo(1)  # here
+            case "counted":
+                calls = [echo(number) for number in (1, 2)]  # here
+            case "helper":
+                self.remember()
+            case _:
+                await fa.gather(*calls)
+        await pay()
+        await fa.sleep(len(calls))
+        if continues:
+            fa.continue_as_new(self.run, "", False)
+        return len(calls)
+
+    def remember(self) -> None:
+        self.receipt = echo(1)  # here
+
+
+@pytest.mark.parametrize("how", ["attribute", "append", "item", "counted", "helper"])
+def test_a_stored_call_that_never_runs_fails_the_run_at_its_end(how):
+    """That includes continue-as-new. Older runs keep their result."""
+    for continues in (False, True):
+        with pytest.raises(fa.WorkflowMisuse, match="without await") as raised:
+            Driver(Stores, how, continues).run()
+        assert_names_its_line(str(raised.value))
+    assert Driver(Stores, how, False, level=EVERY_AWAIT_IS_CHECKED - 1).run() in (0, 2)
+
+
+@fa.workflow
+class Backlog:
+    """A handler stores calls, and the run awaits only the first one."""
+
+    def __init__(self) -> None:
+        self.calls: list[Any] = []
+
+    async def run(self) -> int:
+        await fa.wait_condition(lambda: len(self.calls) == 2)
+        return await self.calls[0]
+
+    @fa.signal
+    def add(self, number: int) -> None:
+        self.calls.append(echo(number))
+
+
+def test_another_task_may_await_a_stored_call():
+    """One awaited call shows that its line stores calls on purpose."""
+    driver = Driver(Backlog)
+    driver.signal(Backlog.add, 1)
+    driver.signal(Backlog.add, 2)
+    assert driver.run() == 1
 
 
 @pytest.mark.parametrize("how", older.WAYS)
@@ -392,11 +470,51 @@ class Correct:
         async with fa.open_nursery() as nursery:
             nursery.start_soon(lambda: fa.sleep(1))
 
+    async def compensation_that_is_not_needed(self):
+        async def roll_back():
+            await fa.gather(*self.compensations)
+
+        try:
+            self.compensations = [echo(-1)]
+            await echo(1)
+        except LookupError:
+            await roll_back()
+
+    async def returns_before_it_gathers(self):
+        calls = [echo(number) for number in (1, 2)]
+        if await echo(0):
+            await fa.gather(*calls)
+
+    async def beside_a_careless_finalizer(self):
+        class Connection:
+            def __del__(self):
+                asyncio.sleep(0)
+
+        def lines():
+            try:
+                yield
+            finally:
+                asyncio.sleep(0)
+
+        garbage: list[Any] = [Connection(), lines()]
+        next(garbage[1])
+        garbage.append(garbage)
+        del garbage
+        gc.collect(1)
+
+    async def beside_a_careless_log_handler(self):
+        class Handler(logging.Handler):
+            def emit(self, _record):
+                asyncio.sleep(0)
+
+        Handler().handle(logging.makeLogRecord({}))
+
     async def in_a_reference_cycle(self):
         cycle: list[object] = [echo(1), self.helper()]
         cycle.append(cycle)
         del cycle
         gc.collect(1)
+        await self.helper()  # might have awaited the calls
 
 
 @pytest.mark.parametrize("name", [name for name in vars(Correct) if name[0] != "_"])
@@ -421,9 +539,19 @@ def test_a_kept_call_shows_where_it_waits():
 
 def test_python_still_warns_outside_workflows():
     """The rest of the program gets the usual warning, with the usual file."""
+    Driver(workflow_of(Correct.optional)).run()
     with pytest.warns(RuntimeWarning, match="coroutine 'sleep' was never awaited") as warned:
         asyncio.sleep(1)
     assert warned[0].filename == __file__
+
+
+def test_the_hook_of_another_library_keeps_working(monkeypatch):
+    """It gets the coroutines outside workflows, and does not turn off the check inside them."""
+    seen = []
+    monkeypatch.setattr(warnings, "_warn_unawaited_coroutine", lambda it: seen.append(it.__name__))
+    assert_fails_before_paying(Mistakes.own_method)
+    asyncio.sleep(1)
+    assert "sleep" in seen
 
 
 # -- steps that call steps ------------------------------------------------------------------------
