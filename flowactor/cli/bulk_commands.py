@@ -62,7 +62,10 @@ async def act_on_all(
             raise InvalidInput("not confirmed: nothing was changed")
     operation = await selection.begin(action, **given)
     if not output.as_json:
-        output.complain(f"It goes on without this command. See: flowactor bulk {operation.id}")
+        output.complain(
+            "The operation continues if you interrupt this command. To follow it again, run:"
+            f" flowactor bulk {operation.id}"
+        )
     return await _follow(output, operation)
 
 

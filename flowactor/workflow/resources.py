@@ -53,8 +53,11 @@ def resources(type: type[T]) -> T:  # noqa: A002 - the name in the public API
     shared = _SHARED.get(None)
     value = None if shared is None else shared.value
     if not isinstance(value, type):
-        found = f"yields {value!r:.100}" if value is not None else "has opened nothing here"
-        raise WorkflowMisuse(
-            f"resources({type.__name__}): the lifespan of the App {found}; see fa.App(lifespan=)"
+        found = (
+            f"yields {value!r:.100}; see fa.App(lifespan=)"
+            if value is not None
+            else "has opened nothing here. Pass fa.App(lifespan=). A step with process=True cannot"
+            " use the lifespan, so open what it needs inside the step"
         )
+        raise WorkflowMisuse(f"resources({type.__name__}): the lifespan of the App {found}")
     return value

@@ -67,6 +67,14 @@ def failing(node):
     cart.discard()
 
 
+def test_a_failed_message_prints_its_arguments_and_error(failing):
+    """The encoded payload and the traceback would make a printed list unreadable."""
+    (message,) = failing.failed_messages(limit=1)
+    assert repr(message) == (
+        f"<FailedMessage {message.number}: signal note [''], ValueError: an empty note>"
+    )
+
+
 def test_the_command_line_shows_and_repairs_failed_messages(node, failing):
     """As text and as JSON, one of them or all."""
     command, (first, second, *_, last) = Commands(node.address), failing.failed_messages()

@@ -119,6 +119,19 @@ async def test_open_runs_and_other_types_are_never_replaced(node, autojump_clock
         assert "if_closed is 'again', it must be one of 'attach'" in wrong
 
 
+@pytest.mark.parametrize("level", [CHILD_IDS_REUSED - 1, CHILD_IDS_REUSED])
+async def test_the_refusal_suggests_the_option(tmp_path, autojump_clock, level):
+    """Only where it would help, and not while older nodes must compute the same reply."""
+    async with cluster(tmp_path, APP, 1, level=level) as c:
+        client = c.client(1)
+        run = await client.start(Sync.run, 1, 5, id="sync")
+        assert (await client.execute(Manager.run, "method", 1, {})).endswith("running)")
+        await run.result()
+        assert (await client.execute(Manager.run, "step", 1, {})).endswith("completed)")
+        refusal = await client.execute(Manager.run, "method", 1, {})
+        assert ("if_closed=" in refusal) == (level >= CHILD_IDS_REUSED)
+
+
 async def test_on_end_gets_the_outcome_of_an_attached_run(node, autojump_clock):
     """Actors start children with the same option."""
     async with node() as client:

@@ -129,6 +129,8 @@ def test_spellings_of_other_tools_are_accepted(given, standard):
         ("0 9 * *", "it has 4 fields"),
         ("0 9 * * * /usr/bin/backup --all", "it has 7 fields"),
         ("0 0 */31 2 MON#2", "never comes"),
+        ("0 0 30 2 *", "none of its months has that many days"),
+        ("0 0 32 2 *", "bad day-of-month"),
     ],
 )
 def test_other_spellings_are_refused_with_advice(given, advice):

@@ -114,7 +114,7 @@ async def test_missing_resources_are_named(node_of):
     async with node_of(app, embedded=True) as node:
         with pytest.raises(fa.WorkflowMisuse, match="only in the body of a step"):
             fa.resources(Pool)
-        for step, told in [(wants_another, "yields Pool"), (has_none, "opened nothing here")]:
+        for step, told in [(wants_another, "yields Pool"), (has_none, "process=True cannot")]:
             with pytest.raises(fa.WorkflowFailed, match=told):
                 await node.client.execute(step.run)
     with pytest.raises(fa.ConfigurationError, match="do not call it"):

@@ -237,6 +237,11 @@ class FailedMessage:
         """Its arguments as JSON values, so reading them needs none of the app's classes."""
         return list(payload_to_json(self.payload)) if self.payload else []
 
+    def __repr__(self) -> str:
+        error = f"{self.failure.error_type.removeprefix('builtins.')}: {self.failure.message}"
+        call = f"{self.kind} {self.name} {self.arguments!r:.200}"
+        return f"<FailedMessage {self.number}: {call}, {error:.200}>"
+
 
 @record(917)
 @frozen

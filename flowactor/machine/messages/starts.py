@@ -74,12 +74,15 @@ def _instead(
         return None
     if choice is IfTaken.ATTACH:
         return evolve(_attach(state, parent, send, other), run_id=other.run_id)
-    return Rejected(
-        "AlreadyExists",
+    level = state.live.level
+    text = (
         f"workflow id {send.target!r} belongs to another run"
-        f" ({other.workflow_type} {version_in_reply(other.version, state.live.level)},"
-        f" {other.status.value})",
+        f" ({other.workflow_type} {version_in_reply(other.version, level)}, {other.status.value})"
     )
+    is_reusable = other.workflow_type == start.workflow_type and not other.status.is_open
+    if is_reusable and level >= CHILD_IDS_REUSED:
+        text += '. To reuse the id, start the child with if_closed="replace", "retry" or "attach"'
+    return Rejected("AlreadyExists", text)
 
 
 def _choice_of_fork(

@@ -116,7 +116,12 @@ class Cron:
         try:
             return CronSim(" ".join(self.fields), after)
         except CronSimError as error:
-            raise InvalidInput(f"{str(error).lower()}; {FIELDS}") from None
+            reason = str(error).lower()
+            if "day-of-month" in reason and self.fields[-3] in ("30", "31"):
+                raise InvalidInput(
+                    "none of its months has that many days: write L for the last day of a month"
+                ) from None
+            raise InvalidInput(f"{reason}; {FIELDS}") from None
 
     # -- the daylight saving rules before level 6, for replays ------------------------------------
 
