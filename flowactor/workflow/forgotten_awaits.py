@@ -72,7 +72,8 @@ class ForgottenAwaits:
         """
         lasts = may_last(caller)
         if lasts is not None:
-            self._suspects += (_Suspect(weakref.ref(body), lasts, _text(caller, kind, name)),)
+            text = _text(caller, kind, name, is_older=True)
+            self._suspects += (_Suspect(weakref.ref(body), lasts, text),)
 
     def add(self, found: "str | NotAwaited") -> None:
         """Report a mistake, or a call that is a mistake unless it is awaited next."""
@@ -241,10 +242,12 @@ class NotAwaited:
             self.close()
 
 
-def _text(caller: FrameType, kind: str, name: str) -> str:
+def _text(caller: FrameType, kind: str, name: str, *, is_older: bool = False) -> str:
+    # Only a step is called by its bare name. Older runs keep their text, which replays compare.
+    advice = f"Write: await {name}(...)" if kind or is_older else "Put await before the call"
     return (
         f"{place_of(caller, caller.f_lineno)} calls {kind}{name} without await, so it never runs."
-        f" Write: await {name}(...)"
+        f" {advice}"
     )
 
 

@@ -10,7 +10,7 @@ import pytest
 
 import flowactor as fa
 from flowactor.machine.commands import FailRun
-from flowactor.machine.level import MISUSE_IS_EXPLAINED
+from flowactor.machine.level import EVERY_AWAIT_IS_CHECKED, MISUSE_IS_EXPLAINED
 from flowactor.workflow import summary
 from tests.workflow.driver import Driver
 from tests.workflow.flows import echo
@@ -112,6 +112,23 @@ def test_a_forgotten_await_fails_the_run(how):
 def test_older_runs_go_on(how):
     """A run that started in the first release keeps its result."""
     assert ended(how, level=2).result() == "went on"
+
+
+@fa.workflow
+class ForgetsInSaga:
+    async def run(self) -> None:
+        async with fa.saga() as saga:
+            saga.step(echo, 1, undo=echo)
+
+
+@pytest.mark.parametrize(
+    ("level", "advice"),
+    [(MISUSE_IS_EXPLAINED, "Write: await step"), (EVERY_AWAIT_IS_CHECKED, "Put await before")],
+)
+def test_the_advice_for_a_method_is_valid_code(level, advice):
+    """``await step(...)`` would be a NameError, but older runs must keep their text."""
+    with pytest.raises(fa.WorkflowMisuse, match=advice):
+        Driver(ForgetsInSaga, level=level).run()
 
 
 @fa.workflow
