@@ -52,6 +52,7 @@ async def test_a_new_history_has_new_promises_and_the_same_stream(simulated_clus
     assert (firsts, await run.result()) == ([True] * 3, [1, 2, 3])
 
 
+@pytest.mark.long
 async def test_an_actor_has_streams(simulated_cluster):
     """A reader waits while the actor is out of memory. Each message has its own heartbeats."""
     parrot = simulated_cluster.client.get_actor(Parrot, "a")

@@ -14,6 +14,7 @@ async def purchase(client, *args, **options):
     return run, await run.query(Purchase.token)
 
 
+@pytest.mark.long
 @SIZES
 async def test_the_first_answer_counts(simulated_cluster, size):
     """Of nine answers through all nodes one wins, with a token from before a restart."""
@@ -32,6 +33,7 @@ async def test_the_first_answer_counts(simulated_cluster, size):
     assert_replays(app, await run.export())
 
 
+@pytest.mark.long
 async def test_an_answer_waits_for_the_run_and_survives_its_owner(simulated_cluster):
     """The answer comes during a failover, before the code waits for it."""
     run, token = await purchase(simulated_cluster.client, 5)
@@ -40,6 +42,7 @@ async def test_an_answer_waits_for_the_run_and_survives_its_owner(simulated_clus
     assert await run.result() == "refused by Ada"
 
 
+@pytest.mark.long
 @ONE
 async def test_wrong_answers_leave_the_promise_open(simulated_cluster):
     """Each mistake has its own error, and a rejection is raised in the run."""

@@ -39,6 +39,7 @@ def gates():
     unruly.RELEASED.set()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("how", "text"),
     [
@@ -85,6 +86,7 @@ def test_plain_steps_report(node, step):
     assert step == "in_process" or unruly.STOPPED.wait(30)
 
 
+@pytest.mark.long
 def test_commands(node):
     """Each prints JSON, and ``show`` has what is pending."""
     command, client = Commands(node.address), node.client
@@ -115,6 +117,7 @@ def test_commands(node):
     assert command.json("show", "f")["streams"] == [{"name": "words", "dropped": 0, "last": 3}]
 
 
+@pytest.mark.long
 def test_pages_and_metrics(node, visitor):
     """The forms work, the panels show what is pending, and each event is counted once."""
     before, client = Scrape(visitor.get("/metrics").text), node.client

@@ -51,6 +51,7 @@ class Purchase:
 APP = fa.App([Purchase])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("depth", list(Depth))
 @pytest.mark.parametrize("resolve", ["", "true"])
 def test_a_run_gets_its_update_and_its_answer(depth, resolve):

@@ -18,6 +18,7 @@ async def read(run, **options):
     return [word async for word in run.stream(words, **options)]
 
 
+@pytest.mark.long
 @SIZES
 async def test_the_next_attempt_goes_on_after_a_crash(simulated_cluster, size):
     """B8. The node dies at 6. A reader that was there all the time misses nothing."""
@@ -39,6 +40,7 @@ async def test_the_next_attempt_goes_on_after_a_crash(simulated_cluster, size):
     assert_replays(app, await run.export())
 
 
+@pytest.mark.long
 @ONE
 async def test_a_silent_attempt_is_lost(simulated_cluster):
     """Its node lives on. The next attempt begins after three seconds."""
@@ -50,6 +52,7 @@ async def test_a_silent_attempt_is_lost(simulated_cluster):
     assert "exceeded heartbeat of 3 s" in failed.detail
 
 
+@pytest.mark.long
 @ONE
 async def test_heartbeats_keep_an_attempt_alive_at_little_cost(simulated_cluster):
     """Of 500 details few are recorded, and the last one is among them."""
@@ -62,6 +65,7 @@ async def test_heartbeats_keep_an_attempt_alive_at_little_cost(simulated_cluster
     assert max(group.commit_index for group in (await client.status()).groups) < 60
 
 
+@pytest.mark.long
 @ONE
 async def test_streams_are_bounded(simulated_cluster, monkeypatch):
     """By number and by size. Readers and senders learn of it."""

@@ -17,6 +17,7 @@ async def handles(cluster, workflow_id):
     return [(await cluster.client_of(node)).get_handle(workflow_id) for node in cluster.serving]
 
 
+@pytest.mark.long
 @SIZES
 async def test_concurrent_updates_get_their_own_results(simulated_cluster, size):
     """C8. 100 callers see 100 different totals."""
@@ -28,6 +29,7 @@ async def test_concurrent_updates_get_their_own_results(simulated_cluster, size)
     assert await run.result() == 500
 
 
+@pytest.mark.long
 @SIZES
 async def test_a_refusal_leaves_no_trace(simulated_cluster, size, monkeypatch):
     """C9. A stricter validator does not change the past."""
@@ -49,6 +51,7 @@ async def test_a_refusal_leaves_no_trace(simulated_cluster, size, monkeypatch):
     assert_replays(app, await run.export())
 
 
+@pytest.mark.long
 async def test_concurrent_updates_cannot_slip_past_the_validator(simulated_cluster):
     """All pass the first validation. The second one sees the effects of those before."""
     run = await simulated_cluster.client.start(Account.run, 3)
@@ -59,6 +62,7 @@ async def test_concurrent_updates_cannot_slip_past_the_validator(simulated_clust
     assert_replays(app, await run.export())
 
 
+@pytest.mark.long
 @SIZES
 async def test_an_id_takes_effect_once(simulated_cluster, size):
     """C10. After the first call, the validator would refuse each of the others."""
@@ -78,6 +82,7 @@ async def test_an_id_takes_effect_once(simulated_cluster, size):
         await run.update(Account.deposit)
 
 
+@pytest.mark.long
 @SIZES
 async def test_the_answer_survives_the_owner(simulated_cluster, size):
     """C11. The owner dies during the handler's step."""
@@ -93,6 +98,7 @@ async def test_the_answer_survives_the_owner(simulated_cluster, size):
     assert "attempt_started" in [event.kind for event in await run.history()]
 
 
+@pytest.mark.long
 @SIZES
 async def test_handlers_at_the_end_of_the_run(simulated_cluster, size):
     """C13. A handler is cancelled, awaited, or woken by the last line of ``run``."""
@@ -122,6 +128,7 @@ async def test_runs_that_are_ended_from_outside_fail_their_updates(simulated_clu
         assert await run.query(Account.has_cleaned_up) == (end == "cancel")
 
 
+@pytest.mark.long
 @ONE
 @pytest.mark.filterwarnings("ignore:coroutine 'step clear' was never awaited")
 async def test_errors_go_to_the_caller_and_the_run_goes_on(simulated_cluster):
@@ -155,6 +162,7 @@ async def test_large_answers_take_several_activations(simulated_cluster):
     assert [len(answer) for answer in answers] == [3_000_000] * 8
 
 
+@pytest.mark.long
 @SIZES
 async def test_concurrent_callers_start_one_run(simulated_cluster, size):
     """C3. Updates and signals bring the start along."""
@@ -172,6 +180,7 @@ async def test_concurrent_callers_start_one_run(simulated_cluster, size):
         await via[0].update(Account.deposit, start=Account.run)
 
 
+@pytest.mark.long
 async def test_no_answer_waits_for_a_heartbeat_of_the_leader(simulated_cluster):
     """Caller, owner and leader may be three nodes. The time is virtual."""
     clients = [await simulated_cluster.client_of(node) for node in (1, 2, 3)]

@@ -26,6 +26,7 @@ def run(node, make_commands):
     return make_commands(node.address)
 
 
+@pytest.mark.long
 def test_ready_line_says_who_and_where(node):
     """One JSON line on stdout with the real port, printed when the node serves."""
     assert node.ready["event"] == "ready"
@@ -207,6 +208,7 @@ def test_signals_stop_a_node_cleanly(start_node, make_commands, number):
     assert second.stop(number) == 0
 
 
+@pytest.mark.long
 def test_a_node_survives_closed_output(app_folder, make_commands):
     """If stdout and stderr are closed, the node still serves, and ends with code 0."""
     reader, writer = os.pipe()
@@ -230,6 +232,7 @@ def test_a_node_survives_closed_output(app_folder, make_commands):
     assert process.returncode == 0
 
 
+@pytest.mark.long
 def test_two_nodes_in_one_directory(start_node, node):
     """The second node fails with one line that explains that the data directory is in use."""
     with pytest.raises(RuntimeError, match="StorageRefused"):

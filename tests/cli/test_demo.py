@@ -57,6 +57,7 @@ def test_demo_finishes_every_order(tmp_path):
     assert not any(map(is_listening, addresses))
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.long)]

@@ -78,6 +78,7 @@ def test_an_id_must_be_utf8(command):
     assert "is not UTF-8" in result.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("locale", ["C", "POSIX"])
 def test_json_under_an_ascii_locale(locale):
     """Stdin is decoded as UTF-8 in any locale, also if Python's UTF-8 mode is off."""

@@ -44,6 +44,7 @@ def run(two_nodes, make_commands):
 # -- members ------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_members_are_listed(run, two_nodes):
     """Both nodes are listed with address, state and groups."""
     members = run.json("members", "list")["nodes"]
@@ -214,6 +215,7 @@ def test_wrong_usage_of_groups_is_code_2(command, arguments, text):
 # -- leaving ------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_node_leaves_when_it_is_stopped(start_node, make_commands):
     """With ``--leave`` SIGTERM takes a node out of the cluster: it ends with code 0, says so, the
     other goes on alone, and the directory is refused from then on. The last one cannot leave: it

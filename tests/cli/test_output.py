@@ -43,6 +43,7 @@ def table(*cells: str) -> str:
     return f"from flowactor.cli.output import Output; Output(False).table('', {columns}, [{cells}])"
 
 
+@pytest.mark.long
 def test_a_terminal_gets_borders():
     """Long texts are broken between words."""
     shown = shown_on_terminal(table(RUN_ID, "some words " * 9), columns=80)
@@ -51,6 +52,7 @@ def test_a_terminal_gets_borders():
     assert shown.count("some") == 9
 
 
+@pytest.mark.long
 def test_a_narrow_terminal_cuts_no_id():
     """An id that does not fit is printed in plain columns, so that it can be copied."""
     shown = shown_on_terminal(table(RUN_ID, RUN_ID), columns=40)
@@ -158,6 +160,7 @@ def test_a_full_disk_is_an_error():
     assert helped.returncode == Exit.UNAVAILABLE
 
 
+@pytest.mark.long
 def test_a_closed_stdout_is_an_error():
     """As a full disk. No connection gets the number of stdout."""
     closing_stdout = (
@@ -169,6 +172,7 @@ def test_a_closed_stdout_is_an_error():
     assert ended.stderr.count("\n") == 1
 
 
+@pytest.mark.long
 def test_a_reader_that_leaves_is_no_error():
     """As in ``flowactor list | head -1``. Python does not complain at its end either."""
     reader, writer = os.pipe()

@@ -197,6 +197,7 @@ def sum_of_crashes(scenario):
     return sum(isinstance(fault, Crash) for fault in scenario.faults)
 
 
+@pytest.mark.long
 def test_a_campaign_for_machines(command, simulator, shop):
     """One documented object on stdout, and nothing else."""
     options = ("--seeds", "120", "--keep-going", "--timeline", "failed.svg", "--shrink", "40")
@@ -361,6 +362,7 @@ def test_the_command_that_repeats_says_what_is_unusual():
 # -- the simulator itself -----------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_wrong_workflow_is_found_out(command):
     """An effect without an idempotency key is repeated by a crash of the owner: the search over all
     positions finds where, at core depth.

@@ -15,6 +15,7 @@ def test_windows_is_refused_by_name():
         check_system("nt")
 
 
+@pytest.mark.long
 def test_the_library_leaves_signals_alone():
     """Only the command line may handle them at an import."""
     program = (

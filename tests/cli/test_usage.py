@@ -101,6 +101,7 @@ def test_every_command_is_documented():
                 assert f"`{parameter.opts[0]}" in reference, (name, parameter.opts[0])
 
 
+@pytest.mark.long
 def test_a_node_does_not_wait_for_the_simulator():
     """A command does not import modules that only other commands need."""
     program = (
@@ -253,6 +254,7 @@ def test_output_that_nobody_reads_ends_a_command(broken_pipe, monkeypatch):
         Output(False).text("a result")
 
 
+@pytest.mark.long
 def test_the_exit_code_needs_no_reader(broken_pipe, app_folder):
     """An error that cannot be printed still determines the exit code."""
     arguments = ["--listen", "nonsense", "--data", "never", "--app", "cli_app:app"]

@@ -82,6 +82,7 @@ class Shields:
 APP = fa.App([Blocks, CleansUp, Shields, Swallows])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("crash", [False, True], ids=["calm", "crash"])
 async def test_cancel_runs_cleanup(tmp_path, autojump_clock, crash):
     """B9: a run is cancelled during a step. It completes its clean-up step, even if the owner dies
@@ -109,6 +110,7 @@ async def test_cancel_runs_cleanup(tmp_path, autojump_clock, crash):
             await seen.cancel()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "where", ["step", "sleep", "condition", "forever", "nursery", "backing off"]
 )
@@ -128,6 +130,7 @@ async def test_cancel_each_blocking_point(tmp_path, autojump_clock, where):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_caught_cancellation_completes_the_run(tmp_path, autojump_clock):
     """B11: a run that catches its cancellation and returns is completed, with that result."""
     async with cluster(tmp_path, APP) as c:
@@ -138,6 +141,7 @@ async def test_caught_cancellation_completes_the_run(tmp_path, autojump_clock):
         assert (await run.describe()).status is RunStatus.COMPLETED
 
 
+@pytest.mark.long
 async def test_shielded_step_is_not_interrupted(tmp_path, autojump_clock):
     """B11: cancellation takes effect after the shielded step."""
     async with cluster(tmp_path, APP) as c:
@@ -152,6 +156,7 @@ async def test_shielded_step_is_not_interrupted(tmp_path, autojump_clock):
         assert await run.variable("done", str) == "shielded"
 
 
+@pytest.mark.long
 async def test_terminated_run_does_not_clean_up(tmp_path, autojump_clock):
     """B12: no more code of a terminated run is executed, and the body of its step is cancelled."""
     async with cluster(tmp_path, APP) as c:

@@ -73,6 +73,7 @@ async def test_node_joins_during_a_run(tmp_path, autojump_clock):
         assert not c.seen(StepStarted, 4)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [100, pytest.param(1000, marks=pytest.mark.long)])
 async def test_joined_node_does_not_repeat_steps(tmp_path, autojump_clock, count):
     """A-R11: node 4 joins after half of 1,000 iterations (100 by default), and replays them without
@@ -96,6 +97,7 @@ async def test_joined_node_does_not_repeat_steps(tmp_path, autojump_clock, count
         assert {name for name, _, _ in OUTSIDE.done} == {f"{number}" for number in range(count)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kept", [100, pytest.param(1000, marks=pytest.mark.long)])
 async def test_node_joins_with_a_snapshot(tmp_path, autojump_clock, kept):
     """A-R9, A-R10: the log has the last 1,000 of 1,100 iterations (100 of 110 by default), so node

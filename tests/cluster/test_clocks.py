@@ -34,6 +34,7 @@ APP = fa.App([Flaky, Nap])
 DAY = 86_400
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ahead_seconds", [3600, -3600])
 async def test_jump_of_the_leaders_clock_delays_nothing(tmp_path, autojump_clock, ahead_seconds):
     """One entry has a time stamp that is an hour off. Timers and retries are on time."""
@@ -51,6 +52,7 @@ async def test_jump_of_the_leaders_clock_delays_nothing(tmp_path, autojump_clock
         assert 20 <= trio.current_time() - begun < 20.5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ahead_seconds", [10, -10])
 async def test_clock_of_the_owner_does_not_matter(tmp_path, autojump_clock, ahead_seconds):
     """Sleeps are measured in log time."""
@@ -63,6 +65,7 @@ async def test_clock_of_the_owner_does_not_matter(tmp_path, autojump_clock, ahea
         assert 8 <= slept < 8.5
 
 
+@pytest.mark.long
 async def test_log_time_catches_up_after_an_outage(tmp_path, autojump_clock):
     """A timer that was due while all nodes were down fires soon after their start."""
     async with cluster(tmp_path, APP, seconds=9000) as c:
@@ -109,6 +112,7 @@ async def test_slow_clock_delays_no_timer(tmp_path, autojump_clock):
         assert 3590 < (leap.after_ns - leap.before_ns) / 1e9 < 3610
 
 
+@pytest.mark.long
 async def test_timers_catch_up_after_all_machines_were_suspended(tmp_path, autojump_clock):
     """Monotonic clocks stand still while a machine is suspended, wall clocks do not. An idle
     cluster finds out by itself that a timer is due.

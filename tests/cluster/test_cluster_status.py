@@ -1,5 +1,7 @@
 """Views of the cluster, on any node."""
 
+import pytest
+
 import flowactor as fa
 from flowactor.cluster.protocol.requests import ListRuns, Request
 from flowactor.identity import SessionId
@@ -16,6 +18,7 @@ class Sleeps:
 APP = fa.App([Sleeps])
 
 
+@pytest.mark.long
 async def test_view_of_all_groups_is_the_same_everywhere(tmp_path, autojump_clock):
     """Leaders, lags, open runs, owners and registered workflows are the same on every node, also
     for groups without a replica there. Without ``everywhere``, a node reports only its own groups.
@@ -45,6 +48,7 @@ async def test_view_of_all_groups_is_the_same_everywhere(tmp_path, autojump_cloc
         assert 2 in alone, "some node has a replica of one of the groups only"
 
 
+@pytest.mark.long
 async def test_silent_group_is_shown_as_unknown(tmp_path, autojump_clock):
     """If the only node of a group is silent, the group's leader and runs are unknown, not zero, and
     the answer takes at most a second.
@@ -63,6 +67,7 @@ async def test_silent_group_is_shown_as_unknown(tmp_path, autojump_clock):
         assert [placement.voters for placement in view.placements] == [(1, 2, 3), (3,)]
 
 
+@pytest.mark.long
 async def test_new_replica_explains_a_timeout(tmp_path, autojump_clock):
     """The only voter of a group is cut off before it can send anything to a new replica. That
     replica knows no members, and must not claim that all of them are alive.

@@ -104,6 +104,7 @@ async def test_only_the_history_starts_anew(autojump_clock, tmp_path, monkeypatc
     assert_replays(APP, exported)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_messages_and_children_are_kept(autojump_clock, tmp_path, size):
     """Also if the owner dies. A cancellation that races with the continuation ends the run."""
@@ -134,6 +135,7 @@ async def test_messages_and_children_are_kept(autojump_clock, tmp_path, size):
         assert (await child.wait()).status is fa.RunStatus.CANCELLED
 
 
+@pytest.mark.long
 async def test_a_replay_tells_how_far_it_is(tmp_path, monkeypatch):
     """With real threads: the node answers while the replay is between two pages."""
     monkeypatch.setattr("flowactor.cluster.runs.replay_history.REPLAY_PAGE_ROWS", 4)

@@ -84,6 +84,7 @@ async def restart(c, app: fa.App) -> None:
     await c.settle()
 
 
+@pytest.mark.long
 async def test_mismatch_parks_the_run_until_the_code_is_fixed(tmp_path, autojump_clock):
     """Code that makes another call than the recorded one parks the run. The reason shows both calls
     with file and line, and nothing of the wrong code is executed. Once the code is fixed, an
@@ -120,6 +121,7 @@ async def test_mismatch_parks_the_run_until_the_code_is_fixed(tmp_path, autojump
         await c.converge()
 
 
+@pytest.mark.long
 async def test_run_resumed_with_wrong_code_is_parked_again(tmp_path, autojump_clock):
     """An operator resumes the run before the code is fixed."""
     async with cluster(tmp_path, ORIGINAL) as c:
@@ -137,6 +139,7 @@ async def test_run_resumed_with_wrong_code_is_parked_again(tmp_path, autojump_cl
         await c.converge()
 
 
+@pytest.mark.long
 async def test_standby_with_other_code_is_reported(tmp_path, autojump_clock):
     """A standby whose code disagrees with the history reports both calls. The run continues at its
     owner, and another node answers the standby's queries.
@@ -174,6 +177,7 @@ async def test_owner_with_other_code_parks_the_run(tmp_path, autojump_clock):
         assert OUTSIDE.count("weigh") == 0
 
 
+@pytest.mark.long
 async def test_compatible_changes(tmp_path, autojump_clock):
     """F3: open runs continue with a changed body, other retries and limits, and a new handler."""
     async with cluster(tmp_path, ORIGINAL) as c:
@@ -187,6 +191,7 @@ async def test_compatible_changes(tmp_path, autojump_clock):
         assert not c.seen(RunDiverged)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["hot", "restarted"])
 async def test_time_randomness_and_uuids_are_replayed(tmp_path, autojump_clock, how):
     """F7: ``fa.now``, ``fa.random`` and ``fa.uuid4`` return the same values on a standby that takes

@@ -32,6 +32,7 @@ async def test_outcomes(tmp_path, autojump_clock, nursery):
         assert session.acknowledged == 5
 
 
+@pytest.mark.long
 async def test_a_late_change_is_applied_once(tmp_path, autojump_clock, nursery):
     """The first attempt is committed, but its node hears nothing until it has tried again."""
     async with cluster(tmp_path, APP) as c:
@@ -46,6 +47,7 @@ async def test_a_late_change_is_applied_once(tmp_path, autojump_clock, nursery):
         assert (await variable.read()).version == 2
 
 
+@pytest.mark.long
 async def test_without_a_majority(tmp_path, autojump_clock, nursery):
     """The outcome is unknown. Neither that nor a cancellation leaves anything pending."""
     async with cluster(tmp_path, APP) as c:
@@ -60,6 +62,7 @@ async def test_without_a_majority(tmp_path, autojump_clock, nursery):
         c.heal()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_old", [False, True])
 async def test_a_session_that_the_group_lacks(tmp_path, autojump_clock, nursery, is_old):
     """It is opened there, or replaced if it is too old for that."""
@@ -72,6 +75,7 @@ async def test_a_session_that_the_group_lacks(tmp_path, autojump_clock, nursery,
         assert (variable._sender._session is not session) == is_old
 
 
+@pytest.mark.long
 async def test_the_end_of_the_home_ends_the_call(tmp_path, autojump_clock):
     """Nobody is left waiting."""
 
@@ -89,6 +93,7 @@ async def test_the_end_of_the_home_ends_the_call(tmp_path, autojump_clock):
         c.heal()
 
 
+@pytest.mark.long
 async def test_operations_share_the_next_entry(tmp_path, autojump_clock, nursery):
     """They wait for the entry under way, but not for long, and survive a change of leader."""
     async with cluster(tmp_path, APP) as c:
@@ -109,6 +114,7 @@ async def test_operations_share_the_next_entry(tmp_path, autojump_clock, nursery
         assert (await variable.read()).version == 6
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("is_forwarded", "first", "successors", "entries"),
     [(True, 12, 8, 1), (True, 12, 2, 1), (True, 7, 2, 2), (False, 12, 2, 2)],

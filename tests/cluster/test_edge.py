@@ -138,6 +138,7 @@ def wait_for_end(number: int, wait_ms: int = 10_000) -> Request:
 # -- a bug in a query, or in the node, is the trouble of one request -----------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["assert", "own", "key"])
 @pytest.mark.parametrize("seconds", [0.1, 1000.0], ids=["closed", "open"])
 async def test_query_error_reaches_only_its_caller(tmp_path, autojump_clock, how, seconds):
@@ -197,6 +198,7 @@ async def test_unexpected_error_fails_one_request(autojump_clock):
 # -- who is asked --------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_closed_cold_run_is_queried_on_any_node(tmp_path, autojump_clock):
     """Once a cold run is closed, any node with its code replays the history, whether or not the
     owner is alive.
@@ -211,6 +213,7 @@ async def test_closed_cold_run_is_queried_on_any_node(tmp_path, autojump_clock):
             assert await c.client(other).get_handle(run.id).query(Cold.look) == 5
 
 
+@pytest.mark.long
 async def test_relay_tries_the_next_node(tmp_path, autojump_clock):
     """If this node lacks the code and the first node with it is unavailable or breaks the
     connection, the next one is asked.
@@ -228,6 +231,7 @@ async def test_relay_tries_the_next_node(tmp_path, autojump_clock):
             assert peers.asked == [1, 2]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("unknown", [False, True])
 async def test_refusal_says_whether_the_outcome_is_known(tmp_path, autojump_clock, unknown):
     """A change that reached no log is refused as not applied. If a node that broke the connection
@@ -352,6 +356,7 @@ async def test_relayed_request_fails_when_the_peer_reconnects(autojump_clock):
 # -- pages of events -----------------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_events_continue_after_rows_without_events(tmp_path, autojump_clock, monkeypatch):
     """However many rows have no event to show, the streams of all runs and of one run pass them."""
     monkeypatch.setattr("flowactor.client.streams.PAGE_EVENTS_MAX", 10)
@@ -375,6 +380,7 @@ async def test_events_continue_after_rows_without_events(tmp_path, autojump_cloc
         assert seen == sorted(set(seen))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limit", [1, 7, 1000])
 async def test_history_pages(tmp_path, autojump_clock, limit):
     """Pages of any size together have the whole history, even if a page ends between the commands
@@ -421,6 +427,7 @@ def count_decoded_rows(state) -> list[int]:
 # -- a client that does not read -----------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_client_that_does_not_read_has_limited_requests(autojump_clock):
     """A request counts until its answer is sent. A client that reads again gets all answers."""
     pipe, served = Pipe(reads=False), []
@@ -442,6 +449,7 @@ async def test_client_that_does_not_read_has_limited_requests(autojump_clock):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_waits_do_not_delay_other_requests(autojump_clock):
     """A client waits for the ends of more runs than it may have concurrent requests. Its other
     requests are served at once, and each wait is answered once, even if all end together.
@@ -466,6 +474,7 @@ async def test_waits_do_not_delay_other_requests(autojump_clock):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_answers_have_limited_memory(autojump_clock, monkeypatch):
     """The answers for a client that does not read take a limited number of bytes. When it reads
     again, it gets each answer once.
@@ -505,6 +514,7 @@ def answers_of(pipe: Pipe) -> list[Response]:
 # -- reads without a leader ----------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_expired_reads_are_dropped(tmp_path, autojump_clock):
     """A node without a leader keeps no reads whose clients have given up."""
     async with cluster(tmp_path, fa.App([Asked])) as c:

@@ -49,6 +49,7 @@ class Waits:
 APP = fa.App([Naps, Waits])
 
 
+@pytest.mark.long
 async def test_workflow_timeout(tmp_path, autojump_clock):
     """B14: a run times out exactly on time, even if the leader was killed a second before. All
     nodes report it, and the body of its step is cancelled.
@@ -72,6 +73,7 @@ async def test_workflow_timeout(tmp_path, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_workflow_timeout_in_its_third_step(tmp_path, autojump_clock, size):
     """A-X7: three steps of 400 ms, with a timeout of one second for the run."""
@@ -82,6 +84,7 @@ async def test_workflow_timeout_in_its_third_step(tmp_path, autojump_clock, size
         assert (OUTSIDE.count("nap"), OUTSIDE.count("woke")) == (3, 2)
 
 
+@pytest.mark.long
 async def test_completed_run_does_not_time_out(tmp_path, autojump_clock):
     """A run that completed in time stays completed when its timeout would have ended."""
     async with cluster(tmp_path, APP) as c:
@@ -92,6 +95,7 @@ async def test_completed_run_does_not_time_out(tmp_path, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_graceful_shutdown_with_open_runs(tmp_path, autojump_clock, size):
     """Nodes that are stopped cancel their step bodies, report no failure, and have stored all that

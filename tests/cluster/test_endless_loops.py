@@ -62,6 +62,7 @@ async def has_failed(run: fa.WorkflowHandle) -> EndlessLoop:
     return caught.value.__cause__
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_a_loop_fails_its_run_and_no_other(tmp_path, autojump_clock, size):
     """On each node, also after a restart. The failed run still answers queries."""
@@ -92,6 +93,7 @@ async def test_a_signal_reaches_a_run_in_its_loop(tmp_path, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_a_run_can_be_terminated_in_its_loop(tmp_path, autojump_clock):
     """Nothing of the activation is recorded."""
     async with cluster(tmp_path, APP) as c:
@@ -103,6 +105,7 @@ async def test_a_run_can_be_terminated_in_its_loop(tmp_path, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_a_loop_in_an_old_group_is_parked(tmp_path, autojump_clock):
     """Nodes of the first release would follow such an end into the same loop. After the upgrade the
     run can be resumed, and fails.

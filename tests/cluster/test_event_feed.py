@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+import pytest
 import trio
 
 from flowactor.identity import slot_of
@@ -21,6 +22,7 @@ async def first_of(stream, count):
         return [await anext(stream) for _ in range(count)]
 
 
+@pytest.mark.long
 async def test_stream_has_events_of_all_groups(tmp_path, autojump_clock):
     """Each event appears once, in order for each run, on any node. A second stream continues from
     the places of the first.
@@ -46,6 +48,7 @@ async def test_stream_has_events_of_all_groups(tmp_path, autojump_clock):
         assert stamps == sorted(stamps)
 
 
+@pytest.mark.long
 async def test_stream_includes_a_new_group(tmp_path, autojump_clock):
     """A stream that starts now has no earlier events, but all events of groups that are created
     later.
@@ -66,6 +69,7 @@ async def test_stream_includes_a_new_group(tmp_path, autojump_clock):
         assert not [event for event in told if event.workflow_id == "before"]
 
 
+@pytest.mark.long
 async def test_run_is_followed_while_it_moves(tmp_path, autojump_clock):
     """All events of the run appear once and in order, although it moves to another group."""
     async with cluster(tmp_path, APP) as c:
@@ -85,6 +89,7 @@ async def test_run_is_followed_while_it_moves(tmp_path, autojump_clock):
         assert places == [(event.kind, event.detail) for event in await run.history()]
 
 
+@pytest.mark.long
 async def test_variable_is_watched_while_it_moves(tmp_path, autojump_clock):
     """The watcher asks the new group at once, not only when its request expires."""
     async with cluster(tmp_path, APP) as c:

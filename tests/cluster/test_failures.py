@@ -164,6 +164,7 @@ async def test_runs_with_failing_steps_are_listed(tmp_path, autojump_clock):
         assert (await client.list(failing=True)).runs == ()
 
 
+@pytest.mark.long
 async def test_failed_attempts_and_runs_are_reported(tmp_path, autojump_clock):
     """The owner reports each failed attempt with its lines and the time of the next one, and then
     the end of the run.

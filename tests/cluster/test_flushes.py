@@ -14,6 +14,7 @@ SECONDS = 6
 SHORT_PAUSE = STATE_FLUSH_SECONDS_MIN + TICK_SECONDS
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("compaction", "pause"),
     [

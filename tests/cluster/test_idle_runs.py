@@ -114,6 +114,7 @@ async def terminated(run: fa.WorkflowHandle) -> None:
         await run.result()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("event", [signalled, queried, timed_out, cancelled, terminated])
 async def test_dropped_run_goes_on(tmp_path, autojump_clock, event: Event):
     """A run that no node has in memory continues when something happens to it. Other runs stay out
@@ -130,6 +131,7 @@ async def test_dropped_run_goes_on(tmp_path, autojump_clock, event: Event):
         assert not c.seen(RunDiverged) + c.seen(RunParked) + c.seen(ActorFailed)
 
 
+@pytest.mark.long
 async def test_step_keeps_its_run_in_memory(tmp_path, autojump_clock):
     """A run is not dropped while its step is executed, neither by its owner nor by the standbys."""
     async with cluster(tmp_path, APP, idle_runs=NONE_KEPT) as c:
@@ -144,6 +146,7 @@ async def test_step_keeps_its_run_in_memory(tmp_path, autojump_clock):
         assert OUTSIDE.attempts("long") == [1]
 
 
+@pytest.mark.long
 async def test_new_owner_of_a_dropped_run(tmp_path, autojump_clock):
     """The owner dies while no node has the run in memory, and another node continues it."""
     async with cluster(tmp_path, APP, idle_runs=NONE_KEPT) as c:
@@ -158,6 +161,7 @@ async def test_new_owner_of_a_dropped_run(tmp_path, autojump_clock):
         assert await again.result() == ["end"]
 
 
+@pytest.mark.long
 async def test_unfinished_activation_keeps_its_run_in_memory(tmp_path, autojump_clock):
     """To the state machine, a run whose activation was cut short looks as if it waits. It is not
     dropped before it really does.
@@ -184,6 +188,7 @@ async def test_clean_up_does_not_run(tmp_path, autojump_clock, caplog):
         assert OUTSIDE.attempts("clean-up") == [1]
 
 
+@pytest.mark.long
 async def test_nodes_with_different_limits_agree(tmp_path, autojump_clock):
     """A node that drops all idle runs, one that keeps a single one, and one that keeps all have the
     same state and the same histories.
@@ -278,6 +283,7 @@ def test_run_with_messages_is_not_dropped():
     assert (memory.dropped, len(memory.idle)) == ([], 1)
 
 
+@pytest.mark.long
 @given(
     st.integers(0, 5),
     st.lists(st.tuples(st.integers(0, 9), st.sampled_from(["idle", "busy"])), max_size=60),

@@ -4,6 +4,7 @@ support them.
 
 from importlib.metadata import version
 
+import pytest
 import trio
 
 import flowactor as fa
@@ -21,6 +22,7 @@ def levels(c):
     return {c.node(number).group.machine.level for number in c.running}
 
 
+@pytest.mark.long
 async def test_rolling_upgrade(tmp_path, autojump_clock):
     """While one node is old, the group stays at level 1. An open run is not affected."""
     OUTSIDE.reset()
@@ -39,6 +41,7 @@ async def test_rolling_upgrade(tmp_path, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_level_rises_when_the_last_old_node_is_removed(tmp_path, autojump_clock):
     """The level rises without a restart of the other nodes."""
     async with cluster(tmp_path, APP, level=1) as c:
@@ -69,6 +72,7 @@ async def test_downgraded_node_is_refused(tmp_path, autojump_clock):
         assert f"flowactor {version('flowactor')} or newer" in str(failure)
 
 
+@pytest.mark.long
 async def test_the_first_runs_of_a_new_cluster_have_its_level(tmp_path, autojump_clock):
     """Clients ask before the last founder is up. A run keeps the level at which it starts, so it
     starts once all founders have told which levels they know.

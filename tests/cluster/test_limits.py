@@ -156,6 +156,7 @@ async def test_large_results_together(tmp_path, autojump_clock, parts):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_oversized_result_fails_the_step(tmp_path, autojump_clock):
     """A result beyond the limit fails its step without a retry. The error names the step and the
     size.
@@ -188,6 +189,7 @@ async def test_values_up_to_the_limit(tmp_path, autojump_clock, size):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_values_beyond_the_limit(tmp_path, autojump_clock):
     """Larger ones are refused with an error for the caller, and nothing else is affected."""
     async with cluster(tmp_path, APP) as c:
@@ -202,6 +204,7 @@ async def test_values_beyond_the_limit(tmp_path, autojump_clock):
         assert await run.result() == 5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("inside", [False, True], ids=["step", "workflow"])
 async def test_error_with_a_huge_text(tmp_path, autojump_clock, inside):
     """An error with a text larger than any message is recorded, with a shorter text."""
@@ -217,12 +220,14 @@ async def test_error_with_a_huge_text(tmp_path, autojump_clock, inside):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_error_with_heavy_fields(tmp_path, autojump_clock):
     """An error whose fields are too large to store is still the outcome of its step."""
     async with cluster(tmp_path, APP) as c:
         assert await c.client(1).execute(BreaksHeavily.run, 3 * MIB) == "heavy"
 
 
+@pytest.mark.long
 async def test_huge_names_are_refused(tmp_path, autojump_clock):
     """Ids, names and reasons that fit into no message are refused with a typed error."""
     async with cluster(tmp_path, APP) as c:
@@ -275,6 +280,7 @@ async def test_oversized_answer_is_refused(tmp_path, autojump_clock, monkeypatch
         assert (await client.status()).runs_open == 1
 
 
+@pytest.mark.long
 async def test_oversized_activation_parks_the_run(tmp_path, autojump_clock, monkeypatch):
     """A run whose activation is too large to record is parked with the reason, while other runs
     continue. With a higher limit an operator can resume it.

@@ -93,6 +93,7 @@ def change_runs(store, runs, random):
     write(store, rows)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_pages_and_counts_agree_with_a_plain_filter(tmp_path, seed, monkeypatch):
     """Also if slots are hidden, and if a version without tallies wrote the file now and then."""
@@ -275,6 +276,7 @@ def flowactor_app():
     return APP
 
 
+@pytest.mark.long
 @pytest.mark.simulated(seeds=2)
 async def test_counts_survive_power_cuts(simulated_cluster):
     """Entries that are applied again count once, on every node."""

@@ -45,6 +45,7 @@ APP = fa.App([Collects, Long])
 LESS = fa.App([Long])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rounds", [50, pytest.param(500, marks=pytest.mark.long)])
 async def test_five_thousand_steps(tmp_path, autojump_clock, rounds):
     """The owner of a run with 5,000 steps (500 by default) is killed, and returns later. The result
@@ -91,6 +92,7 @@ async def test_three_thousand_signals_at_once(tmp_path, autojump_clock, count):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_full_inbox_refuses_signals(tmp_path, autojump_clock, monkeypatch):
     """A run without an owner accepts a limited number of signals, and refuses further ones. When it
     continues, it handles those it accepted.

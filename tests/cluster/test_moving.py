@@ -103,6 +103,7 @@ async def test_runs_move_while_they_run(tmp_path, autojump_clock):
             assert len(completed) == 41
 
 
+@pytest.mark.long
 async def test_variables_and_closed_runs_move(tmp_path, autojump_clock):
     """All nodes find closed runs and variables after the move. Signals to a closed run are refused
     everywhere.
@@ -166,6 +167,7 @@ async def test_move_survives_leader_failures(tmp_path, autojump_clock):
         assert {await handle.result() for handle in handles} == {31}
 
 
+@pytest.mark.long
 async def test_slot_can_be_moved_by_hand(tmp_path, autojump_clock):
     """An operator moves the slot of a run. Signals and queries in the meantime are answered."""
     async with cluster(tmp_path, APP) as c:
@@ -193,6 +195,7 @@ async def test_removed_node_loses_no_runs(tmp_path, autojump_clock):
         assert await c.client(3).execute(Counts.run, 1, "new") == 2
 
 
+@pytest.mark.long
 async def test_move_does_not_wait_for_ticks(tmp_path, autojump_clock):
     """Each stage of a move begins as soon as the last one is complete, so slots are frozen only for
     moments. Ten moves with eight stages each take less than ten ticks.

@@ -37,6 +37,7 @@ async def put_back(c, *copies):
     await c.start(*numbers)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [1, 3])
 async def test_old_copy_is_refused(tmp_path, autojump_clock, number):
     """The node stops with the reason, whether it connects to the others or they connect to it, and
@@ -82,6 +83,7 @@ async def test_copies_elect_no_leader(tmp_path, autojump_clock):
         assert await c.client(1).variable("x", int).get() == 77
 
 
+@pytest.mark.long
 async def test_copies_of_one_moment_are_accepted(tmp_path, autojump_clock):
     """A cluster starts from snapshots of all its machines that were taken at the same time."""
     async with cluster(tmp_path, fa.App([]), 3) as c:

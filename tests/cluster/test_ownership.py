@@ -68,6 +68,7 @@ class Ends:
 APP = fa.App([Chain, Ends, Two])
 
 
+@pytest.mark.long
 async def test_owner_epoch_compare_and_set(tmp_path, autojump_clock):
     """The result of an owner that was cut off and replaced is refused. The new owner's result
     counts, in a higher epoch.
@@ -94,6 +95,7 @@ async def test_owner_epoch_compare_and_set(tmp_path, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("moment", ["before", "during", "after"])
 @pytest.mark.parametrize("step", [0, 1, 4])
 async def test_new_owner_really_runs(tmp_path, autojump_clock, step, moment):
@@ -147,6 +149,7 @@ async def assert_recorded_once(client: fa.Client, run_id: str, steps: int) -> No
         assert len(OUTSIDE.keys(name)) == 1
 
 
+@pytest.mark.long
 async def test_leader_waits_a_lease_before_reassigning(tmp_path, autojump_clock):
     """A silent owner keeps its runs for a lease, and loses them soon afterwards."""
     async with cluster(tmp_path, APP) as c:
@@ -162,6 +165,7 @@ async def test_leader_waits_a_lease_before_reassigning(tmp_path, autojump_clock)
         c.heal()
 
 
+@pytest.mark.long
 async def test_runs_of_a_dead_leader_are_reassigned_after_a_lease(tmp_path, autojump_clock):
     """The leader owns the run and is killed. Its successor reassigns the run one lease after the
     old leader's last message, however early it was elected.
@@ -184,6 +188,7 @@ async def test_runs_of_a_dead_leader_are_reassigned_after_a_lease(tmp_path, auto
         assert OUTSIDE.attempts("first") == [1, 2]
 
 
+@pytest.mark.long
 async def test_new_leader_waits_a_lease_for_unheard_owners(tmp_path, autojump_clock):
     """A new leader that never heard from the owner waits a whole lease before it reassigns the
     run.
@@ -203,6 +208,7 @@ async def test_new_leader_waits_a_lease_for_unheard_owners(tmp_path, autojump_cl
         assert trio.current_time() - elected_at >= OWNER_LEASE_SECONDS - 2 * TICK_SECONDS
 
 
+@pytest.mark.long
 async def test_failure_detected_on_idle_cluster(tmp_path, autojump_clock):
     """A killed owner is also detected when its only run waits and nothing else happens."""
     async with cluster(tmp_path, APP) as c:
@@ -216,6 +222,7 @@ async def test_failure_detected_on_idle_cluster(tmp_path, autojump_clock):
         assert (changed.workflow_id, changed.epoch) == (run.id, 2)
 
 
+@pytest.mark.long
 async def test_short_silence_changes_nothing(tmp_path, autojump_clock):
     """An owner that is silent for less than a lease keeps its run, and its step is not repeated."""
     async with cluster(tmp_path, APP) as c:
@@ -234,6 +241,7 @@ async def test_short_silence_changes_nothing(tmp_path, autojump_clock):
         assert not c.seen(OwnerChanged)
 
 
+@pytest.mark.long
 async def test_effect_after_output_commit(tmp_path, autojump_clock):
     """An owner without a quorum gets the result of a step, but does not start the next step,
     because the command that schedules it is not committed.
@@ -253,6 +261,7 @@ async def test_effect_after_output_commit(tmp_path, autojump_clock):
         c.heal()
 
 
+@pytest.mark.long
 async def test_effect_recorded_once(tmp_path, autojump_clock):
     """A-R22: an owner that is cut off and its successor both finish the same step. One result is
     recorded, and both executions had the same idempotency key.
@@ -273,6 +282,7 @@ async def test_effect_recorded_once(tmp_path, autojump_clock):
         assert len(OUTSIDE.keys("first")) == 1
 
 
+@pytest.mark.long
 async def test_terminal_is_absorbing(tmp_path, autojump_clock):
     """A run is terminated while its owner is cut off and completes it locally. It stays terminated
     on all nodes, also after a restart of all nodes.
@@ -304,6 +314,7 @@ async def test_terminal_is_absorbing(tmp_path, autojump_clock):
                 await c.settle()
 
 
+@pytest.mark.long
 async def test_started_runs_found_by_scanning_state(tmp_path, autojump_clock):
     """After all nodes were killed, each finds the open runs in its stored state, and their owners
     continue them.
@@ -344,6 +355,7 @@ async def test_one_delivery_path(tmp_path, autojump_clock):
         actor.tell = hears
 
 
+@pytest.mark.long
 async def test_waiter_registered_atomically(tmp_path, autojump_clock):
     """Callers that wait for a result before, while or after the run ends all get it."""
     async with cluster(tmp_path, APP) as c:
@@ -363,6 +375,7 @@ async def test_waiter_registered_atomically(tmp_path, autojump_clock):
         assert trio.current_time() < 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("how", "status"),
     [

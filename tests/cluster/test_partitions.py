@@ -32,6 +32,7 @@ APP = fa.App([Chain, Noted])
 silent = pytest.mark.parametrize("silent", [True, False], ids=["silent", "broken"])
 
 
+@pytest.mark.long
 async def test_timeout_without_a_leader_names_the_cause(tmp_path, autojump_clock):
     """Changes, starts and reads at a node that knows no leader fail with an error that says which
     nodes to check.
@@ -54,6 +55,7 @@ async def test_timeout_without_a_leader_names_the_cause(tmp_path, autojump_clock
             await client.get_handle("nobody").describe()
 
 
+@pytest.mark.long
 @silent
 async def test_minority_leader_serves_nothing_stale(tmp_path, autojump_clock, silent):
     """J2: a leader that is cut off from its followers accepts no write and no linearizable read,
@@ -84,6 +86,7 @@ async def test_minority_leader_serves_nothing_stale(tmp_path, autojump_clock, si
         await c.converge()
 
 
+@pytest.mark.long
 @silent
 async def test_write_through_a_partition_happens_once(tmp_path, autojump_clock, silent):
     """A write to a leader that is cut off is repeated after the partition, and applied once."""
@@ -107,6 +110,7 @@ async def test_write_through_a_partition_happens_once(tmp_path, autojump_clock, 
         assert (held.value, held.version) == (2, 2)
 
 
+@pytest.mark.long
 async def test_no_commit_without_quorum(tmp_path, autojump_clock):
     """A-F11: without its followers a leader commits nothing. When one follower is back the run
     continues, and no recorded step is executed again.
@@ -136,6 +140,7 @@ async def test_no_commit_without_quorum(tmp_path, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_stopped_leader_is_replaced(tmp_path, autojump_clock):
     """A-F11: if a follower stops, the leader stays. If the leader stops, another one has all
     committed data, and the run continues.
@@ -159,6 +164,7 @@ async def test_stopped_leader_is_replaced(tmp_path, autojump_clock):
         assert len(OUTSIDE.keys("count")) == 30
 
 
+@pytest.mark.long
 async def test_returning_follower_does_not_depose_the_leader(tmp_path, autojump_clock):
     """A follower that returns after a long partition catches up in the leader's term."""
     async with cluster(tmp_path, APP) as c:
@@ -179,6 +185,7 @@ async def test_returning_follower_does_not_depose_the_leader(tmp_path, autojump_
         assert others == []
 
 
+@pytest.mark.long
 async def test_followers_need_no_connection_to_each_other(tmp_path, autojump_clock):
     """Two followers that cannot reach each other both follow the leader."""
     async with cluster(tmp_path, APP) as c:
@@ -191,6 +198,7 @@ async def test_followers_need_no_connection_to_each_other(tmp_path, autojump_clo
         c.heal()
 
 
+@pytest.mark.long
 async def test_deaf_leader_is_replaced(tmp_path, autojump_clock):
     """Rule *check_quorum_steps_down*: a leader that can send but not receive steps down, and does
     not disturb the election of another one. After the partition it follows.
@@ -225,6 +233,7 @@ async def test_mute_leader_is_replaced(tmp_path, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_deposed_leader_serves_no_runs(tmp_path, autojump_clock):
     """A leader that does not know yet that it was replaced refuses to describe, list and query
     runs, because the others may have changed them.
@@ -254,6 +263,7 @@ async def test_deposed_leader_serves_no_runs(tmp_path, autojump_clock):
         assert await c.client(old).get_handle("noted").query(Noted.latest) == "after"
 
 
+@pytest.mark.long
 async def test_runs_survive_flapping_connections(tmp_path, autojump_clock):
     """Connections are cut and restored twelve times. All runs return the right result, every step
     is recorded once, and all states are equal in the end.
@@ -275,6 +285,7 @@ async def test_runs_survive_flapping_connections(tmp_path, autojump_clock):
         assert all(member.failure is None for member in c.members.values())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rounds", [6])
 async def test_leader_kill_loop(tmp_path, autojump_clock, rounds):
     """J1: the leader is killed repeatedly under load. No acknowledged write is lost, every run

@@ -108,6 +108,7 @@ class SlowLogs(InlineDisk):
         return made
 
 
+@pytest.mark.long
 async def test_refused_write_is_not_applied(tmp_path, autojump_clock):
     """With a full log tail and slow followers, every applied write is acknowledged."""
     SlowLogs.workers.clear()

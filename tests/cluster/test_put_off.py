@@ -41,6 +41,7 @@ async def test_a_follower_acknowledges_before_it_applies(tmp_path, autojump_cloc
         assert lags == {2}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_awaited", [False, True])
 async def test_a_hanging_write_holds_no_commit_back(tmp_path, autojump_clock, nursery, is_awaited):
     """It is applied with the next tick; at once, if a client of the follower waits for anything."""
@@ -72,6 +73,7 @@ async def test_a_hanging_write_holds_no_commit_back(tmp_path, autojump_clock, nu
         await c.converge()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [LINGER_OPERATIONS_MIN - 1, LINGER_OPERATIONS_MIN])
 async def test_a_leader_shares_a_large_commit_first(tmp_path, autojump_clock, nursery, count):
     """The follower with the operations hears of it first, and no time passes until it is applied.

@@ -123,6 +123,7 @@ async def sleeping(folder, **options) -> AsyncIterator[Cluster]:
         yield nodes
 
 
+@pytest.mark.long
 async def test_idle_cluster_sleeps(tmp_path, autojump_clock, monkeypatch):
     """Without work, no group steps, ticks or sends. Only heartbeats remain: one in each direction
     and interval between a leader and its followers.
@@ -152,6 +153,7 @@ async def test_idle_cluster_sleeps(tmp_path, autojump_clock, monkeypatch):
         assert all(group.status.quiet for group in groups(nodes))
 
 
+@pytest.mark.long
 async def test_sleeping_cluster_answers(tmp_path, autojump_clock):
     """A write and a read wake the group, on any node, and it sleeps again afterwards."""
     async with sleeping(tmp_path) as nodes:
@@ -164,6 +166,7 @@ async def test_sleeping_cluster_answers(tmp_path, autojump_clock):
             await rest(nodes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("silent", [False, True])
 async def test_failure_detected_on_idle_cluster(tmp_path, autojump_clock, silent):
     """Rule *failure_detected_on_idle_cluster*: an owner that dies or falls silent in a sleeping
@@ -186,6 +189,7 @@ async def test_failure_detected_on_idle_cluster(tmp_path, autojump_clock, silent
             await rest(nodes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("silent", [False, True])
 async def test_quiet_group_wakes_when_its_leader_is_gone(tmp_path, autojump_clock, silent):
     """Rule *quiet_group_wakes*: the group elects a new leader without any request, and the old
@@ -238,6 +242,7 @@ async def test_new_member_is_monitored(tmp_path, autojump_clock):
             await lose(nodes, gone)
 
 
+@pytest.mark.long
 async def test_new_leader_is_monitored_at_once(tmp_path, autojump_clock):
     """Leadership is transferred, and the old or the new leader falls silent at that moment, before
     any node has updated its monitored nodes. There is a leader in time, and the silent node loses
@@ -261,6 +266,7 @@ async def test_new_leader_is_monitored_at_once(tmp_path, autojump_clock):
             await rest(nodes)
 
 
+@pytest.mark.long
 async def test_cluster_sleeps_while_a_node_is_down(tmp_path, autojump_clock):
     """A dead node keeps no group awake. When it is back, it catches up and sleeps too."""
     async with sleeping(tmp_path) as nodes:
@@ -274,6 +280,7 @@ async def test_cluster_sleeps_while_a_node_is_down(tmp_path, autojump_clock):
         await nodes.converge()
 
 
+@pytest.mark.long
 async def test_timer_wakes_a_sleeping_group(tmp_path, autojump_clock):
     """The cluster sleeps during a long sleep of a run, except for occasional checks of the time.
     The run continues exactly on time.
@@ -306,6 +313,7 @@ async def test_unanswered_proposal_keeps_a_group_awake(tmp_path, autojump_clock)
         assert await run.result() == "done hello"
 
 
+@pytest.mark.long
 async def test_resting_group_has_reported_its_runs(tmp_path, autojump_clock):
     """The management group knows the exact number of runs once the cluster rests, with one entry
     per rest.

@@ -79,6 +79,7 @@ POINTS: list[Point] = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["stopped", "killed"])
 @pytest.mark.parametrize(("point", "reached"), POINTS, ids=[name for name, _ in POINTS])
 async def test_restart_of_all_nodes(tmp_path, autojump_clock, point, reached, how):
@@ -119,6 +120,7 @@ async def assert_once(run: fa.WorkflowHandle) -> None:
         assert len(OUTSIDE.keys(name)) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_restarted_owner_counts_its_attempts(tmp_path, autojump_clock, size):
     """A2: the owner is killed during a step and restarts before its lease ends. The step is
@@ -139,6 +141,7 @@ async def test_restarted_owner_counts_its_attempts(tmp_path, autojump_clock, siz
         assert len(OUTSIDE.keys("step")) == 1
 
 
+@pytest.mark.long
 async def test_restarted_owner_without_a_quorum_starts_no_step(tmp_path, autojump_clock):
     """It cannot know whether it still owns the run."""
     async with cluster(tmp_path, APP) as c:
@@ -173,6 +176,7 @@ async def test_start_is_durable(tmp_path, autojump_clock):
         assert (await c.client(2).list()).total == 1
 
 
+@pytest.mark.long
 async def test_result_survives(tmp_path, autojump_clock):
     """A5: after all nodes were killed, a closed run still has its result, however often it is
     read.
@@ -193,6 +197,7 @@ async def test_result_survives(tmp_path, autojump_clock):
         assert OUTSIDE.count("step") == 1
 
 
+@pytest.mark.long
 async def test_restarted_node_catches_up(tmp_path, autojump_clock):
     """A node that was down while hundreds of entries were written applies them all, has the same
     state as the others, and can own runs again.
@@ -218,6 +223,7 @@ async def test_restarted_node_catches_up(tmp_path, autojump_clock):
         assert await own.result() == "step"
 
 
+@pytest.mark.long
 async def test_rolling_restart(tmp_path, autojump_clock):
     """Each node is restarted twice, one after another. All runs continue and return the right
     results.

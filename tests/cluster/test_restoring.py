@@ -66,6 +66,7 @@ async def kill_all(c):
     await c.dead(*c.members)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("left", [(1,), (2, 3), (1, 2, 3)])
 async def test_lost_cluster_is_restored(tmp_path, autojump_clock, left):
     """One, two or all directories are left. The runs continue, and new nodes can join."""
@@ -89,6 +90,7 @@ async def test_lost_cluster_is_restored(tmp_path, autojump_clock, left):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_backups_of_different_times(tmp_path, autojump_clock):
     """The nodes would refuse each other. After a restore all of them have the data of the latest
     backup.
@@ -140,6 +142,7 @@ class DyingDisk(InlineDisk):
         super().remove(name)
 
 
+@pytest.mark.long
 async def test_interrupted_restore_can_be_repeated(tmp_path, autojump_clock):
     """The command is killed after each file operation. The next run completes the restore, with the
     cluster id that is already in a directory, if any. In between, no node starts with a directory

@@ -147,6 +147,7 @@ def roles(c) -> tuple[int, int, int]:
 # -- actors that come late ------------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_new_owner_catches_up_first(tmp_path, autojump_clock, monkeypatch):
     """The first turn of an actor comes after its run has started, advanced, received a signal and
     been assigned to this node. The run continues at its current position, not at its beginning.
@@ -181,6 +182,7 @@ async def test_new_owner_catches_up_first(tmp_path, autojump_clock, monkeypatch)
         assert not c.seen(RunDiverged)
 
 
+@pytest.mark.long
 async def test_late_body_is_dropped(tmp_path, autojump_clock, monkeypatch):
     """A step body whose run has advanced before the body starts is not executed, and not counted as
     the attempt that meanwhile began elsewhere.
@@ -210,6 +212,7 @@ async def test_late_body_is_dropped(tmp_path, autojump_clock, monkeypatch):
         assert OUTSIDE.attempts("first") == [2]
 
 
+@pytest.mark.long
 async def test_body_of_a_terminated_run_does_not_start(tmp_path, autojump_clock, monkeypatch):
     """The node has applied the termination of a run, but the run's actor has not seen it yet. A
     body that starts in between does nothing.
@@ -241,6 +244,7 @@ async def test_body_of_a_terminated_run_does_not_start(tmp_path, autojump_clock,
 # -- code that exits ------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_step_that_exits_fails(tmp_path, autojump_clock):
     """``sys.exit()`` in a step body fails the step without a retry, and does not stop the node."""
     async with cluster(tmp_path, APP) as c:
@@ -250,6 +254,7 @@ async def test_step_that_exits_fails(tmp_path, autojump_clock):
         assert c.running == [1, 2, 3]
 
 
+@pytest.mark.long
 async def test_step_error_during_a_timeout(tmp_path, autojump_clock):
     """An error that a body raises from its nursery at the timeout is the failure of the step, not a
     crash of the run's actor.
@@ -259,6 +264,7 @@ async def test_step_error_during_a_timeout(tmp_path, autojump_clock):
         assert not c.seen(ActorFailed)
 
 
+@pytest.mark.long
 async def test_step_error_during_cancellation(tmp_path, autojump_clock):
     """The same holds for an error while the run is terminated."""
     async with cluster(tmp_path, APP) as c:
@@ -270,6 +276,7 @@ async def test_step_error_during_cancellation(tmp_path, autojump_clock):
         assert not c.seen(ActorFailed)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("where", ["condition", "handler", "nursery"])
 async def test_workflow_that_exits_fails(tmp_path, autojump_clock, where):
     """``sys.exit()`` in workflow code fails the run on all nodes, and stops none of them."""
@@ -321,6 +328,7 @@ def faults(monkeypatch):
     return made
 
 
+@pytest.mark.long
 async def test_crashed_actor_refuses_queries(tmp_path, autojump_clock, faults):
     """While a step body delays the end of a crashed actor, no query is left waiting."""
     async with cluster(tmp_path, APP) as c:
@@ -336,6 +344,7 @@ async def test_crashed_actor_refuses_queries(tmp_path, autojump_clock, faults):
         assert await run.result() == 2, "the attempt of the crashed actor was not recorded"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("role", [1, 2])
 async def test_crashed_actor_is_restarted(tmp_path, autojump_clock, faults, role):
     """Events during the restart of an actor, on the owner or a standby, are not lost, and no node
@@ -358,6 +367,7 @@ async def test_crashed_actor_is_restarted(tmp_path, autojump_clock, faults, role
         assert await c.client(crashing).get_handle(run.id).result() == "first-0-last"
 
 
+@pytest.mark.long
 async def test_actor_of_a_closed_run_is_not_restarted(tmp_path, autojump_clock, faults):
     """A run ends while its crashed actor waits for its restart."""
     async with cluster(tmp_path, APP) as c:
@@ -378,6 +388,7 @@ async def test_actor_of_a_closed_run_is_not_restarted(tmp_path, autojump_clock, 
         assert not len(c.node(standby).instances)
 
 
+@pytest.mark.long
 async def test_new_owner_retries_after_giving_up(tmp_path, autojump_clock, faults):
     """A standby that could not follow a run gives up on that run only. When it becomes the owner it
     starts again, and the run ends.
@@ -399,6 +410,7 @@ async def test_new_owner_retries_after_giving_up(tmp_path, autojump_clock, fault
         assert await again.result() == "first-last"
 
 
+@pytest.mark.long
 async def test_abandoned_run_is_dropped_at_its_end(tmp_path, autojump_clock, faults):
     """A node that gave up on a run still notices when the run ends elsewhere."""
     async with cluster(tmp_path, APP) as c:
@@ -413,6 +425,7 @@ async def test_abandoned_run_is_dropped_at_its_end(tmp_path, autojump_clock, fau
         assert c.running == [1, 2, 3]
 
 
+@pytest.mark.long
 async def test_owner_parks_an_abandoned_run(tmp_path, autojump_clock, faults):
     """This works even if there was no leader when the owner gave up. Once the cause is fixed and
     the run resumed, it ends.
@@ -440,6 +453,7 @@ async def test_owner_parks_an_abandoned_run(tmp_path, autojump_clock, faults):
 # -- what gets lost -------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_full_mailbox_loses_no_result(tmp_path, autojump_clock, monkeypatch):
     """Queries fill the mailbox of an owner whose activation was lost, and are refused. The step
     result in that activation is still recorded, without executing the step again.
@@ -467,6 +481,7 @@ async def test_full_mailbox_loses_no_result(tmp_path, autojump_clock, monkeypatc
         c.heal()
 
 
+@pytest.mark.long
 async def test_standby_recovers_from_lost_notices(tmp_path, autojump_clock, monkeypatch):
     """A standby with a full mailbox reads the missing activations from the history."""
     monkeypatch.setattr(instance, "INSTANCE_MESSAGES_MAX", 1)
@@ -486,6 +501,7 @@ async def test_standby_recovers_from_lost_notices(tmp_path, autojump_clock, monk
         assert not c.seen(RunDiverged)
 
 
+@pytest.mark.long
 async def test_activation_is_repeated_for_a_new_leader(tmp_path, autojump_clock):
     """An activation that was lost with the old leader is proposed again at once, not after the
     usual delay.
@@ -510,6 +526,7 @@ async def test_activation_is_repeated_for_a_new_leader(tmp_path, autojump_clock)
         c.heal()
 
 
+@pytest.mark.long
 async def test_ended_code_begins_no_step(tmp_path, autojump_clock, monkeypatch):
     """A step is due again while the end of its run is on the way to the log."""
     propose, lost = GroupActor.propose, []
@@ -541,6 +558,7 @@ def made(result: str) -> type:
     return Differs
 
 
+@pytest.mark.long
 async def test_divergence_names_its_workflow(tmp_path, autojump_clock):
     """A node that disagrees with the last activation of a run still reports the workflow id."""
     apps = {number: fa.App([made("right" if number < 3 else "wrong")]) for number in (1, 2, 3)}

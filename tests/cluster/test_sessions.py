@@ -48,6 +48,7 @@ class Tally:
 APP = fa.App([Once, Tally])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("moment", [1, 3, 6, 8, 10, 15])
 async def test_proposal_once(tmp_path, autojump_clock, moment):
     """The leader is killed while it handles dozens of signals. The clients repeat them until they
@@ -80,6 +81,7 @@ async def test_proposal_once(tmp_path, autojump_clock, moment):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_start_whose_answer_is_lost(tmp_path, autojump_clock):
     """E3: a start is applied but its answer is lost. The client repeats it at another node, and
     gets the same run.
@@ -106,6 +108,7 @@ async def test_start_whose_answer_is_lost(tmp_path, autojump_clock):
             assert OUTSIDE.count("act") == 1
 
 
+@pytest.mark.long
 async def test_repeated_request_gets_its_first_answer(tmp_path, autojump_clock):
     """A repeated request is not applied again: at once, at another node, or after all nodes were
     killed. An acknowledged sequence, or one of an unknown session, is refused.
@@ -137,6 +140,7 @@ async def test_repeated_request_gets_its_first_answer(tmp_path, autojump_clock):
         assert await c.client(1).variable("counter", int).get() == 3
 
 
+@pytest.mark.long
 async def test_repeated_signal_to_a_closed_run(tmp_path, autojump_clock):
     """The answer to a signal was lost, and the run has ended since. All nodes repeat the first
     answer.

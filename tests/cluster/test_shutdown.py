@@ -56,6 +56,7 @@ def redirects(monkeypatch):
     return counted
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
 @pytest.mark.parametrize("for_good", [False, True], ids=["stops", "leaves"])
 async def test_shutdown_causes_no_timeout(tmp_path, autojump_clock, redirects, leads, for_good):
@@ -131,6 +132,7 @@ async def test_transfer_to_a_dead_node_is_refused(tmp_path, autojump_clock):
         assert c.leader() not in (leader, dead)
 
 
+@pytest.mark.long
 async def test_leader_stays_if_the_target_does_not_respond(tmp_path, autojump_clock):
     """The target is alive but receives nothing from the leader. The leader tries once, during which
     writes wait, and then reports the failure.

@@ -94,6 +94,7 @@ class Talks:
 APP = fa.App([Cold, Collect, Late, Talks])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [100, pytest.param(1000, marks=pytest.mark.long)])
 async def test_signals_in_order(tmp_path, autojump_clock, count):
     """C1: one client sends 1,000 signals (100 by default) while the leader is killed twice. Each is
@@ -116,6 +117,7 @@ async def test_signals_in_order(tmp_path, autojump_clock, count):
         assert run.run_id
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_signal_before_wait(tmp_path, autojump_clock, size):
     """C2: a signal that arrives before the code waits for it, or before the run has started, is
@@ -129,6 +131,7 @@ async def test_signal_before_wait(tmp_path, autojump_clock, size):
         assert await run.result() == "early"
 
 
+@pytest.mark.long
 async def test_signal_to_a_parked_run(tmp_path, autojump_clock):
     """C2: no running node has the code of a parked run, so its signals cannot be checked and are
     refused. Once the code is back, they are delivered.
@@ -154,6 +157,7 @@ async def test_signal_to_a_parked_run(tmp_path, autojump_clock):
         assert await seen.result() == "checked"
 
 
+@pytest.mark.long
 async def test_signal_to_a_closed_run(tmp_path, autojump_clock):
     """C5: a signal to a closed or unknown run is an error, and changes nothing."""
     async with cluster(tmp_path, APP) as c:
@@ -168,6 +172,7 @@ async def test_signal_to_a_closed_run(tmp_path, autojump_clock):
         assert await run.history() == before
 
 
+@pytest.mark.long
 async def test_query_is_readonly(tmp_path, autojump_clock):
     """C6: queries return the current state on every node, while the run waits and after its end. A
     query that changes the run fails, and the history stays the same.
@@ -192,6 +197,7 @@ async def test_query_is_readonly(tmp_path, autojump_clock):
             assert await run.history() == before
 
 
+@pytest.mark.long
 async def test_query_sees_own_signals(tmp_path, autojump_clock):
     """After a signal, a query at any other node includes it."""
     async with cluster(tmp_path, APP) as c:
@@ -227,6 +233,7 @@ async def test_unknown_queries_and_arguments(tmp_path, autojump_clock):
         assert await run.result() == [1]
 
 
+@pytest.mark.long
 async def test_query_that_raises(tmp_path, autojump_clock):
     """The caller gets the error of a query's code as ``QueryFailed``, in process and over a
     connection, which stays open.
@@ -243,6 +250,7 @@ async def test_query_that_raises(tmp_path, autojump_clock):
             assert trio.current_time() - begun < 1
 
 
+@pytest.mark.long
 async def test_query_of_a_cold_run_at_any_node(tmp_path, autojump_clock):
     """Only the owner executes a cold run, but every node answers queries. The run survives its
     owner.
@@ -262,6 +270,7 @@ async def test_query_of_a_cold_run_at_any_node(tmp_path, autojump_clock):
         assert await seen.result() == [5, 6]
 
 
+@pytest.mark.long
 async def test_query_while_the_run_has_no_owner(tmp_path, autojump_clock):
     """Until the lease of a dead owner ends, the other nodes answer queries from the committed
     state.
@@ -280,6 +289,7 @@ async def test_query_while_the_run_has_no_owner(tmp_path, autojump_clock):
         await c.dead(owner)
 
 
+@pytest.mark.long
 async def test_workflow_logs_appear_once(tmp_path, autojump_clock, caplog):
     """F8: lines that workflow code logs appear once, although standbys, restarted nodes and new
     owners execute the code again.

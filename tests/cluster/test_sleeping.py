@@ -102,6 +102,7 @@ async def again(c: Cluster) -> None:
     await c.settle()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("concern", "woken"),
     [(signalled, 1), (queried, 1), (timed_out, 1), (cancelled, 1), (terminated, 0)],
@@ -120,6 +121,7 @@ async def test_only_affected_runs_wake(tmp_path, autojump_clock, no_replays, con
         assert ["this"] * woken == LIVES
 
 
+@pytest.mark.long
 async def test_new_owner_wakes_runs_with_work(tmp_path, autojump_clock, no_replays):
     """The owner of two runs dies soon after all nodes restarted. The new owner executes the pending
     step of one, and does not wake the other.
@@ -141,6 +143,7 @@ async def test_new_owner_wakes_runs_with_work(tmp_path, autojump_clock, no_repla
         assert "waits" not in LIVES
 
 
+@pytest.mark.long
 async def test_every_run_wakes_eventually(tmp_path, autojump_clock, monkeypatch):
     """Without any events, the owner and the standbys replay all runs, a few at a time."""
     monkeypatch.setattr(instances, "INSTANCES_WOKEN_PER_TICK", 2)

@@ -77,6 +77,7 @@ async def make_leader(c, number):
         await c.settle()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("missed", [300, pytest.param(3000, marks=pytest.mark.long)])
 async def test_follower_returns_after_a_long_absence(tmp_path, autojump_clock, missed):
     """J6: a follower misses 3,000 entries (300 by default), most of which are compacted. It returns
@@ -134,6 +135,7 @@ async def test_keys_with_a_snapshot_every_ten_entries(tmp_path, autojump_clock):
         assert await c.client(away).variable("key14", str).get() == "value14"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("who", ["receiver", "sender"])
 async def test_crash_during_a_transfer(tmp_path, autojump_clock, who):
     """The sender or the receiver is killed during a transfer. The follower gets the state all the
@@ -156,6 +158,7 @@ async def test_crash_during_a_transfer(tmp_path, autojump_clock, who):
             assert offsets[-1] > 0
 
 
+@pytest.mark.long
 async def test_leader_changes_during_a_transfer(tmp_path, autojump_clock):
     """The old leader stops its transfer, and the new leader sends its own state."""
     async with cluster(tmp_path, APP, compaction=EAGER, pace=SLOW) as c:
@@ -168,6 +171,7 @@ async def test_leader_changes_during_a_transfer(tmp_path, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_waiting_clients_get_results_from_a_snapshot(tmp_path, autojump_clock):
     """Clients of a follower wait for a result and for a write. Both complete, although the entries
     with the outcomes are skipped by a snapshot.
@@ -197,6 +201,7 @@ async def test_waiting_clients_get_results_from_a_snapshot(tmp_path, autojump_cl
         await c.converge()
 
 
+@pytest.mark.long
 async def test_change_in_a_snapshot_whose_session_has_expired(
     tmp_path, autojump_clock, monkeypatch
 ):

@@ -58,6 +58,7 @@ APP = fa.App([Fibonacci, ProcessOrder, PingPong, Waits])
 LESS = fa.App([Fibonacci])
 
 
+@pytest.mark.long
 async def test_fibonacci_from_each_node(tmp_path, autojump_clock):
     """A-R4: fibonacci(10) is started at each of three nodes. All nodes report the result 55."""
     async with cluster(tmp_path, APP) as c:
@@ -70,6 +71,7 @@ async def test_fibonacci_from_each_node(tmp_path, autojump_clock):
                 assert await seen.result() == 55
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_order_by_inventory(tmp_path, autojump_clock, size):
     """A-R25: an order is confirmed if the item is in stock."""
@@ -84,6 +86,7 @@ async def test_order_by_inventory(tmp_path, autojump_clock, size):
         assert len(values) == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_failed_run_has_the_error_of_its_code(tmp_path, autojump_clock, size):
     """A-R13: "ping" returns "pong". Any other input fails the run with the error's type and
@@ -101,6 +104,7 @@ async def test_failed_run_has_the_error_of_its_code(tmp_path, autojump_clock, si
             assert seen.status is RunStatus.FAILED
 
 
+@pytest.mark.long
 async def test_unknown_workflow_type_is_refused(tmp_path, autojump_clock):
     """A-R15: the error lists the registered types."""
     async with cluster(tmp_path, APP) as c:
@@ -111,6 +115,7 @@ async def test_unknown_workflow_type_is_refused(tmp_path, autojump_clock):
         assert (await c.client(1).list()).total == 0
 
 
+@pytest.mark.long
 async def test_run_without_code_is_parked_until_code_returns(tmp_path, autojump_clock):
     """A-R15: a run whose workflow type is no longer registered is parked with the reason, and
     continues by itself once nodes have the code again.
@@ -134,6 +139,7 @@ async def test_run_without_code_is_parked_until_code_returns(tmp_path, autojump_
         assert await again.result() == "kept"
 
 
+@pytest.mark.long
 async def test_rollout_without_a_type_parks_its_runs(tmp_path, autojump_clock):
     """While an app without the workflow type is rolled out, the run moves to nodes that still have
     the code, and is then parked. After a rollback it continues by itself.
@@ -167,6 +173,7 @@ async def test_start_finds_a_node_that_has_the_code(tmp_path, autojump_clock):
             assert await run.result() == f"from {number}"
 
 
+@pytest.mark.long
 async def test_start_right_after_the_cluster_is_up(tmp_path, autojump_clock):
     """A node without the code does not refuse a start before it knows the apps of the others."""
     async with cluster(tmp_path, {1: LESS, 2: LESS, 3: APP}) as c:
@@ -177,6 +184,7 @@ async def test_start_right_after_the_cluster_is_up(tmp_path, autojump_clock):
         assert await run.result() == "early"
 
 
+@pytest.mark.long
 async def test_two_versions_side_by_side(tmp_path, autojump_clock):
     """F5: each run is owned by a node with its version of the workflow."""
     both = {1: APP, 2: fa.App([WaitsLonger]), 3: fa.App([WaitsLonger])}
@@ -192,6 +200,7 @@ async def test_two_versions_side_by_side(tmp_path, autojump_clock):
             assert await run.result() == result
 
 
+@pytest.mark.long
 async def test_similar_ids_and_names_are_separate(tmp_path, autojump_clock):
     """A-R28: the runs ``a`` and ``a:b`` have variables ``b:c`` and ``c``. The end of ``a`` does not
     affect ``a:b``.
@@ -209,6 +218,7 @@ async def test_similar_ids_and_names_are_separate(tmp_path, autojump_clock):
         assert await two.result() == "two"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_duplicate_start(tmp_path, autojump_clock, size):
     """A-R31: a start with the same id and input returns the same run, on any node and also after
@@ -230,6 +240,7 @@ async def test_duplicate_start(tmp_path, autojump_clock, size):
         assert (await c.client(1).list()).total == 1
 
 
+@pytest.mark.long
 async def test_many_callers_start_one_run(tmp_path, autojump_clock):
     """Fifty concurrent starts with one id, through all nodes, create one run."""
     async with cluster(tmp_path, APP) as c:
@@ -245,6 +256,7 @@ async def test_many_callers_start_one_run(tmp_path, autojump_clock):
         assert (await c.client(1).list()).total == 1
 
 
+@pytest.mark.long
 async def test_same_definition_twice_is_two_runs(tmp_path, autojump_clock):
     """A-F13: starting the same workflow twice creates two runs, and each executes its step once."""
     async with cluster(tmp_path, APP) as c:
@@ -256,6 +268,7 @@ async def test_same_definition_twice_is_two_runs(tmp_path, autojump_clock):
         assert len(OUTSIDE.keys("in_stock")) == 2
 
 
+@pytest.mark.long
 async def test_invalid_arguments_are_refused(tmp_path, autojump_clock):
     """The error names the field, whichever node is asked, and no run is created."""
     async with cluster(tmp_path, {1: LESS, 2: APP, 3: APP}) as c:

@@ -217,6 +217,7 @@ def assert_waited(planned: list[float], late_by: float) -> None:
         assert plan - 0.001 <= real <= plan + late_by, waited
 
 
+@pytest.mark.long
 async def test_effect_happens_once_without_failures(tmp_path, autojump_clock):
     """A-R22: a step is executed once on three nodes, also after a follower was restarted and
     replayed the run.
@@ -242,6 +243,7 @@ async def test_idempotency_keys_are_unique(tmp_path, autojump_clock):
         assert len(keys) == len(set(keys)) == 6
 
 
+@pytest.mark.long
 async def test_retry_backoff_schedule(tmp_path, autojump_clock):
     """B4: attempts at 0, 1, 3, 7 and 12 s. The fifth succeeds, and the step can read the number of
     its attempt.
@@ -253,6 +255,7 @@ async def test_retry_backoff_schedule(tmp_path, autojump_clock):
         assert len(OUTSIDE.keys("flaky")) == 1
 
 
+@pytest.mark.long
 async def test_retry_backoff_survives_a_crash(tmp_path, autojump_clock):
     """B4: the owner is killed between attempts 2 and 3. The count continues, and the delay is not
     shorter.
@@ -268,6 +271,7 @@ async def test_retry_backoff_survives_a_crash(tmp_path, autojump_clock):
         assert_waited([0, 1, 3, 7, 12], late_by=5)  # an election, and a lease
 
 
+@pytest.mark.long
 async def test_retries_exhausted(tmp_path, autojump_clock):
     """B5: with at most three attempts a step is executed three times, and raises its last error."""
     async with cluster(tmp_path, APP) as c:
@@ -276,6 +280,7 @@ async def test_retries_exhausted(tmp_path, autojump_clock):
         assert OUTSIDE.attempts("hopeless") == [1, 2, 3]
 
 
+@pytest.mark.long
 async def test_non_retryable_error_ends_the_step(tmp_path, autojump_clock):
     """B6: an error type that is listed as not retryable ends the step after one execution."""
     async with cluster(tmp_path, APP) as c:
@@ -283,6 +288,7 @@ async def test_non_retryable_error_ends_the_step(tmp_path, autojump_clock):
         assert OUTSIDE.count("decline") == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["standby", "replay"])
 async def test_exception_types(tmp_path, autojump_clock, how):
     """A7: an error is caught by its type, with its fields, cause and notes. This also holds on a
@@ -303,6 +309,7 @@ async def test_exception_types(tmp_path, autojump_clock, how):
         assert OUTSIDE.count("reserve") == 1
 
 
+@pytest.mark.long
 async def test_unserialisable_value(tmp_path, autojump_clock):
     """A8: a result that cannot be stored fails its step without a retry. The error names the type
     and the step.
@@ -315,6 +322,7 @@ async def test_unserialisable_value(tmp_path, autojump_clock):
         assert OUTSIDE.count("unstorable") == 1
 
 
+@pytest.mark.long
 async def test_start_to_close_timeout(tmp_path, autojump_clock):
     """B7: a body that takes 10 s, with a limit of 2 s, is cancelled after 2 s in both attempts. The
     error names the limit.
@@ -336,6 +344,7 @@ async def test_timeout_inside_a_body_is_an_ordinary_error(tmp_path, autojump_clo
         assert caught.startswith("TooSlowError")
 
 
+@pytest.mark.long
 async def test_fan_out(tmp_path, autojump_clock):
     """D4: 200 parallel branches, of which ten fail. The results are in the order of the inputs, and
     each step is executed once.
@@ -347,6 +356,7 @@ async def test_fan_out(tmp_path, autojump_clock):
         assert len(OUTSIDE.keys("item")) == 200
 
 
+@pytest.mark.long
 async def test_fan_out_survives_its_owner(tmp_path, autojump_clock):
     """D4: the owner is killed during 200 parallel branches. None is lost, and no recorded step is
     executed again.

@@ -81,6 +81,7 @@ async def assert_recorded_once(c, number, run):
     assert len(done) == len(set(done)) == LENGTH
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("victim", ["leader", "follower", "owner"])
 async def test_first_failed_sync_poisons(tmp_path, autojump_clock, victim):
     """A node stops after its first failed sync, with the reason, and has acknowledged nothing that
@@ -110,6 +111,7 @@ async def test_first_failed_sync_poisons(tmp_path, autojump_clock, victim):
             await assert_recorded_once(c, 1, run)
 
 
+@pytest.mark.long
 async def test_failed_sync_of_the_state_stops_the_node(tmp_path, autojump_clock):
     """As for the log."""
     with faulty_vfs() as (device, vfs):
@@ -124,6 +126,7 @@ async def test_failed_sync_of_the_state_stops_the_node(tmp_path, autojump_clock)
             assert await c.client(1).execute(Chain.run, 3) == 3
 
 
+@pytest.mark.long
 async def test_disk_full_is_an_error(tmp_path, autojump_clock):
     """A node without disk space reports it and keeps running, and the others continue. When there
     is space again, it catches up without a restart.
@@ -143,6 +146,7 @@ async def test_disk_full_is_an_error(tmp_path, autojump_clock):
             await assert_recorded_once(c, 1, run)
 
 
+@pytest.mark.long
 async def test_stalled_disk_loses_leadership(tmp_path, autojump_clock):
     """A leader whose disk hangs is replaced, although its connections work. Requests in the
     meantime succeed at other nodes. When the disk works again, the node follows.
@@ -167,6 +171,7 @@ async def test_stalled_disk_loses_leadership(tmp_path, autojump_clock):
         await assert_recorded_once(c, slow, run)
 
 
+@pytest.mark.long
 async def test_error_names_stalled_disks(tmp_path, autojump_clock):
     """If all disks hang, the leader stays, and the error says to check the disks, not the nodes.
     When they work again the group continues.
@@ -181,6 +186,7 @@ async def test_error_names_stalled_disks(tmp_path, autojump_clock):
         await c.client(1).variable("limit", int).set(2)
 
 
+@pytest.mark.long
 async def test_stalled_disk_of_a_follower_delays_no_other_node(tmp_path, autojump_clock):
     """Rule *transport_error_is_local*: the leader and the other follower commit as usual."""
     stall = Stall()
@@ -202,6 +208,7 @@ async def test_stalled_disk_of_a_follower_delays_no_other_node(tmp_path, autojum
         await c.converge()
 
 
+@pytest.mark.long
 async def test_damaged_log_is_refused(tmp_path, autojump_clock):
     """Rule *torn_tail_vs_corruption*: a node whose log was damaged while it was down does not
     start, and names the file. The others continue without it.

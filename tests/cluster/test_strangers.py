@@ -32,6 +32,7 @@ async def remove_dead(c, *numbers):
         await c.until(lambda number=number, nodes=nodes: nodes[number].state.value == "removed")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("gone", [(1,), (3,), (4, 5)])
 async def test_node_removed_while_down_stops(tmp_path, autojump_clock, gone):
     """It stops with the reason, whether it connects to the others or they connect to it, and also

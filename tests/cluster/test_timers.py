@@ -57,6 +57,7 @@ def _armed(c: Cluster, run: fa.WorkflowHandle) -> bool:
     return bool(c.node(1).group.machine.runs[run.run_id].timers)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_durable_timer(tmp_path, autojump_clock, size):
     """B1: the cluster is down for most of a sleep of 30 days. The run continues on day 30."""
@@ -75,6 +76,7 @@ async def test_durable_timer(tmp_path, autojump_clock, size):
         assert 30 * DAY <= trio.current_time() - begun <= 30 * DAY + 1
 
 
+@pytest.mark.long
 async def test_timer_due_during_an_outage(tmp_path, autojump_clock):
     """It fires when the cluster is back, because deadlines are absolute."""
     async with cluster(tmp_path, APP, seconds=3 * DAY + 60) as c:
@@ -88,6 +90,7 @@ async def test_timer_due_during_an_outage(tmp_path, autojump_clock):
         assert slept >= DAY
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [30, pytest.param(300, marks=pytest.mark.long)])
 async def test_many_timers(tmp_path, autojump_clock, count):
     """B2: 300 timers of one run (30 by default) fire once each, in order, although the owner is
@@ -111,6 +114,7 @@ async def test_many_timers(tmp_path, autojump_clock, count):
         assert len(fired) == len({event.detail for event in fired}) == count
 
 
+@pytest.mark.long
 async def test_timer_cancelled_by_a_signal(tmp_path, autojump_clock):
     """B3: a signal after 5 s cancels a timer of 60 s, and the run ends after 5 s."""
     async with cluster(tmp_path, APP) as c:
@@ -126,6 +130,7 @@ async def test_timer_cancelled_by_a_signal(tmp_path, autojump_clock):
         assert "timer_cancelled" in kinds
 
 
+@pytest.mark.long
 async def test_deadline_of_a_block(tmp_path, autojump_clock):
     """A durable deadline ends its block, even if the owner died during the block."""
     async with cluster(tmp_path, APP) as c:

@@ -39,6 +39,7 @@ class Computed:
 APP = fa.App([Change, Update, Computed])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_variables_of_runs(tmp_path, autojump_clock, size):
     """A-R7: variables are set, updated and computed. All nodes show the same values."""
@@ -58,6 +59,7 @@ async def test_variables_of_runs(tmp_path, autojump_clock, size):
             assert values == {"changed": 100, "updated": 60, "computed": 100}
 
 
+@pytest.mark.long
 async def test_same_key_in_two_runs(tmp_path, autojump_clock):
     """A-R7: a name in two runs stands for two variables."""
     async with cluster(tmp_path, APP) as c:
@@ -71,6 +73,7 @@ async def test_same_key_in_two_runs(tmp_path, autojump_clock):
             await one.variable("other", int)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_stand_alone_variable(tmp_path, autojump_clock, size):
     """All nodes see the effect of get, set, update, compare-and-set and delete at once."""
@@ -94,6 +97,7 @@ async def test_stand_alone_variable(tmp_path, autojump_clock, size):
         assert (await here.read()).version == 0
 
 
+@pytest.mark.long
 async def test_concurrent_updates_are_not_lost(tmp_path, autojump_clock):
     """Sixty concurrent increments through all nodes add up to sixty, because they use
     compare-and-set.
@@ -135,6 +139,7 @@ async def test_watch_sees_the_latest_version(tmp_path, autojump_clock):
         assert seen[-1] == (21, "last")
 
 
+@pytest.mark.long
 async def test_variables_survive_an_outage(tmp_path, autojump_clock):
     """All nodes are killed at once. No acknowledged write is lost."""
     async with cluster(tmp_path, APP) as c:

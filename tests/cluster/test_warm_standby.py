@@ -2,6 +2,7 @@
 
 from itertools import count
 
+import pytest
 import trio
 
 import flowactor as fa
@@ -34,6 +35,7 @@ def follower(c: Cluster) -> int:
     return next(number for number in c.running if number != c.leader())
 
 
+@pytest.mark.long
 async def test_standbys_begin_after_a_second(tmp_path, autojump_clock):
     """Only the owner interprets a young run, even if it advances. Later all nodes do."""
     async with cluster(tmp_path, APP, warm_seconds=WARM_SECONDS) as c:
@@ -53,6 +55,7 @@ async def test_hot_standbys_begin_at_once(tmp_path, autojump_clock):
         assert in_memory(c) == [1, 1, 1]
 
 
+@pytest.mark.long
 async def test_any_node_answers_queries_of_a_young_run(tmp_path, autojump_clock):
     """The node that is asked begins to follow the run."""
     async with cluster(tmp_path, APP, warm_seconds=NEVER) as c:
@@ -62,6 +65,7 @@ async def test_any_node_answers_queries_of_a_young_run(tmp_path, autojump_clock)
         assert in_memory(c) == [1, 1, 0]
 
 
+@pytest.mark.long
 async def test_new_owner_takes_over_a_young_run(tmp_path, autojump_clock):
     """It replays the run at once, even if the state shows no work: the code may have some."""
     OUTSIDE.open("clean-up")
@@ -79,6 +83,7 @@ async def test_new_owner_takes_over_a_young_run(tmp_path, autojump_clock):
         assert await again.result() == ["first", "end"]
 
 
+@pytest.mark.long
 async def test_a_sample_of_short_runs_is_compared(tmp_path, autojump_clock):
     """Code that is not deterministic is found although no run gets old. Ended runs leave nothing
     behind.
@@ -91,6 +96,7 @@ async def test_a_sample_of_short_runs_is_compared(tmp_path, autojump_clock):
         assert [len(c.node(number).instances) for number in c.running] == [0, 0, 0]
 
 
+@pytest.mark.long
 async def test_a_result_needs_no_heartbeat(tmp_path, autojump_clock):
     """A node that neither leads nor owns the run hears of its end at once."""
     async with cluster(tmp_path, APP, warm_seconds=NEVER) as c:

@@ -21,6 +21,7 @@ def eager_switches():
     sys.setswitchinterval(before)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("eager_switches")
 def test_threads_may_share_new_types():
     """Each thread gets its value back, as tuple, dict and member of a union."""

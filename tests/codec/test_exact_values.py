@@ -68,6 +68,7 @@ def test_a_number_that_is_no_member_is_refused_when_it_is_written():
         encode_payload([1, 0], list[Size], WHERE)
 
 
+@pytest.mark.long
 @settings(derandomize=True)
 @given(typed)
 def test_random_classes_come_back_as_they_left(pair):
@@ -143,6 +144,7 @@ def test_a_text_without_a_utf8_form_is_refused_with_its_path():
 # -- the form of the first release ----------------------------------------------------------------
 
 
+@pytest.mark.long
 @given(typed)
 def test_the_first_form_can_be_read_without_types(pair):
     """Older runs write it directly; for others it is made from the bytes. Both are the same."""

@@ -126,6 +126,7 @@ print(hashlib.sha256(b"".join(parts)).hexdigest())
 """
 
 
+@pytest.mark.long
 def test_bytes_do_not_depend_on_the_hash_seed():
     """A process with another hash seed writes the same bytes (rule canonical_bytes)."""
     parts = [encode_payload(v, h, "") for v, h in TYPED] + [
@@ -396,6 +397,7 @@ values = st.recursive(
 )
 
 
+@pytest.mark.long
 @given(values)
 def test_any_value_round_trips(value: Any):
     """Any combination of supported types decodes to an equal value and the same bytes."""
@@ -406,6 +408,7 @@ def test_any_value_round_trips(value: Any):
     payload_to_json(data)
 
 
+@pytest.mark.long
 @given(st.binary(max_size=60))
 def test_any_bytes_are_read_or_refused(data: bytes):
     """For any input the decoder returns a value or raises InvalidInput."""

@@ -6,6 +6,7 @@ from random import Random
 from typing import Any
 
 import attrs
+import pytest
 
 from flowactor.codec import record_layouts as reference
 from flowactor.codec.record_code import DECODERS, ENCODERS, MISFITS
@@ -58,6 +59,7 @@ def damaged(chance: Random, plain: Any) -> Any:
     return chance.choice((changed, changed, plain[:index], (*plain, chance.choice(STRANGERS))))
 
 
+@pytest.mark.long
 def test_valid_records_are_converted_alike():
     """The generated functions need no help from the reference for a valid record."""
     for value in records_of_all_classes(Random(1)):
@@ -66,6 +68,7 @@ def test_valid_records_are_converted_alike():
         assert repr(DECODERS[plain[0]](plain)) == repr(reference.from_plain(plain))
 
 
+@pytest.mark.long
 def test_no_damaged_array_gets_past_the_generated_decoder():
     """It accepts only what the reference accepts, with the same result."""
     chance, refused = Random(2), 0
@@ -82,6 +85,7 @@ def test_no_damaged_array_gets_past_the_generated_decoder():
     assert refused > 1000
 
 
+@pytest.mark.long
 def test_no_wrong_field_gets_past_the_generated_encoder():
     """The same for records with a field of another type."""
     chance, refused = Random(3), 0

@@ -64,6 +64,7 @@ print(b"".join(records.encode(v) for v in [FULL, *(v for v, _ in GOLDEN)]).hex()
 """
 
 
+@pytest.mark.long
 def test_canonical_bytes():
     """A process with another hash seed writes the same bytes."""
     here = b"".join(records.encode(v) for v in [FULL, *(v for v, _ in GOLDEN)]).hex()
@@ -208,6 +209,7 @@ facts = st.one_of(
 )
 
 
+@pytest.mark.long
 @given(facts)
 def test_any_record_round_trips(value: Any):
     """Any record decodes to an equal record with the same bytes."""
@@ -229,6 +231,7 @@ plain_values = st.recursive(
 )
 
 
+@pytest.mark.long
 @given(st.sampled_from([11, 20, 21, 50, 51, 52, 9001, 9003]), st.lists(plain_values, max_size=10))
 def test_decoded_records_are_always_valid(tag: int, parts: list[Any]):
     """Any array is either rejected or gives a record that encodes to the same bytes."""

@@ -163,6 +163,7 @@ def test_the_files_agree_with_each_other():
         assert all((ROOT / source).exists() for source in sources.split())
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
 def test_systemd_accepts_the_unit(tmp_path):
     """It has no complaint, given a program that exists."""

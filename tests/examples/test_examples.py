@@ -28,6 +28,7 @@ def promised(path: Path) -> str:
     return textwrap.dedent(block).strip() + "\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
 def test_example_prints_what_it_promises(path, capsys):
     """The script, run as one, prints exactly what its docstring says and fails nowhere."""

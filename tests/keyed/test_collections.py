@@ -100,6 +100,7 @@ def change(books, what, key):
         books.right = copy.deepcopy(books.left)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
 def test_a_map_is_a_sorted_dict(seed, monkeypatch):
     """Over messages that fail, that are not committed yet, and over new owners."""
@@ -182,6 +183,7 @@ def test_a_log_loses_its_beginning():
     assert (list(log), log[-1], log[:1], repr(log)) == (["c", "d"], "d", ["c"], "Log(['c', 'd'])")
 
 
+@pytest.mark.long
 async def test_a_slow_query_sees_one_state(tmp_path):
     """With real threads: an update ends between two pages that a query reads."""
 

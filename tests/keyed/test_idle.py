@@ -15,6 +15,7 @@ def in_memory(c):
     return [len(c.node(number).group.machine.runs) for number in c.running]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_no_message_is_lost_around_passivation(autojump_clock, tmp_path, size):
     """They come just before, at and after the moment at which the actor becomes idle."""
@@ -32,6 +33,7 @@ async def test_no_message_is_lost_around_passivation(autojump_clock, tmp_path, s
         await c.converge()
 
 
+@pytest.mark.long
 async def test_only_so_many_rest_in_memory(autojump_clock, tmp_path, monkeypatch):
     """Beyond the limit actors become idle before their time."""
     monkeypatch.setattr(keyed_actors, "ACTORS_RESTING_MAX", 5)
@@ -44,6 +46,7 @@ async def test_only_so_many_rest_in_memory(autojump_clock, tmp_path, monkeypatch
         assert {await counter.update(Counter.add) for counter in counters} == {2}
 
 
+@pytest.mark.long
 async def test_reminders_come_once_after_a_crash(autojump_clock, tmp_path):
     """The same key replaces a reminder, None removes it, and one that fails is not repeated."""
     async with cluster(tmp_path, app, 1) as c:

@@ -113,6 +113,7 @@ async def next_shift(client):
     return token
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_void_rows_are_never_read(seed, monkeypatch):
     """Over writes, sweeps and further clearings. A query sees its own state, or is refused."""
@@ -156,6 +157,7 @@ def test_void_rows_are_never_read(seed, monkeypatch):
     assert read() == {key: value for key, value in model.items() if value}
 
 
+@pytest.mark.long
 async def test_a_large_map_is_deleted_in_pieces(autojump_clock, tmp_path, slow_sweeps):
     """Meanwhile the actor gets new entries, and moves to another group."""
     async with cluster(tmp_path, APP, 1) as c:
@@ -174,6 +176,7 @@ async def test_a_large_map_is_deleted_in_pieces(autojump_clock, tmp_path, slow_s
         assert (await shelf.describe()).reason == "idle"
 
 
+@pytest.mark.long
 async def test_a_long_history_is_deleted_in_pieces(autojump_clock, tmp_path, slow_sweeps):
     """Replays, exports and readers see only the new one meanwhile, also in another group."""
     async with cluster(tmp_path, APP, 1) as c:
@@ -214,6 +217,7 @@ async def test_answers_of_old_histories_are_forgotten(autojump_clock, tmp_path, 
         assert kept == ((2, 1) if level == 5 else (4, 2))
 
 
+@pytest.mark.long
 async def test_a_deleted_actor_leaves_lists_and_expires(autojump_clock, tmp_path, monkeypatch):
     """Its answers last until then. New state brings it back, and it waits for its children."""
     monkeypatch.setattr("flowactor.machine.keyed_actors.ANSWER_NS", 10 * SECOND_NS)
@@ -244,6 +248,7 @@ async def test_a_deleted_actor_leaves_lists_and_expires(autojump_clock, tmp_path
         assert await gone.update(Shelf.fill, [3], id="first") == 1
 
 
+@pytest.mark.long
 def test_an_actor_expires_in_a_simulation():
     """The checkers find no row of it, and accept its successor."""
     acts = (Update(0.5, "Shelf/a", "fill", ([1, 2],)), Start(2, "Mover", "mover"))

@@ -9,6 +9,7 @@ from tests.cluster.harness import OUTSIDE, cluster
 from tests.keyed.shop import GOLD, TEA, Cart, Counter, Item, app, charge
 
 
+@pytest.mark.long
 async def test_no_increment_is_lost_in_partitions(autojump_clock, tmp_path):
     """200 callers at all nodes get the numbers 1 to 200, while each node is cut off in turn."""
     counts = []
@@ -32,6 +33,7 @@ async def test_no_increment_is_lost_in_partitions(autojump_clock, tmp_path):
         await c.converge()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_queries_go_beside_a_long_update(autojump_clock, tmp_path, size):
     """They see the state before it. A second update waits, and other keys do not."""
@@ -86,6 +88,7 @@ BLUNDERS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 async def test_a_handler_that_fails_changes_nothing(autojump_clock, tmp_path, caplog):
     """Attributes, entries and reminders stay. The caller gets the error; without one, the log."""
@@ -134,6 +137,7 @@ async def test_misuse_is_explained(autojump_clock, tmp_path):
         assert (await client.list()).total == 1
 
 
+@pytest.mark.long
 async def test_history_and_answers_do_not_grow(autojump_clock, tmp_path):
     """An id counts once for a day. After that later messages delete its answer."""
     async with cluster(tmp_path, app, 1) as c:

@@ -46,6 +46,7 @@ def test_the_commands_of_runs_take_actors(node, tmp_path):
     assert command.json("export", "--all", "--folder", str(tmp_path))["histories"] == 0
 
 
+@pytest.mark.long
 def test_the_dashboard_and_the_metrics_show_them(node):
     """The page does not offer to end one."""
     page = httpx.get(f"http://{node.web_address}/run?id=Cart/ann", timeout=30).text
@@ -146,6 +147,7 @@ def check_counted(world):
     assert (bool(world.actors), dict(world.unfinished)) == (True, {})
 
 
+@pytest.mark.long
 def test_simulate_sends_messages_to_actors(monkeypatch):
     """Invariants get their objects."""
     monkeypatch.setenv("PYTHONHASHSEED", "0")  # or the command would replace this process
@@ -173,6 +175,7 @@ class Ticker:
         self.ticks = len(SEEN)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("signal", "checker"), [("tick", None), ("cheat", "I70")])
 def test_the_simulator_ends_and_finds_hidden_state(signal, checker):
     """An actor may remind itself for ever, but not keep state outside its attributes."""
@@ -186,6 +189,7 @@ def flowactor_app():
     return shop.app
 
 
+@pytest.mark.long
 async def test_the_plugin_skips_to_reminders(simulated_cluster):
     """The actor is idle meanwhile."""
     cart = simulated_cluster.client.get_actor(Cart, "ann")

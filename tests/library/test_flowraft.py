@@ -121,6 +121,7 @@ def test_a_f3_retry_delays():
     assert slower.wait(2) == 0.75
 
 
+@pytest.mark.long
 def test_a_f3_steps_wait_as_long_by_default():
     """A-F3: attempts of a step without a policy start after 1, 2 and 4 seconds."""
 
@@ -173,6 +174,7 @@ def test_a_f5_an_unknown_branch_fails():
         Driver(switch, "b").result()
 
 
+@pytest.mark.long
 @sizes
 def test_a_f6_an_order(nodes):
     """A-F6: the receipt is the result of the run, after two tasks."""
@@ -182,6 +184,7 @@ def test_a_f6_an_order(nodes):
     assert metrics == {"started": 2, "done": 2, "failed": 0}
 
 
+@pytest.mark.long
 @sizes
 def test_a_f7_parallel_items(nodes):
     """A-F7: three items are processed at the same time, and merged into one result."""
@@ -191,6 +194,7 @@ def test_a_f7_parallel_items(nodes):
     assert len(steps) == 3
 
 
+@pytest.mark.long
 @sizes
 @pytest.mark.parametrize(
     ("valid", "result", "step"),
@@ -202,6 +206,7 @@ def test_a_f8_a_condition(nodes, valid, result, step):
     assert (found, steps) == (result, [step])
 
 
+@pytest.mark.long
 @sizes
 @pytest.mark.parametrize("express", [True, False])
 def test_a_f9_a_shop(nodes, express):

@@ -53,6 +53,7 @@ def execute(workflow, argument, nodes=3, app=floxide.app):
 # -- branches -----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @sizes
 def test_a_x1_two_branches_and_a_counter(nodes):
     """A-X1: the counter is 27, the log is in the declared order, and both outputs are there."""
@@ -62,6 +63,7 @@ def test_a_x1_two_branches_and_a_counter(nodes):
     assert outcome.outputs == ["branch_a_success", "branch_b_success"]
 
 
+@pytest.mark.long
 def test_a_x1_a_thousand_times():
     """A-X1: the log has the declared order in each of 1,000 runs, whichever branch is faster."""
     chance = random.Random(1)
@@ -87,6 +89,7 @@ def test_a_x1_with_all_faults(workflow, data):
     check(data.draw(scenarios(floxide.app, workflow, (0,), seconds=5.0, invariants=invariants)))
 
 
+@pytest.mark.long
 @sizes
 def test_a_x2_a_branch_fails_once(nodes):
     """A-X2: with a way to try again the run ends with 27 and the failure in its log."""
@@ -95,6 +98,7 @@ def test_a_x2_a_branch_fails_once(nodes):
     assert outcome.context["logs"] == [*LOGS[:3], "BranchB failed", LOGS[3]]
 
 
+@pytest.mark.long
 @sizes
 def test_a_x2_a_branch_fails(nodes):
     """A-X2: without one the run fails with the error, which is recorded. It does not hang."""
@@ -109,12 +113,14 @@ def test_a_x2_a_branch_fails(nodes):
     assert (error.node, error.error) == ("branch_b", "RuntimeError: branch_b_failed")
 
 
+@pytest.mark.long
 @sizes
 def test_a_x3_an_orchestrated_merge(nodes):
     """A-X3: results are in order, although three of ten attempts fail."""
     assert execute(floxide.Merge, 10, nodes) == [0, 10, 20, 30, 40, 50, 60, 70, 80, 90]
 
 
+@pytest.mark.long
 @sizes
 def test_a_x4_a_batch(nodes):
     """A-X4: the doubled numbers in order, and their sum is large."""
@@ -149,6 +155,7 @@ Limited = g.returns(g.step(limited, g.input))
 slow_app = fa.App([Slow, Limited])
 
 
+@pytest.mark.long
 def test_a_x6_cancellation_stops_successors():
     """A-X6: cancelled after 500 ms of a node of 2 s, no successor runs."""
 
@@ -167,6 +174,7 @@ def test_a_x6_cancellation_stops_successors():
     assert simulate_test(body, app=slow_app) is fa.RunStatus.CANCELLED
 
 
+@pytest.mark.long
 def test_a_x7_time_limits():
     """A-X7: a step has a limit, and so has the whole run: it ends in the third of three steps."""
 
@@ -187,6 +195,7 @@ def test_a_x7_time_limits():
 # -- resuming -----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_x8_a_loop_is_resumed():
     """A-X8: a loop to 5 that fails once ends with 5, also started anew. Starting a finished run
     again returns its result without executing anything, and one that never started is not found.
@@ -328,6 +337,7 @@ def test_retries_that_cannot_work_are_refused(make):
         make()
 
 
+@pytest.mark.long
 @sizes
 def test_a_x14_orders(nodes):
     """A-X14: customers are told of success, a failed payment, and stock that did not answer in
@@ -385,6 +395,7 @@ def test_a_x15_merging_has_an_identity_and_is_associative(one, two, three):
 # -- ends and pictures --------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_x17_a_node_dies_with_its_work():
     """A-X17: a node is killed while it works on an item. Another one takes it over after the lease,
     and the run ends with one output.
@@ -493,6 +504,7 @@ Nightly = flow("Nightly", nightly, context={})
 Waiting = flow("Waiting", approve, fallback(approve, expire), context={})
 
 
+@pytest.mark.long
 def test_a_x21_timers_survive_a_restart():
     """A-X21: a timer of three nights fires three times, though the whole cluster restarts."""
 
@@ -509,6 +521,7 @@ def test_a_x21_timers_survive_a_restart():
     assert fired[2] - fired[0] == dt.timedelta(days=2)
 
 
+@pytest.mark.long
 def test_a_x21_a_long_wait_for_an_event():
     """A-X21: a suspended node goes on with the event, or after its time-out, through a restart."""
 
@@ -526,6 +539,7 @@ def test_a_x21_a_long_wait_for_an_event():
     assert simulate_test(body, app=fa.App([Waiting])) == ["nobody answered"]
 
 
+@pytest.mark.long
 @sizes
 def test_a_x22_unusual_ends(nodes):
     """A-X22: a flow that only holds, ``NextAll`` at the end, and ``NextAll`` in a nested flow."""

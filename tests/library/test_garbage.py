@@ -43,6 +43,7 @@ def garbage_of(play, *args):
         gc.enable()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("steps", [1, 3, 100])
 @pytest.mark.parametrize("name", RUNS)
 def test_a_closed_run_leaves_no_garbage(name, steps):

@@ -247,6 +247,7 @@ def test_a_partial_function_is_a_node():
     assert Driver(partial, 1).result() == 7
 
 
+@pytest.mark.long
 def test_a_chain_of_nodes_needs_no_stack():
     """Thousands of nodes, one after another, run in one branch."""
     g = fa.Graph("chain", int)

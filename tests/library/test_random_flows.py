@@ -4,6 +4,7 @@ import operator
 import random
 from typing import Annotated, Any, TypedDict
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -93,6 +94,7 @@ def outcome_of(workflow: Any, value: int, shuffle: random.Random | None) -> Any:
     return run.run(shuffle=shuffle, until=lambda: len(run.recorded) > WORK_MAX)
 
 
+@pytest.mark.long
 @settings(derandomize=True, max_examples=40)
 @given(flows(), st.integers(0, 9), st.randoms(use_true_random=False))
 def test_the_speed_of_branches_does_not_matter(workflow, value, chance):

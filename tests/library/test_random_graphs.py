@@ -179,6 +179,7 @@ def check_a_random_graph(data: st.DataObject) -> None:
     check(data.draw(drawn))
 
 
+@pytest.mark.long
 @settings(derandomize=True, max_examples=15)
 @given(data=st.data())
 def test_random_graphs_are_evaluated_like_code(data):

@@ -11,6 +11,7 @@ from collections import Counter
 from random import Random
 
 import attrs
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -244,6 +245,7 @@ def compare(make_rows, seeds):
     return reached
 
 
+@pytest.mark.long
 @settings(max_examples=settings.default.max_examples // 2)
 @given(
     st.integers(0, 120).flatmap(
@@ -257,6 +259,7 @@ def test_equal_logs_make_equal_machines(make_rows, seeds):
     compare(make_rows, seeds)
 
 
+@pytest.mark.long
 def test_many_logs_reach_every_outcome(make_rows):
     """Fixed seeds reach every kind of notice, refusal and end."""
     reached = Counter()

@@ -91,6 +91,7 @@ def test_rows_of_acknowledged_replies_are_deleted(group):
     assert [row[:2] for row in group.rows.scan("session_replies")] == [("s", 2), ("s", 3)]
 
 
+@pytest.mark.long
 def test_replies_of_a_client_that_never_acknowledges_are_bounded(make_group):
     """Above the limit the oldest replies are dropped, and their sequences are refused from then
     on.

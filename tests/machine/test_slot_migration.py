@@ -1,5 +1,7 @@
 """Moving slots between groups: no data is lost, and nothing happens twice."""
 
+import pytest
+
 from flowactor.identity import slot_of
 from flowactor.limits import SESSION_EXPIRY_SECONDS
 from flowactor.machine import (
@@ -77,6 +79,7 @@ def test_only_the_slots_that_move_are_frozen(groups):
 # -- runs in flight --------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_an_open_run_continues_in_the_new_group(groups, make_step):
     """Inbox, steps, timers, variables, position and history are moved. The running step starts
     again with the next attempt, and the result is the same.

@@ -90,6 +90,7 @@ def test_pages_are_accepted_only_in_order(groups):
     assert "only 2 pages" in notice.reason
 
 
+@pytest.mark.long
 def test_pages_are_bounded(groups, make_step):
     """Pages are bounded in rows and, unless a single row is larger, in bytes. Every row is on
     exactly one page.
@@ -249,6 +250,7 @@ def test_the_source_never_serves_moved_slots_again(groups):
     assert isinstance(other.ask(WriteVariable("v", b"4")), Moved)
 
 
+@pytest.mark.long
 def test_a_slot_is_in_one_move_at_a_time(groups):
     """A slot can return only after all rows of the last move are deleted. A release during the
     deletion brings nothing back.
@@ -283,6 +285,7 @@ def test_slots_that_do_not_exist_are_refused(groups, slots):
     assert isinstance(groups[1].apply(page).notices[0], OperationRefused)
 
 
+@pytest.mark.long
 def test_deleting_is_done_in_portions(groups):
     """One entry deletes a bounded number of rows, however long a history is."""
     group, other = groups

@@ -487,6 +487,7 @@ def live(make_group, make_rows, seeds):
     return world.reached
 
 
+@pytest.mark.long
 @settings(max_examples=25)
 @given(
     st.integers(0, 150).flatmap(

@@ -54,6 +54,7 @@ def test_timer_cancelled_of_scenario_b3(group):
     assert group.apply(at=60).notices == ()
 
 
+@pytest.mark.long
 def test_many_timers_of_scenario_b2(group):
     """A thousand timers with random delays fire in due order, each exactly once, however time
     advances. Equal times are ordered by key.

@@ -73,6 +73,7 @@ async def finish(c, name):
     return await run.result(10)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 async def test_runs_of_all_ages_keep_their_way(nodes, autojump_clock, size):
     """Patch, deprecate, remove. No standby disagrees with a run of the deprecating code."""
@@ -93,6 +94,7 @@ async def test_runs_of_all_ages_keep_their_way(nodes, autojump_clock, size):
         assert not c.seen(RunDiverged)
 
 
+@pytest.mark.long
 async def test_a_patch_that_goes_too_early_parks_the_old_run(nodes, autojump_clock):
     """It goes on once the old way is back."""
     async with nodes(app=app_with(old)) as c:
@@ -105,6 +107,7 @@ async def test_a_patch_that_goes_too_early_parks_the_old_run(nodes, autojump_clo
         assert await c.client(1).get_handle("past").result() == ["old", "old"]
 
 
+@pytest.mark.long
 async def test_the_options_of_a_child_may_change_but_not_its_arguments(nodes, autojump_clock):
     """The reason shows the recorded start."""
 

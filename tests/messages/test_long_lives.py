@@ -89,6 +89,7 @@ class Retries(Claims):
 APP = fa.App([Polls, Lingers, Regrets, Collects, Calls, Retries, Listens, Square])
 
 
+@pytest.mark.long
 async def test_waits_of_earlier_histories_do_not_pile_up(nodes, autojump_clock):
     """The end of the target is sent only to the code that still waits."""
     async with nodes(app=APP) as c:
@@ -149,6 +150,7 @@ async def test_waits_for_other_runs_are_named(nodes, autojump_clock, capsys):
         assert "update add" in capsys.readouterr().out
 
 
+@pytest.mark.long
 async def test_a_fork_does_not_cancel_a_run_that_has_the_id_of_its_child(nodes, autojump_clock):
     """It stops waiting before it learns that the start is refused."""
     async with nodes(app=APP) as c:

@@ -184,6 +184,7 @@ def answers(group):
     ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("reads", [True, False])
 def test_a_lane_waits_a_minute_for_room_in_an_inbox(reads):
     """Then the signal is refused, and the cancellation behind it arrives."""

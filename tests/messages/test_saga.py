@@ -44,6 +44,7 @@ def undone():
     return [int(name[5:]) for name, *_ in OUTSIDE.done if name.startswith("undo")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("size", "afterwards"), [(1, True), (3, False)])
 async def test_steps_are_undone_last_first_over_a_crash(nodes, autojump_clock, size, afterwards):
     """The second undo fails twice. The error of the block is that of the run."""

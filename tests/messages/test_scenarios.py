@@ -97,6 +97,7 @@ async def test_messages_for_a_lost_group_wait_and_are_shown(nodes, autojump_cloc
         assert await target.result() == [f"{here}-{n}" for n in range(1100)]
 
 
+@pytest.mark.long
 async def test_messages_pass_a_member_that_is_cut_off_from_its_group(nodes, autojump_clock):
     """Node 3 is the first that the senders ask."""
     async with nodes(3) as c:
@@ -109,6 +110,7 @@ async def test_messages_pass_a_member_that_is_cut_off_from_its_group(nodes, auto
         c.heal()
 
 
+@pytest.mark.long
 async def test_a_stamp_is_used_only_after_a_read_barrier(nodes, autojump_clock, monkeypatch):
     """A deposed leader must not put a fresh stamp on its old rows."""
     async with nodes(1, 2) as c:
@@ -122,6 +124,7 @@ async def test_a_stamp_is_used_only_after_a_read_barrier(nodes, autojump_clock, 
         await sender.result(1)
 
 
+@pytest.mark.long
 async def test_more_children_than_the_outbox_holds_run_at_once(nodes, autojump_clock):
     """The end of their parent sends more than one entry handles."""
     async with nodes() as c:

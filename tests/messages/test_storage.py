@@ -1,5 +1,6 @@
 """Messages that are on their way while a snapshot is installed, or a disk is full."""
 
+import pytest
 import trio
 
 from flowactor.observability.events import SnapshotInstalled, StorageFailed
@@ -19,6 +20,7 @@ async def assert_all_arrive(c, sender, target, count):
     await drained(c)
 
 
+@pytest.mark.long
 async def test_a_leader_delivers_the_outbox_of_a_snapshot(nodes, autojump_clock):
     """It was down while the messages were sent, and so was their target's group."""
     async with nodes(3, compaction=EAGER) as c:

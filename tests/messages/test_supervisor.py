@@ -73,6 +73,7 @@ async def test_the_third_failure_escalates(nodes, autojump_clock, strategy, star
     assert_replays(APP, exported)
 
 
+@pytest.mark.long
 async def test_failures_outside_the_window_do_not_count(nodes, autojump_clock):
     """The call returns when all children have completed."""
     async with nodes(app=APP) as c:
@@ -80,6 +81,7 @@ async def test_failures_outside_the_window_do_not_count(nodes, autojump_clock):
         assert (lives(), stops()) == ([1, 7, 0], "")
 
 
+@pytest.mark.long
 async def test_an_escalation_restarts_the_subtree(nodes, autojump_clock):
     """To its own supervisor it is one failure."""
     async with nodes(app=APP) as c:
@@ -87,6 +89,7 @@ async def test_an_escalation_restarts_the_subtree(nodes, autojump_clock):
         assert (lives(), stops()) == ([2, 4, 1], "a")
 
 
+@pytest.mark.long
 async def test_the_count_survives_the_owner(nodes, autojump_clock):
     """With children in two groups."""
     options = {"strategy": "one_for_all", "within": 60}

@@ -30,6 +30,7 @@ def node(tmp_path_factory):
         yield running
 
 
+@pytest.mark.long
 def test_show_draws_the_tree_of_a_closed_run(node):
     """It has grandchildren, and counts what it leaves out."""
     command = Commands(node.address)
@@ -58,6 +59,7 @@ def test_the_metrics_count_each_kind_of_message(node):
     assert 'flowactor_messages_total{kind="start",outcome="accepted"} 65' in page
 
 
+@pytest.mark.long
 def test_the_dashboard_lists_undelivered_messages_and_waits(node, monkeypatch):
     """The inbox of the target has no room."""
     monkeypatch.setattr("flowactor.machine.requests.signal.INBOX_ITEMS_MAX", 0)
@@ -74,6 +76,7 @@ def test_the_dashboard_lists_undelivered_messages_and_waits(node, monkeypatch):
         run.terminate()
 
 
+@pytest.mark.long
 def test_simulate_runs_a_workflow_with_children(monkeypatch):
     """Children and updates pass all checkers under faults."""
     monkeypatch.setenv("PYTHONHASHSEED", "0")  # or the command would replace this process
@@ -87,6 +90,7 @@ def flowactor_app():
     return family.APP
 
 
+@pytest.mark.long
 async def test_the_plugin_skips_the_time_that_children_sleep(simulated_cluster):
     """The owner of their parent dies meanwhile."""
     run = await simulated_cluster.client.start(family.FansOut.run, 8, True, 86_400, id="f")

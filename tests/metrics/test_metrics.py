@@ -86,6 +86,7 @@ async def scrape_all(group: Cluster) -> Scrapes:
     return Scrapes({number: await scrape(group.node(number)) for number in group.running})
 
 
+@pytest.mark.long
 async def test_sums_over_the_nodes_are_right(tmp_path, autojump_clock):
     """Each run and each attempt is counted by one node, whoever started it."""
     async with cluster(tmp_path, fa.App([Order, Patient]), 3) as group:
@@ -117,6 +118,7 @@ async def test_sums_over_the_nodes_are_right(tmp_path, autojump_clock):
         assert 1 in ready.json()["waiting_groups"]
 
 
+@pytest.mark.long
 async def test_undos_patches_and_new_histories_are_counted(tmp_path, autojump_clock):
     """Once in the cluster. Branches of an undo count; the same step before and after does not."""
     async with cluster(tmp_path, fa.App([Refund]), 3) as group:
@@ -187,6 +189,7 @@ async def test_a_restart_does_not_count_the_log_again(tmp_path, autojump_clock):
 PARCELS = prometheus_client.Counter("parcels", "Counted by a step of the program.")
 
 
+@pytest.mark.long
 def test_a_real_node_answers_over_http(tmp_path):
     """At an address of its own, at that of the dashboard, and inside a program under asyncio."""
     here = "127.0.0.1:0"

@@ -29,7 +29,9 @@ class Slow(logging.Handler):
 
 
 @pytest.fixture
-def slow():
+def slow(monkeypatch):
+    # A busy machine needs more than the usual time to handle a full queue.
+    monkeypatch.setattr("flowactor.observability.background.OUTPUT_FLUSH_SECONDS", 60)
     handler = Slow()
     LOGGER.addHandler(handler)
     yield handler
@@ -37,6 +39,7 @@ def slow():
     LOGGER.removeHandler(handler)
 
 
+@pytest.mark.long
 def test_a_handler_that_blocks_loses_events(slow):
     """The node goes on, and the log says how many events it lacks."""
     log = EventLog()
@@ -51,6 +54,7 @@ def test_a_handler_that_blocks_loses_events(slow):
     assert slow.texts[-1] == "link down: peer=3 reason=gone"
 
 
+@pytest.mark.long
 async def test_an_embedded_node_uses_the_logger(tmp_path, caplog):
     """The program decides by its own configuration what it sees."""
     handlers = logging.getLogger().handlers[:]

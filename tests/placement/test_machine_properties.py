@@ -180,6 +180,7 @@ class EntryGenerator:
         return random.choices(makers, weights)[0]()
 
 
+@pytest.mark.long
 @given(st.lists(st.integers(0, 2**32), max_size=40))
 def test_machines_that_apply_the_same_log_are_equal(seeds):
     """A machine restored from its rows before every entry, one that never restarts, and one that
@@ -205,6 +206,7 @@ def test_long_logs_reach_every_state():
     assert set(reached) >= REACHED, REACHED - set(reached)
 
 
+@pytest.mark.long
 @settings(max_examples=max(30, settings.default.max_examples // 3))
 @given(st.lists(st.integers(0, 2**32), min_size=10, max_size=40))
 def test_following_the_steps_ends_from_any_state(seeds):

@@ -39,6 +39,7 @@ def test_one_of_two_nodes_is_not_removed_while_silent():
     assert cluster.members() == {1: [1]}
 
 
+@pytest.mark.long
 def test_two_silent_nodes_of_three_are_not_removed():
     """Neither can be removed, in any order. Once one is back, the other can."""
     cluster = cluster_of(5)
@@ -146,6 +147,7 @@ def test_an_empty_disk_does_not_cost_a_majority():
     assert states(cluster, 2) == [NodeState.MEMBER]
 
 
+@pytest.mark.long
 def test_an_unused_group_ends_with_its_only_voter():
     """The only voter of a group without slots can be removed, and the group gets no slots
     afterwards.

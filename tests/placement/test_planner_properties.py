@@ -1,5 +1,6 @@
 """For any input, the planner terminates and leaves every group as it should be."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -98,6 +99,7 @@ def follow(view):
     raise AssertionError("the plan does not terminate")
 
 
+@pytest.mark.long
 @given(planner_inputs())
 def test_the_plan_terminates_and_assigns_every_node(view):
     """Applying the plan repeatedly terminates. Then every available node has a group, and no
@@ -117,6 +119,7 @@ def test_the_plan_terminates_and_assigns_every_node(view):
             assert not end.leaving.union(end.dead).intersection(shape.members)
 
 
+@pytest.mark.long
 @given(planner_inputs())
 def test_no_group_falls_below_the_minimum_by_the_plan(view):
     """No step shrinks a group below the minimum, except to remove a node that leaves for good."""
@@ -132,6 +135,7 @@ def test_no_group_falls_below_the_minimum_by_the_plan(view):
                 assert enough or not smaller
 
 
+@pytest.mark.long
 @given(planner_inputs(), st.randoms(use_true_random=False))
 def test_the_order_of_the_input_does_not_matter(view, random):
     """Groups and members in any order give the same plan."""
@@ -147,6 +151,7 @@ def test_the_order_of_the_input_does_not_matter(view, random):
     assert plan(shuffled) == plan(view)
 
 
+@pytest.mark.long
 @given(planner_inputs())
 def test_loads_are_even_where_nodes_are_shared(view):
     """A completed plan for shared nodes gives no node two places more than another, unless an

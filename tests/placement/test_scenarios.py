@@ -84,6 +84,7 @@ def test_a_wiped_node_is_a_new_node(cluster):
     assert "lost for good" in gone.message
 
 
+@pytest.mark.long
 def test_one_to_three_to_five_to_three(cluster):
     """A cluster grows and shrinks. Its groups have as many nodes as exist, up to three."""
     cluster.join(1)
@@ -104,6 +105,7 @@ def test_one_to_three_to_five_to_three(cluster):
     assert [cluster.topology.nodes[node].state for node in (4, 5)] == [NodeState.LEFT] * 2
 
 
+@pytest.mark.long
 def test_one_group_to_four_and_one_drained(cluster):
     """Splits distribute the slots evenly. A drained group ends without any slot or move."""
     cluster.join(3)
@@ -121,6 +123,7 @@ def test_one_group_to_four_and_one_drained(cluster):
     assert cluster.topology.slots_version > version
 
 
+@pytest.mark.long
 def test_no_slot_moves_twice(cluster):
     """Two new groups are filled from the one above its share, not from each other."""
     cluster.join(3)
@@ -137,6 +140,7 @@ def test_no_slot_moves_twice(cluster):
     assert len(slots) == len(set(slots)) == SLOTS - SLOTS // 3 - 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pause", range(0, 40, 3))
 def test_few_moves_make_groups_even(cluster, pause):
     """Groups created while slots move cost some detours, but no moves of single slots."""
@@ -152,6 +156,7 @@ def test_few_moves_make_groups_even(cluster, pause):
     assert cluster.topology.last_move <= lots + 8
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 2, 3])
 def test_both_parts_of_a_split_are_kept(cluster, nodes):
     """However few nodes there are, the split group continues beside the new one, and ends only when

@@ -23,6 +23,7 @@ def members(world):
     return {group.id: list(group.members) for group in world.topology.groups_in_order()}
 
 
+@pytest.mark.long
 def test_one_to_three_to_five_to_three():
     """Nodes join and leave one by one. Groups, voters and slots follow."""
     world = World()
@@ -44,6 +45,7 @@ def test_one_to_three_to_five_to_three():
     assert [node.id for node in world.topology.nodes_in_order() if node.voter] == [1, 3, 4]
 
 
+@pytest.mark.long
 def test_one_group_to_four_and_one_drained():
     """Three splits distribute the slots. A draining group is emptied before it ends and is
     deleted.
@@ -63,6 +65,7 @@ def test_one_group_to_four_and_one_drained():
     assert world.groups[1].served == {}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("nodes", "groups"), [(17, 10), pytest.param(50, 30, marks=pytest.mark.long)]
 )
@@ -118,6 +121,7 @@ def operate(world, random):
                 world.restart(known)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seed", [pytest.param(seed, marks=[pytest.mark.long] * (seed >= 6)) for seed in range(24)]
 )

@@ -105,6 +105,7 @@ def hello(**fields: object) -> bytes:
     return framing.binary(records.encode(Hello(**fields)), masked=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("length", [HELLO_BYTES_MAX + 1, 2**32 - 1, 2**63 - 1])
 async def test_a_f18_hostile_length(victim, length):
     """A-F18: a frame that announces more than a stranger may send is refused by its header."""
@@ -115,6 +116,7 @@ async def test_a_f18_hostile_length(victim, length):
     assert f"{length} bytes, the limit is {HELLO_BYTES_MAX}" in end.reason
 
 
+@pytest.mark.long
 async def test_a_f18_garbage_instead_of_http(victim):
     """A-F18: 50 strangers pour noise into fresh connections: each is closed at once."""
     noise = bytes(range(256)) * 4096
@@ -133,6 +135,7 @@ async def test_a_f18_garbage_instead_of_http(victim):
             nursery.start_soon(pour)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "words",
     [
@@ -153,6 +156,7 @@ async def test_a_f18_garbage_instead_of_hello(victim, words):
         assert (await reason_of_end(stream)).reason
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "words",
     [
@@ -180,6 +184,7 @@ async def test_a_f18_garbage_of_a_greeted_client(victim, words):
     await connection.aclose()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
@@ -216,6 +221,7 @@ async def test_a_f18_half_handshakes_held_open(cluster, victim):
     assert all(b"no hello in time" in end for end in ends[2::3])
 
 
+@pytest.mark.long
 async def test_a_f18_slow_large_frames(victim):
     """A-F18: 40 greeted clients announce the largest frame each and send a little of it: what is
     held is what was sent, not what was announced.

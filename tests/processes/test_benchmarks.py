@@ -23,6 +23,7 @@ def member():
     return module
 
 
+@pytest.mark.long
 async def test_a_long_answer_does_not_hold_up_the_node(member):
     """A member whose answer nobody reads yet goes on voting: what runs beside it is not stopped."""
     read_end, write_end = os.pipe()

@@ -42,6 +42,7 @@ async def test_no_node_is_held_up(new_cluster):
         assert (await looping.describe()).status is RunStatus.TERMINATED
 
 
+@pytest.mark.long
 async def test_engine_touches_no_object_of_users(new_cluster):
     """Payloads are created, compared, hashed and freed only in threads for users' code."""
     new_cluster.start(app=CARELESS)
@@ -64,6 +65,7 @@ async def test_engine_touches_no_object_of_users(new_cluster):
     }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", [pytest.param("blocks", marks=LONG), "loops", "resists"])
 async def test_a_node_stops_whatever_its_workflows_do(tmp_path, starter, how):
     """SIGTERM ends the process in order, and it does not wait for their code. The next process

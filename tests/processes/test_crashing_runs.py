@@ -64,6 +64,7 @@ async def parked(client, workflow_id: str) -> str:
             await trio.sleep(0.05)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("killer", "code", "deaths_max"),
     [

@@ -80,6 +80,7 @@ def see_markup(tab, *selectors):
     assert tab.count("img") == 0
 
 
+@pytest.mark.long
 def test_a_failing_run_is_retried_and_signalled(nodes, client, tab):
     """Its page follows it to its end. Markup stays text in every place."""
     run = client.start(Order.run, MARKUP, id=MARKUP)
@@ -103,6 +104,7 @@ def test_a_failing_run_is_retried_and_signalled(nodes, client, tab):
     see_markup(tab, ".said", ".attempts", "#data .columns > :last-child")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("action", "end"), [("cancel", "cancelled"), ("terminate", "terminated")])
 def test_a_run_is_ended_with_a_reason(nodes, client, tab, action, end):
     """The reason is in its history, and the action in the audit log."""
@@ -136,6 +138,7 @@ def test_keys_lead_through_a_list_that_changes(nodes, client, tab):
     see_markup(tab, "#failure")
 
 
+@pytest.mark.long
 def test_an_action_reaches_the_runs_that_were_confirmed(nodes, client, tab):
     """It leaves out runs that have ended, and those that start after the count."""
     runs = [client.start(Order.run, "good", id=f"all-{number}") for number in range(36)]

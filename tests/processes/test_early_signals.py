@@ -66,6 +66,7 @@ def test_sigterm_while_the_app_is_imported(tmp_path, prefix, hash_seed):
             node.kill()
 
 
+@pytest.mark.long
 def test_sigterm_while_flowactor_is_imported(tmp_path, prefix):
     """No process ignores it, from the first import on."""
     (tmp_path / "trio.py").write_text(SLOW_APP)

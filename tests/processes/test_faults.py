@@ -53,6 +53,7 @@ async def test_a2_crash_inside_a_step(cluster):
     assert len(cluster.outside.executions("a2", "advance")) == 1
 
 
+@pytest.mark.long
 async def test_a_r22_no_failure_no_second_execution(cluster):
     """A-R22: a follower that owns nothing of the run is killed and restarted meanwhile: the body of
     each step runs exactly once.
@@ -71,6 +72,7 @@ async def test_a_r22_no_failure_no_second_execution(cluster):
     assert [e.attempt for e in cluster.outside.executions("a-r22")] == [1, 1, 1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [220, pytest.param(1100, marks=pytest.mark.long)])
 async def test_a_r21_leader_killed_in_a_long_run(cluster, count):
     """A-R21: the leader is killed in the middle of 1,100 checkpoints (220 by default) of a run that
@@ -169,6 +171,7 @@ async def test_frozen_owner_is_fenced(cluster):
     await cluster.settle()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kills", [1, pytest.param(3, marks=pytest.mark.long)])
 async def test_j1_leader_killed_again_and_again(cluster, kills):
     """J1, H1: three times in a row (once by default) the leader is killed while three clients write

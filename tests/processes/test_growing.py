@@ -63,6 +63,7 @@ async def test_one_three_five_three_with_kills(growing_cluster):
         await load.check(client)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, pytest.param(3, marks=pytest.mark.long)])
 async def test_rolling_restart_under_load(new_cluster, nodes):
     """The leader (or, in the long test, each of three nodes) is told to stop, and started again,

@@ -44,6 +44,7 @@ def used(used_once, tmp_path):
 # -- joining ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_node_joins_by_a_seed(new_node, free_address, reserved_address, tmp_path):
     """One of the two seeds answers, which is enough. The node gets an id, executes runs, and needs
     no seed when it starts again.
@@ -65,6 +66,7 @@ async def test_node_joins_by_a_seed(new_node, free_address, reserved_address, tm
     assert joiner.ready["node"] == 2
 
 
+@pytest.mark.long
 def test_joining_at_an_address_that_is_taken_is_refused(new_node, refused, tmp_path):
     """Two nodes cannot be reached at one address: the second is told so, with what to do."""
     seed = new_node(*ALONE, "--data", str(tmp_path / "seed"))
@@ -81,6 +83,7 @@ def test_joining_at_an_address_that_is_taken_is_refused(new_node, refused, tmp_p
 # -- ending ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_node_that_still_waits_for_a_seed_ends_at_once(new_node, tmp_path):
     """SIGTERM ends a node that does not serve yet, because its seed says nothing."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -101,6 +104,7 @@ def test_node_that_still_waits_for_a_seed_ends_at_once(new_node, tmp_path):
 # -- refusing --------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_port_in_use(refused, tmp_path):
     """The line names the address, and what to do."""
     with socket.create_server(("127.0.0.1", 0)) as other:
@@ -110,6 +114,7 @@ def test_port_in_use(refused, tmp_path):
     assert f"cannot listen on {address}: another process uses the port" in taken.line()
 
 
+@pytest.mark.long
 def test_data_directory_of_another_node(new_node, refused, tmp_path):
     """A node that is given the directory of another says whose it is, and does not start: a log
     that answers under a wrong name could elect two leaders. Nor does a copy beside the original.
@@ -125,6 +130,7 @@ def test_data_directory_of_another_node(new_node, refused, tmp_path):
     assert member.is_alive
 
 
+@pytest.mark.long
 def test_data_directory_of_a_newer_version(used, refused):
     """What a newer release wrote is not touched by an older one."""
     with closing(sqlite3.connect(used / "identity.db")) as identity, identity:
@@ -134,6 +140,7 @@ def test_data_directory_of_a_newer_version(used, refused):
     assert "written with storage version 99" in older.line()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damaged", ["identity.db", "log.db"])
 def test_damaged_data_directory(used, refused, damaged):
     """A directory with noise where a database was is refused with the name of the file."""
@@ -143,6 +150,7 @@ def test_damaged_data_directory(used, refused, damaged):
     assert damaged in refusal.line()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("where", ["file/below", "/proc/flowactor"])
 def test_directory_that_cannot_be_made(refused, tmp_path, where):
     """A place where no directory can be made is named in the line."""
@@ -152,6 +160,7 @@ def test_directory_that_cannot_be_made(refused, tmp_path, where):
     assert f"cannot create the data directory {tmp_path / where}" in refusal.line()
 
 
+@pytest.mark.long
 def test_file_that_cannot_be_written(refused, tmp_path):
     """Something else stands where a database must be made: one line with its name."""
     (tmp_path / "log.db").mkdir()
@@ -176,6 +185,7 @@ def test_no_open_address_without_insecure(refused, tmp_path):
     assert not data.exists()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("app", "text"),
     [
@@ -202,6 +212,7 @@ def test_app_that_is_none(refused, tmp_path, app, text):
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.long
 async def test_node_of_another_cluster_is_refused(new_node, tmp_path):
     """A node that dials a member of another cluster is refused, and both sides log that the
     other is of another cluster; the refusing one serves on.

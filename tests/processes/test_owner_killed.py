@@ -83,6 +83,7 @@ async def kill_owners(cluster, name, stops, waits, random):
         assert histories[0] == histories[1] == histories[2]
 
 
+@pytest.mark.long
 def test_positions_are_all_positions():
     """Whatever the seed, the cases kill at each of the 20 positions once."""
     for seed in range(50):

@@ -67,6 +67,7 @@ async def test_b1_durable_timer(cluster):
     assert len(cluster.outside.executions("nap")) == 2
 
 
+@pytest.mark.long
 async def test_a4_a5_starts_and_results_are_durable(cluster):
     """A4: three starts were answered, and in that instant all nodes were killed: each run is there
     again, under its id, and runs to its end exactly once. A5: runs that had ended before give every

@@ -10,6 +10,7 @@ from tests.processes.flows import Bill, Concat, Fibonacci, Gated, PingPong
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.long
 async def test_a_r4_fibonacci_from_each_node(cluster):
     """A-R4: fibonacci(10), started from node 1, then 2, then 3, is 55 each; all three nodes report
     it as completed, with that result.
@@ -25,6 +26,7 @@ async def test_a_r4_fibonacci_from_each_node(cluster):
                 assert (await run.describe()).status is fa.RunStatus.COMPLETED
 
 
+@pytest.mark.long
 async def test_a_r12_concat_over_real_sockets(cluster):
     """A-R12: concat("hello", " world!") is completed on all three, with the whole text."""
     async with cluster.clients() as clients:
@@ -36,6 +38,7 @@ async def test_a_r12_concat_over_real_sockets(cluster):
             assert (await run.describe()).status is fa.RunStatus.COMPLETED
 
 
+@pytest.mark.long
 async def test_a_r13_ping_pong(cluster):
     """A-R13: "ping" gives "pong"; any other word fails the run with a text that names it."""
     async with cluster.client(2) as client:
@@ -47,6 +50,7 @@ async def test_a_r13_ping_pong(cluster):
         assert (await run.describe()).status is fa.RunStatus.FAILED
 
 
+@pytest.mark.long
 async def test_a_r30_waiting_for_a_result(cluster):
     """A-R30: with a deadline, waiting is given up and the run goes on; 100 waiters at three nodes
     get the same result; who asks after the end gets it at once.
@@ -69,6 +73,7 @@ async def test_a_r30_waiting_for_a_result(cluster):
         assert (await run.wait(timeout=0)).status is fa.RunStatus.COMPLETED
 
 
+@pytest.mark.long
 async def test_a_r31_duplicate_start(cluster):
     """A-R31: 30 starts of one id at all nodes at once give one run, which executes once; the same
     id with another input is a conflict, whichever node is asked.
@@ -92,6 +97,7 @@ async def test_a_r31_duplicate_start(cluster):
         await assert_recorded_once(cluster, runs[0])
 
 
+@pytest.mark.long
 async def test_a_f10_read_at_once_everywhere(cluster):
     """A-F10: what one node has acknowledged, each other node shows at once."""
     async with cluster.clients() as clients:

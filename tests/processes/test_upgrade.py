@@ -134,6 +134,7 @@ async def alone(tmp_path, both, starter):
         cluster.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("how", "why"),
     [
@@ -151,6 +152,7 @@ async def test_the_released_version_refuses_a_risen_directory(alone, both, refus
     alone.start()
 
 
+@pytest.mark.long
 async def test_a_risen_cluster_lets_no_released_version_join(
     alone, both, refused, free_address, tmp_path
 ):

@@ -21,6 +21,7 @@ async def depth(client):
     return view.waiting, view.running
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shards", [pytest.param(1, marks=pytest.mark.long), 3])
 async def test_concurrency_holds_through_a_move_and_a_crash(autojump_clock, nodes, shards):
     """The limit is reached and never passed, and each slot comes back."""
@@ -52,6 +53,7 @@ async def test_each_key_is_serial_across_groups(autojump_clock, nodes):
         assert max(spans[-1][1] for spans in others) < slow[0][1]
 
 
+@pytest.mark.long
 async def test_a_start_returns_when_its_queue_knows_it(autojump_clock, nodes):
     """Also one that comes with a signal, from any group. Or a later start could overtake it."""
     async with nodes(size=3, groups=2) as c:
@@ -63,6 +65,7 @@ async def test_a_start_returns_when_its_queue_knows_it(autojump_clock, nodes):
             assert await depth(c.client(1)) == (number, 0)
 
 
+@pytest.mark.long
 @on_one_and_three
 async def test_priority_then_turns_then_arrival(autojump_clock, nodes, size):
     """A key with a backlog does not starve the others, also after a crash."""
@@ -85,6 +88,7 @@ async def test_priority_then_turns_then_arrival(autojump_clock, nodes, size):
         assert " ".join(sorted(spans, key=spans.get)) == "d+ a+ b1 c1 a1 b2 a2 a3 z-"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "victim", [pytest.param(0, marks=pytest.mark.long), 1, pytest.param(2, marks=pytest.mark.long)]
 )
@@ -102,6 +106,7 @@ async def test_no_window_has_more_than_the_rate(autojump_clock, nodes, victim):
         assert began[-1] - began[0] < (10.6 if victim else 9.1)
 
 
+@pytest.mark.long
 async def test_runs_that_park_before_they_begin_make_no_burst(autojump_clock, nodes):
     """They count against the rate while no node has their code. Ending one frees its share."""
     async with nodes(rate=fa.Rate(2, per=1)) as c:
@@ -144,6 +149,7 @@ async def test_starts_slow_down_while_the_queue_is_behind(autojump_clock, nodes)
         assert waits == pytest.approx([0] * QUEUE_BACKLOG_MAX + [1, 0.5], abs=0.15)
 
 
+@pytest.mark.long
 async def test_every_end_frees_the_slot(autojump_clock, nodes):
     """A time-out counts from the admission, and a fork waits like its origin."""
     async with nodes(concurrency=1) as c:
@@ -183,6 +189,7 @@ async def test_delayed_and_paused_runs_take_no_slot(autojump_clock, nodes):
         assert [round(began - spans[0][0]) for began, _ in spans] == [0, 1, 2, 30]
 
 
+@pytest.mark.long
 @on_one_and_three
 async def test_an_id_deduplicates_until_its_run_has_ended(autojump_clock, nodes, size):
     """Refuse or attach while it waits, also after a crash."""
@@ -200,6 +207,7 @@ async def test_an_id_deduplicates_until_its_run_has_ended(autojump_clock, nodes,
         assert await run.result() < await client.execute(Job.run, if_running="refuse", **options)
 
 
+@pytest.mark.long
 async def test_every_way_to_start_takes_a_queue(autojump_clock, nodes):
     """Children and messages with a start. Parameters may be named like the options."""
     async with nodes(concurrency=2) as c:
@@ -214,6 +222,7 @@ async def test_every_way_to_start_takes_a_queue(autojump_clock, nodes):
         assert (await run.result())[0] == "ab"
 
 
+@pytest.mark.long
 async def test_changes_last_until_a_higher_release(autojump_clock, nodes, monkeypatch):
     """Neither a restart nor an older release undoes them."""
     monkeypatch.setattr(queues, "AT_ONCE_MAX", 2)
@@ -230,6 +239,7 @@ async def test_changes_last_until_a_higher_release(autojump_clock, nodes, monkey
         assert "release=4" in warning.reason
 
 
+@pytest.mark.long
 async def test_debounce_starts_one_run_with_the_last_arguments(autojump_clock, nodes):
     """After the quiet time, or at the latest; through a crash."""
     async with nodes(size=3, groups=2) as c:
@@ -281,6 +291,7 @@ async def test_mistakes_are_refused_and_start_nothing(autojump_clock, nodes):
         fa.App([], queues=[fa.Queue("q")] * 2)
 
 
+@pytest.mark.long
 async def test_a_full_inbox_loses_no_news(autojump_clock, nodes, monkeypatch):
     """The actor of the queue is stopped for longer than a message would wait."""
     monkeypatch.setattr("flowactor.machine.requests.signal.INBOX_ITEMS_MAX", 2)

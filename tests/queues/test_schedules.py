@@ -52,6 +52,7 @@ STARTS = {
 }
 
 
+@pytest.mark.long
 @on_one_and_three_long
 async def test_the_starts_of_each_overlap_policy(autojump_clock, nodes, size):
     """Each minute a run of 150 s, with 10 s of clean-up if cancelled; no crash moves a start."""
@@ -68,6 +69,7 @@ async def test_the_starts_of_each_overlap_policy(autojump_clock, nodes, size):
             assert view.started + view.skipped + view.buffered == 8
 
 
+@pytest.mark.long
 @on_one_and_three
 async def test_an_outage_is_made_up_for_within_the_window(autojump_clock, nodes, size):
     """Ten minutes down with a window of five, and a crash among the late runs."""
@@ -87,6 +89,7 @@ async def test_an_outage_is_made_up_for_within_the_window(autojump_clock, nodes,
         assert (view.missed, [each.seconds for each in missed]) == (5, [60, 120, 180, 240, 300])
 
 
+@pytest.mark.long
 async def test_a_leader_that_dies_at_the_time_costs_no_run(autojump_clock, nodes):
     """And doubles none."""
     async with nodes(fa.Schedule("s", fa.call(Report.run), every=15), size=3, groups=2) as c:
@@ -101,6 +104,7 @@ async def test_a_leader_that_dies_at_the_time_costs_no_run(autojump_clock, nodes
         assert await c.client(1).select(status="completed").count() == view.started
 
 
+@pytest.mark.long
 @on_one_and_three_long
 async def test_an_operators_day(autojump_clock, nodes, size):
     """Create paused, trigger, backfill, replace, resume, pause, delete; with crashes between."""
@@ -145,6 +149,7 @@ async def test_only_a_higher_release_brings_a_deleted_schedule_back(autojump_clo
             assert len(await c.client(1).schedules.list()) == release
 
 
+@pytest.mark.long
 async def test_jitter_queues_and_refusals(autojump_clock, nodes):
     """Jitter stays before the next time. A start that is refused does not stop the schedule."""
     queued = evolve(minutely(jitter=600), start=fa.call(Report.run, queue="q"))

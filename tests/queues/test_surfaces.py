@@ -21,6 +21,7 @@ def node(tmp_path):
         yield running
 
 
+@pytest.mark.long
 def test_commands(node):
     """Each one, and a mistake of each kind."""
     command = Commands(node.address)
@@ -81,6 +82,7 @@ def test_wrong_durations_and_callbacks_change_nothing(node):
     assert [view.paused for view in client.select()] == [False]
 
 
+@pytest.mark.long
 def test_later_starts_take_json_like_start(node):
     """A debounce and a schedule convert their arguments, and refuse those that do not fit."""
     command, good = Commands(node.address), '["2026-03-04", "aGk="]'
@@ -96,6 +98,7 @@ def test_later_starts_take_json_like_start(node):
     assert node.client.schedules.trigger("s").result() == "04 hi"
 
 
+@pytest.mark.long
 def test_pages_and_metrics(node):
     """What the forms do is seen by the sync client."""
     client = node.client
@@ -117,6 +120,7 @@ def test_pages_and_metrics(node):
         assert "<pre>&#34;late&#34;</pre>" in visitor.get(f"/run?id={run.id}").text
 
 
+@pytest.mark.long
 def test_the_page_backfills(node):
     """It leads to the runs. Times that are none, or that have no run between them, are refused."""
     node.client.schedules.put(fa.Schedule("s", fa.call(Report.run), cron="@yearly"))
@@ -165,6 +169,7 @@ def flowactor_app():
     return app_with(fa.Schedule("s", start, cron="0 2 * * *", timezone="Europe/Paris"))
 
 
+@pytest.mark.long
 async def test_three_nights_in_the_plugin(simulated_cluster):
     """Skipped time misses nothing."""
     for text in "ab":
@@ -174,6 +179,7 @@ async def test_three_nights_in_the_plugin(simulated_cluster):
     assert await simulated_cluster.client.search("schedule=s status=completed").count() == 3
 
 
+@pytest.mark.long
 def test_a_simulation_ends_although_a_schedule_keeps_it_busy():
     """Its queue needs longer than a recovery may take without progress."""
 

@@ -56,6 +56,7 @@ def test_the_bug_of_2015_without_the_rule():
     assert "I7" in violation(FOUND)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("without_the_rule")
 def test_the_search_finds_the_bug_of_2015():
     """A random search finds it, and then removes the steps that are not necessary."""

@@ -39,6 +39,7 @@ def naive_verdict(configuration, answers):
     return VoteResult.PENDING if naive_quorum(yes | silent, configuration) else VoteResult.LOST
 
 
+@pytest.mark.long
 def test_quorum_arithmetic():
     """Commit indexes and results of votes agree with the naive implementation for 60,000 random
     inputs. They have 1 to 9 voters, half of them are joint with as many others, and there are

@@ -74,6 +74,7 @@ def run_many(seeds, *, quiet=False):
     return marks
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("runs", [RUNS // 4, pytest.param(RUNS, marks=pytest.mark.long)])
 def test_invariants_hold_under_random_faults(runs):
     """I1 to I8, I10 to I12 and I14 hold after each event of many runs with 3 and 5 nodes. Every
@@ -83,6 +84,7 @@ def test_invariants_hold_under_random_faults(runs):
     assert marks.missing(MARKS) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "runs", [QUIET_RUNS // 3, pytest.param(QUIET_RUNS, marks=pytest.mark.long)]
 )
@@ -460,6 +462,7 @@ FIRST = {
 """Seeds that reveal bugs which most seeds miss. They run first."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mutate", MUTANTS, ids=lambda mutate: mutate.__name__)
 def test_checker_catches(mutate, monkeypatch):
     """A core with this known bug fails within a limited number of runs."""
@@ -468,6 +471,7 @@ def test_checker_catches(mutate, monkeypatch):
         run_many((FIRST.get(mutate, 0), *range(MUTANT_RUNS)))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mutate", QUIET_MUTANTS, ids=lambda mutate: mutate.__name__)
 def test_random_faults_reveal_bugs_of_quiescence(mutate, monkeypatch):
     """They reveal a node that goes quiet with unfinished work, or does not wake when it must."""

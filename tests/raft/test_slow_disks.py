@@ -35,6 +35,7 @@ def test_leader_stays_if_all_disks_are_slow(seconds, latency):
     assert cluster.commit - commit > 200
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("before", [FAST, 2.0])
 @pytest.mark.parametrize("seconds", [1.0, 1e9])
 def test_leader_with_the_slowest_disk_steps_down(before, seconds):

@@ -83,6 +83,7 @@ def fixture(folder: str, name: str) -> bytes:
 # -- directories ----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kept", CLUSTERS, indirect=True)
 async def test_all_is_as_it_was(kept, histories, monkeypatch, autojump_clock):
     """Each run has the state, steps, timers, variables and history it had, each variable of the
@@ -93,6 +94,7 @@ async def test_all_is_as_it_was(kept, histories, monkeypatch, autojump_clock):
         await as_it_was(c, kept, histories)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kept", ONES, indirect=True)
 async def test_the_log_alone_gives_the_same(kept, histories, monkeypatch, autojump_clock):
     """Without its state files a node applies its log from the first entry on, and comes to the same
@@ -142,6 +144,7 @@ def shape(view: Any) -> list[Any]:
     return [nodes, *((group.group, group.members, group.slots) for group in view.placements)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kept", CLUSTERS, indirect=True)
 async def test_open_runs_go_on_to_their_ends(kept, autojump_clock):
     """Runs that waited, slept, failed for now, were at work or were parked end as they would have,
@@ -211,6 +214,7 @@ async def finish(client: fa.Client, name: str) -> None:
             raise AssertionError(f"{name} ought to have ended")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kept", CLUSTERS, indirect=True)
 async def test_closed_runs_have_their_results(kept, autojump_clock):
     """Results come back as values of their classes, errors with their causes and reasons."""
@@ -281,6 +285,7 @@ async def test_a_node_that_was_taken_out_is_refused(kept, autojump_clock):
 # -- clients --------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kept", CLUSTERS, indirect=True)
 async def test_a_client_that_asks_again_hears_the_same(kept, autojump_clock):
     """A client of then sends its last changes once more, byte by byte: each is answered with the

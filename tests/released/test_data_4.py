@@ -62,6 +62,7 @@ IN_MOTION = ("undelivered", "unreached")
 """A message between these two is on its way."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("cluster", "lost"), [("one", ""), ("three", ""), ("one", "state-*")])
 async def test_all_is_as_it_was(cluster, lost, tmp_path, monkeypatch, autojump_clock):
     """Each run and actor is described as it was, also by a node that has only its log left."""
@@ -98,6 +99,7 @@ async def results_of(client: fa.Client, prefix: str) -> list[str]:
     return sorted([await run.result() for run in runs])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cluster", ["one", "three"])
 async def test_open_runs_go_on_to_their_ends(cluster, tmp_path, autojump_clock):
     """The nodes were down for an hour. All that waited ends as it would have, what had ended has

@@ -12,6 +12,7 @@ from tests.released.workflows_v4 import HOUR, ROWS, Listener
 from tests.released.workflows_v5 import APP, Desk, Shelf
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("cluster", "lost"), [("one", ""), ("three", ""), ("one", "state-*")])
 async def test_all_is_as_it_was_and_goes_on(cluster, lost, tmp_path, autojump_clock):
     """Imported runs can be forked, and an unfinished import goes on."""

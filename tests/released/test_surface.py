@@ -67,6 +67,7 @@ def plugin_surface():
 # -- names, signatures, options -------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", RELEASES)
 def test_python_names_and_signatures(release, plugin_surface):
     """Each public name is there and can be called as before; so can all that it returns."""
@@ -190,6 +191,7 @@ def test_programs_run(name, folder):
     assert execute(f"{name}.py") == (expected.read_text() if expected.exists() else "")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "name", ["test_histories", "test_orders", pytest.param("test_shop", marks=pytest.mark.long)]
 )

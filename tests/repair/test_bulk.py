@@ -18,6 +18,7 @@ async def start_many(client, count, *call):
             nursery.start_soon(client.start, *call)
 
 
+@pytest.mark.long
 async def test_each_action_reaches_its_runs(nodes, autojump_clock):
     """A second fork finds nothing to do, and the operations are not among the runs."""
     async with nodes(groups=2) as c:
@@ -37,6 +38,7 @@ async def test_each_action_reaches_its_runs(nodes, autojump_clock):
         assert [await runs.cancel(), await runs.count()] == [6, 6]
 
 
+@pytest.mark.long
 async def test_signals_arrive_once_though_client_and_owner_die(nodes, autojump_clock):
     """The node dies when a step of the operation has had its effect, and is not recorded."""
     async with nodes(3) as c:
@@ -97,6 +99,7 @@ async def test_an_account_stays_within_its_types(nodes, autojump_clock):
                 await forbidden
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("groups", [1, 2])
 async def test_a_selected_child_is_forked_before_its_parent(nodes, autojump_clock, groups):
     """Or the parent would start it again, with the steps that it has completed."""

@@ -31,6 +31,7 @@ def flowactor_app():
     return fa.App([Above, Child])
 
 
+@pytest.mark.long
 async def test_the_parent_takes_the_result_of_the_forked_child(simulated_client):
     """A child that began again would fail again. Forking it needs no real randomness."""
     await (await simulated_client.start(Above.run, "child", id="parent")).wait()

@@ -28,6 +28,7 @@ async def failed(client, broken, *call, **options):
     return run
 
 
+@pytest.mark.long
 async def test_a_fork_goes_on_from_the_step_that_failed(nodes, autojump_clock):
     """It takes over the id, and both runs name each other."""
     async with nodes(3) as c:
@@ -54,6 +55,7 @@ async def test_mended_code_may_call_something_else(nodes, autojump_clock):
         assert await (await run.fork("work#0", version=2)).result() == ["D", "e"]
 
 
+@pytest.mark.long
 async def test_forks_in_any_group_keep_seed_and_start(nodes, autojump_clock):
     """So do forks of forks. Their code sees its own ids from the fork's point on."""
     async with nodes(groups=2) as c:
@@ -115,6 +117,7 @@ async def test_acknowledged_signals_and_updates_reach_the_fork(nodes, autojump_c
         assert await fork.result() == ["s1", "u1", "a", "s2", "u2", "b"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("child_first", [False, True])
 async def test_children_that_did_not_complete_start_again(nodes, autojump_clock, child_first):
     """Unless they were forked before their parent, which then waits for these forks."""
@@ -126,6 +129,7 @@ async def test_children_that_did_not_complete_start_again(nodes, autojump_clock,
         assert counts(["a", "b0", "b", "c0"]) == [1, 2 - child_first, 2, 2]
 
 
+@pytest.mark.long
 async def test_promises_and_handles_work_in_a_fork(nodes, autojump_clock):
     """Tokens stay valid, and an actor does not get its message twice."""
     async with nodes(groups=2) as c:

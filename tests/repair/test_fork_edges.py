@@ -75,6 +75,7 @@ def node(tmp_path):
     return start
 
 
+@pytest.mark.long
 async def test_a_run_id_from_outside_stays_binding(node, autojump_clock):
     """Only the handles of a fork's own children follow their workflow ids."""
     async with node() as client:

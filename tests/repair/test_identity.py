@@ -18,6 +18,7 @@ OUTCOMES = {  # for a run that is open, has completed, has failed
 }
 
 
+@pytest.mark.long
 async def test_each_policy_does_what_it_says(nodes, autojump_clock):
     """The second start has another input. Every earlier run stays readable, also after a move."""
     BROKEN.add("bad")
@@ -60,6 +61,7 @@ async def test_a_start_that_is_refused_replaces_nothing(nodes, autojump_clock):
         assert await run.result() == ["a"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("policy", ["replace", "refuse"])
 async def test_a_repeated_start_finds_its_own_run(nodes, autojump_clock, policy):
     """Even when no session remembers its reply."""
@@ -74,6 +76,7 @@ async def test_a_repeated_start_finds_its_own_run(nodes, autojump_clock, policy)
         assert await c.client(1).get_handle("x").result() == ["a"]
 
 
+@pytest.mark.long
 async def test_a_node_that_is_behind_does_not_answer_for_the_earlier_run(nodes, autojump_clock):
     """It is cut off while the id gets its second run."""
     async with nodes(3) as c:
@@ -86,6 +89,7 @@ async def test_a_node_that_is_behind_does_not_answer_for_the_earlier_run(nodes, 
         assert await c.client(other).get_handle("x").result() == ["new"]
 
 
+@pytest.mark.long
 async def test_fifty_messages_start_one_run_whenever_none_is_open(nodes, autojump_clock):
     """The second round finds a closed run. An update that it has answered starts nothing."""
     async with nodes(3) as c:
@@ -130,6 +134,7 @@ async def test_a_delayed_run_begins_on_time_after_a_restart(nodes, autojump_cloc
         assert counts("abc") == [1, 0, 1]
 
 
+@pytest.mark.long
 async def test_the_reply_to_a_deletion_survives_a_restart(nodes, autojump_clock):
     """A node that forgot it would apply a repeated request to the next run of the id."""
     async with nodes(3) as c:

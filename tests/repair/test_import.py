@@ -54,6 +54,7 @@ def stored_rows(c):
     return sum(len(group.state.scan(table)) for group in groups for table in tables)
 
 
+@pytest.mark.long
 async def test_history_result_and_forks_are_the_same_elsewhere(nodes, tmp_path, autojump_clock):
     """Runs with every end, a family, and two runs of one id; after a crash of all nodes, too."""
     async with cluster(tmp_path / "old", APP, 1) as old:
@@ -110,6 +111,7 @@ async def test_a_history_may_be_larger_than_an_operation(nodes, autojump_clock):
         assert (await run.export(), await run.result()) == (history, names)
 
 
+@pytest.mark.long
 async def test_half_an_import_is_invisible_and_goes_on_or_away(nodes, autojump_clock):
     """A restart forgets neither. Right after a deletion, the remains go first."""
     async with nodes(seconds=999) as c:
@@ -134,6 +136,7 @@ async def test_half_an_import_is_invisible_and_goes_on_or_away(nodes, autojump_c
         await c.until(lambda: not stored_rows(c), "the pieces are deleted")
 
 
+@pytest.mark.long
 async def test_imports_that_expire_together_stop_no_timer(nodes, autojump_clock):
     """An entry gives up one of them. The others must not hide what is due later."""
     async with nodes(seconds=999) as c:
@@ -149,6 +152,7 @@ async def test_imports_that_expire_together_stop_no_timer(nodes, autojump_clock)
         assert await sleeper.result(timeout=30) == ["a"]
 
 
+@pytest.mark.long
 async def test_a_run_returns_while_its_cut_history_is_being_deleted(nodes, autojump_clock):
     """Its rows have other numbers now, which that deletion must not reach."""
     async with nodes() as c:
@@ -158,6 +162,7 @@ async def test_a_run_returns_while_its_cut_history_is_being_deleted(nodes, autoj
         assert (await run.export(), stored_rows(c)) == (history, len(history.rows) + 1)
 
 
+@pytest.mark.long
 async def test_the_slot_moves_away_during_an_import_and_returns(nodes, autojump_clock):
     """The pieces that it left behind must not take the run with them when they expire."""
     async with nodes(groups=2, seconds=999) as c:
@@ -257,6 +262,7 @@ async def test_the_node_does_not_rely_on_the_checks_of_its_client(nodes, autojum
                 await sender.change(evolve(plan.piece(1), rows=(*rows, wrong)))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("folder", ["", "2", "3", "4"])
 async def test_exports_of_earlier_versions(nodes, autojump_clock, folder):
     """The cluster has none of their code."""

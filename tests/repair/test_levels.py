@@ -30,6 +30,7 @@ async def upgrade(c, *numbers):
     await trio.sleep(2)
 
 
+@pytest.mark.long
 async def test_clients_are_refused_and_code_waits_until_the_last_upgrade(tmp_path, autojump_clock):
     """Each refusal says what to do. Afterwards a run of the old level is forked."""
     async with cluster(tmp_path, APP, 3, level=3) as c:

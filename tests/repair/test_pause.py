@@ -9,6 +9,7 @@ from tests.messages.conftest import add_group
 from tests.repair.workflows import BROKEN, Line, Queue, Tally, counts
 
 
+@pytest.mark.long
 async def test_the_step_under_way_is_recorded_and_outlives_its_owner(nodes, autojump_clock):
     """Owner and epoch stay until the owner dies. Queries are answered meanwhile."""
     async with nodes(3) as c:
@@ -33,6 +34,7 @@ async def test_the_step_under_way_is_recorded_and_outlives_its_owner(nodes, auto
         assert counts("ab") == [1, 1]
 
 
+@pytest.mark.long
 async def test_timers_retries_and_updates_wait_through_a_move(nodes, autojump_clock):
     """What fell due meanwhile happens at once after the pause."""
     BROKEN.add("flaky")
@@ -91,6 +93,7 @@ async def test_restarts_in_a_pause_cost_one_attempt(nodes, autojump_clock):
         assert OUTSIDE.attempts("a") == [1, 2]
 
 
+@pytest.mark.long
 async def test_a_paused_actor_keeps_its_messages(nodes, autojump_clock):
     """It does not become idle in its pause, but after it."""
     async with nodes(seconds=300) as c:

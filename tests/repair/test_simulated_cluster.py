@@ -29,6 +29,7 @@ def flowactor_app():
     return fa.App([Order])
 
 
+@pytest.mark.long
 async def test_forks_pauses_and_bulk_actions_go_through_a_crash(simulated_cluster):
     """Forks keep their charges, and a paused run stands still for a day."""
     cluster, client = simulated_cluster, simulated_cluster.client

@@ -33,6 +33,7 @@ def fail(node, *ids):
     BROKEN.clear()
 
 
+@pytest.mark.long
 def test_commands_count_ask_and_report(node):
     """Without a terminal, nothing happens until ``--yes``. Forks keep their attributes."""
     command = Commands(node.address)
@@ -92,6 +93,7 @@ def test_a_terminal_is_asked_before_anything_changes(node, typed, code):
             run.terminate()
 
 
+@pytest.mark.long
 def test_the_dashboard_forks_pauses_and_resumes(node):
     """The report of an action has an address of its own."""
     fail(node, "web-1", "web-2")
@@ -105,6 +107,7 @@ def test_the_dashboard_forks_pauses_and_resumes(node):
         assert "held: resumed" in visitor.send_form("/run?id=held", action="resume").text
 
 
+@pytest.mark.long
 def test_import_reports_each_run_and_goes_on_after_a_refusal(node, tmp_path):
     """A folder with a deleted run, one that is there, an open one, and a damaged file."""
     command = Commands(node.address)

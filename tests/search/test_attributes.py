@@ -17,6 +17,7 @@ def flowactor_app():
     return app
 
 
+@pytest.mark.long
 @pytest.mark.simulated(seeds=2)
 async def test_every_node_reads_what_was_acknowledged(simulated_cluster):
     """Through changes, a crash of the owner, and the end of the run."""

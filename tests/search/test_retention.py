@@ -54,6 +54,7 @@ async def test_runs_vanish_by_status_and_their_ids_are_free(simulated_cluster):
     await client.get_handle("open").terminate()
 
 
+@pytest.mark.long
 async def test_retention_is_fixed_at_the_start(tmp_path, autojump_clock):
     """Later code changes it only for later runs."""
     async with cluster(tmp_path, app, size=1) as c:
@@ -67,6 +68,7 @@ async def test_retention_is_fixed_at_the_start(tmp_path, autojump_clock):
         assert await ids(c.client(1)) == ["after", "before"]
 
 
+@pytest.mark.long
 async def test_nothing_is_filed_while_a_node_is_old(tmp_path, autojump_clock):
     """The retention of the app begins with the last upgrade."""
     async with cluster(tmp_path, forgetful, level=3) as c:
@@ -113,6 +115,7 @@ async def test_a_deleted_run_leaves_no_row(tmp_path, autojump_clock):
         assert await ids(client, attributes={"on": "pallet"}) == ["child"]
 
 
+@pytest.mark.long
 async def test_runs_of_one_id_expire_one_by_one(tmp_path, autojump_clock):
     """Whether the current run goes first or last. A fork has the attributes of its origin."""
     async with cluster(tmp_path, forgetful, size=1) as c:
@@ -130,6 +133,7 @@ async def test_runs_of_one_id_expire_one_by_one(tmp_path, autojump_clock):
         assert (await client.get_handle("p").describe()).run_id == last.run_id
 
 
+@pytest.mark.long
 async def test_a_long_history_goes_in_pieces(tmp_path, autojump_clock):
     """The run is gone at once, and a restart goes on with the rest."""
     async with cluster(tmp_path, app, size=1) as c:
@@ -145,6 +149,7 @@ async def test_a_long_history_goes_in_pieces(tmp_path, autojump_clock):
         assert tables_with(c.node(1), run) == set()
 
 
+@pytest.mark.long
 async def test_a_backlog_is_worked_off_in_pieces(tmp_path, autojump_clock):
     """All these runs expire at one moment."""
     async with cluster(tmp_path, forgetful, size=1) as c:
@@ -173,6 +178,7 @@ async def test_a_deletion_takes_five_statements(tmp_path, autojump_clock):
         assert await c.client(1).select().count() == 0
 
 
+@pytest.mark.long
 async def test_the_state_file_shrinks(tmp_path, autojump_clock):
     """While the node runs."""
     async with cluster(tmp_path, forgetful, size=1) as c:

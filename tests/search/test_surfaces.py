@@ -88,6 +88,7 @@ def test_check_names_what_would_park(command):
     assert "node 1: 2" in command("versions").output
 
 
+@pytest.mark.long
 def test_the_dashboard_searches_and_deletes(node):
     """An attribute leads to its search, and an action on a search reaches only its runs."""
     for name in ("web-1", "web-2", "web-3"):

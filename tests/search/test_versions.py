@@ -69,6 +69,7 @@ def ledger(total_type, entry_type):
     return fa.App([Ledger])
 
 
+@pytest.mark.long
 async def test_the_check_reads_the_state_of_idle_actors(tmp_path, autojump_clock):
     """Their attributes, and entries beyond the first page."""
     async with cluster(tmp_path, ledger(int | str, int | str), size=1) as c:

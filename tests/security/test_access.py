@@ -146,6 +146,7 @@ async def test_log_lines_stay_with_the_type_that_wrote_them(tmp_path):
         assert (await clerk.get_handle("pay").logs()).lines == ()
 
 
+@pytest.mark.long
 async def test_the_run_id_of_a_run_in_another_group_cannot_be_taken(tmp_path, autojump_clock):
     """One run would overwrite the other when a slot moves."""
     async with cluster(tmp_path, APP, 1) as group:
@@ -200,6 +201,7 @@ async def test_an_id_that_only_looks_like_an_actor_gives_no_right(tmp_path, auto
         assert (await admin.get_handle("Order/7").describe()).status.is_open
 
 
+@pytest.mark.long
 async def test_hanging_up_does_not_hide_a_change(tmp_path, autojump_clock):
     """It is applied all the same, so it is in the audit log. Values never are."""
     events = []

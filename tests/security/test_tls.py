@@ -144,6 +144,7 @@ def test_a_client_without_a_valid_certificate_learns_why(node, certs, expired):
         client(node, certs, "late")
 
 
+@pytest.mark.long
 def test_roles_and_types_are_enforced(node, certs):
     """Reads, exports, event streams and changes each need their right. What a role lacks is named,
     and everything is in the audit log.
@@ -207,6 +208,7 @@ def test_a_token_replaces_the_rights_of_a_certificate(node, certs):
         fa.sync.connect("node.example:7400", token=TOKEN)
 
 
+@pytest.mark.long
 async def test_certificates_are_reloaded_and_revoked(certs, tmp_path):
     """A connection ends when its certificate is revoked, and the next one uses the new files."""
     folder = tmp_path / "n1"
@@ -233,6 +235,7 @@ async def test_certificates_are_reloaded_and_revoked(certs, tmp_path):
     assert theirs.certificate.expires_ns > now + 150 * DAY
 
 
+@pytest.mark.long
 async def test_the_authority_is_replaced(certs, tmp_path):
     """Connections last while an authority is added, and end when theirs is removed. A client finds
     its new certificate when it connects.
@@ -347,6 +350,7 @@ async def test_a_client_cannot_play_a_node(certs):
         await shake_hands(impostor, open_tls(certs / "reader"))
 
 
+@pytest.mark.long
 async def test_silent_connections_keep_nobody_out(certs, autojump_clock):
     """Of too many unfinished handshakes the oldest ends, so that a new one can succeed."""
     server = open_tls(certs / "n1")

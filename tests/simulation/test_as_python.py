@@ -73,6 +73,7 @@ def drawn(seed, nodes=5):
     return draw_scenario(Holder.app, seed, workflow="Sum", arguments=(1,), nodes=nodes)
 
 
+@pytest.mark.long
 def test_a_script_makes_the_very_scenario_again(run_script):
     """Running the script of any drawn scenario simulates an equal scenario at the same depth."""
     for seed in range(100):
@@ -102,6 +103,7 @@ def test_a_check_that_cannot_be_imported_is_named(run_script):
     assert ran.invariants == (check_totals,)
 
 
+@pytest.mark.long
 def test_scripts_are_formatted(tmp_path):
     """``ruff format`` does not change scripts of any size or content."""
     texts = [

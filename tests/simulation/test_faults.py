@@ -85,6 +85,7 @@ def test_every_kind_is_tried():
     assert list(FAULTS) == list(KINDS)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", FAULTS)
 @pytest.mark.parametrize(
     "depth", [Depth.CORE, pytest.param(Depth.NODE, marks=pytest.mark.long)], ids=lambda d: d.value
@@ -121,6 +122,7 @@ def test_a_schedule_that_cannot_be_played_is_refused(fault, wrong):
     assert str(caught.value) == f"{source_of(fault)}: {wrong}"
 
 
+@pytest.mark.long
 def test_a_crash_ends_a_process_at_once():
     """Between its crash and its restart a node is silent."""
     outcome = simulate(scenario(Crash(1, at=1.0, until=2.0)), Depth.NODE, keep=True)
@@ -131,6 +133,7 @@ def test_a_crash_ends_a_process_at_once():
     assert max(heard) > 3.0
 
 
+@pytest.mark.long
 def test_a_paused_process_is_silent_and_comes_back():
     """A paused process neither sends nor receives, and takes part again afterwards."""
     outcome = simulate(scenario(Pause(1, at=1.0, until=2.5)), Depth.NODE, keep=True)
@@ -139,6 +142,7 @@ def test_a_paused_process_is_silent_and_comes_back():
     assert outcome.failure is None
 
 
+@pytest.mark.long
 def test_a_failed_sync_stops_a_node_which_is_started_again():
     """A failed sync stops a node with that reason, and it is restarted a second later."""
     outcome = simulate(scenario(SyncError(1, at=1.0)), Depth.NODE, keep=True)
@@ -153,6 +157,7 @@ def test_a_failed_sync_stops_a_node_which_is_started_again():
     assert outcome.marks["sync failed"] == 1
 
 
+@pytest.mark.long
 def test_damage_keeps_a_node_down_and_the_others_go_on():
     """A node with a corrupted log refuses to start, and the majority continues."""
     outcome = simulate(scenario(*FAULTS["bit-flip"]), Depth.NODE)
@@ -160,6 +165,7 @@ def test_damage_keeps_a_node_down_and_the_others_go_on():
     assert outcome.marks["damage found"] == 1
 
 
+@pytest.mark.long
 def test_a_core_goes_on_while_the_rest_stays_frozen():
     """If only a majority is healed, everything still finishes there."""
     faults = (Partition(((1,), (2,), (3,)), at=1.0), Crash(3, at=1.5))
@@ -173,6 +179,7 @@ def test_a_core_goes_on_while_the_rest_stays_frozen():
 HEALING = (Kind.PHASE, ("healing",))
 
 
+@pytest.mark.long
 def test_the_same_faults_over_real_websockets():
     """All guarantees also hold over byte-level WebSockets."""
     faults = (*FAULTS["crash"], *FAULTS["loss"], Reset(1, 3, at=3.2))

@@ -15,6 +15,7 @@ ROOT = Path(__file__).parents[2]
 BY_NAME = {mutant.name: mutant for mutant in (*CONTROLS, *MUTANTS)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_mutant_fits_the_code(mutant):
     """A mutant takes the arguments of the function that it replaces, and modules of flowactor use
@@ -85,6 +86,7 @@ def test_flowactor_passes(control):
     assert_passes(control, seeds=3)
 
 
+@pytest.mark.long
 def test_flowactor_passes_once():
     """The same, with one seed of one control."""
     assert_passes(CONTROLS[0], seeds=1)
@@ -95,6 +97,7 @@ def assert_passes(control, *, seeds):
     assert (verdict.checker, verdict.seeds, verdict.as_expected) == ("", seeds, True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "checker"),
     [

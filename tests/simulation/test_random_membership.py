@@ -5,6 +5,8 @@ from itertools import pairwise
 from random import Random
 from typing import get_args
 
+import pytest
+
 from flowactor.limits import OWNER_LEASE_SECONDS
 from flowactor.raft import Configuration
 from flowactor.simulation.changes import Join, Remove, Reshape, check_changes, kind_of_change
@@ -69,6 +71,7 @@ def test_nobody_replaces_the_only_disks():
         assert "replace" not in set(map(kind_of_change, changes))
 
 
+@pytest.mark.long
 def test_the_swarm_changes_clusters_as_each_depth_can():
     """At node depth about half of the swarm's runs change the cluster, most of them also groups and
     slots. At core depth a fourth changes the voters, and nothing else.

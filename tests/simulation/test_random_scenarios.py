@@ -97,6 +97,7 @@ def lost_for_good(faults):
     }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 2, 3, 4, 5, 7, 9])
 def test_every_schedule_can_be_played(nodes):
     """Every drawn schedule is valid and sorted by time."""
@@ -106,6 +107,7 @@ def test_every_schedule_can_be_played(nodes):
         assert [fault.at for fault in plan.faults] == sorted(fault.at for fault in plan.faults)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seconds", [0.0004, 0.01, 1.0, 3600.0])
 def test_any_length_of_run_will_do(seconds):
     """Very short and very long runs get schedules that begin within them."""
@@ -113,6 +115,7 @@ def test_any_length_of_run_will_do(seconds):
         assert all(fault.at <= seconds for fault in drawn(seed, seconds=seconds).faults)
 
 
+@pytest.mark.long
 def test_a_majority_can_always_be_healed():
     """At most a minority of disks loses synced data, and none of those in ``core``."""
     seen = set()
@@ -127,6 +130,7 @@ def test_a_majority_can_always_be_healed():
     assert len(seen) == 4
 
 
+@pytest.mark.long
 def test_all_schedules_occur():
     """Random faults, leader churn and handovers all occur, the last two with writes. Where churn is
     impossible, the faults are random.
@@ -180,6 +184,7 @@ def test_some_clocks_are_wrong_for_good():
     assert not any(drawn(kinds=("block",)))
 
 
+@pytest.mark.long
 def test_some_handovers_find_a_disk_that_is_late():
     """In some handovers the old leader returns before its disk has completed its writes."""
     plans = [draw_fault_plan(seed, nodes=3, kinds=ALL, seconds=6.0) for seed in range(200)]
@@ -188,6 +193,7 @@ def test_some_handovers_find_a_disk_that_is_late():
     assert 5 < len(late) < len(handovers) / 2
 
 
+@pytest.mark.long
 def test_what_is_written_on_a_bad_day_is_written_once():
     """No two clients write the same value, because the checkers identify writes by value."""
     for seed in range(100):
@@ -196,6 +202,7 @@ def test_what_is_written_on_a_bad_day_is_written_once():
         assert len(set(kept)) == len(kept)
 
 
+@pytest.mark.long
 def test_only_the_wanted_kinds_happen():
     """A schedule for two kinds of fault contains exactly these."""
     kinds = {kind_of(f) for seed in range(200) for f in drawn(seed, kinds=("crash", "loss")).faults}
@@ -203,6 +210,7 @@ def test_only_the_wanted_kinds_happen():
     assert all(drawn(seed, kinds=()).faults == () for seed in range(50))
 
 
+@pytest.mark.long
 def test_tempers_differ():
     """Some runs have no faults, some a single kind, and some very many kinds."""
     counts = [len({kind_of(fault) for fault in tempered(seed)}) for seed in range(SEEDS)]
@@ -213,6 +221,7 @@ def test_tempers_differ():
     assert every == set(KINDS)
 
 
+@pytest.mark.long
 def test_the_whole_cluster_loses_power_at_times():
     """Power cuts of one machine, of several, and of all at once are drawn."""
     sizes = {
@@ -297,6 +306,7 @@ def test_one_node_cannot_be_partitioned():
 # -- client requests ----------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_runs_of_the_workflow_are_started():
     """Every scenario starts at least one run with the given arguments; some start one twice."""
     twice = 0
@@ -309,6 +319,7 @@ def test_runs_of_the_workflow_are_started():
     assert twice > 20
 
 
+@pytest.mark.long
 def test_signals_and_queries_are_sent_where_arguments_can_be_made_up():
     """Each run gets the signal that takes a number, and none gets the one that takes a mapping."""
     asked = set()
@@ -322,6 +333,7 @@ def test_signals_and_queries_are_sent_where_arguments_can_be_made_up():
     assert asked == {"so_far"}
 
 
+@pytest.mark.long
 def test_runs_are_cancelled_only_if_asked_for():
     """Runs are only cancelled if the caller permits it, and then only a few."""
     kinds = (Cancel, Terminate)
@@ -332,6 +344,7 @@ def test_runs_are_cancelled_only_if_asked_for():
     assert {type(a) for acts in cancelled for a in acts if isinstance(a, kinds)} == set(kinds)
 
 
+@pytest.mark.long
 def test_variables_are_a_workload_for_linearizability():
     """Several clients read, write and compare few variables, and no value is written twice."""
     busy = 0

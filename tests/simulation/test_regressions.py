@@ -71,6 +71,7 @@ def test_a_script_is_a_regression(tmp_path, monkeypatch):
         regressions.add_script(tmp_path, "bad-taste", FAILING, Depth.CORE, failure)
 
 
+@pytest.mark.long
 def test_a_regression_that_fails_is_reported(monkeypatch):
     """The command names it, and ends with code 1."""
     again = Regression(story="Bad taste.", scenario=evolve(FAILING, faults=()))

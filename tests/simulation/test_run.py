@@ -57,6 +57,7 @@ def answers(outcome):
     return [line[3][2] for line in outcome.lines if line[2] == Kind.ANSWERED]
 
 
+@pytest.mark.long
 def test_clients_use_all_that_a_run_offers(play):
     """Signals, queries, cancellation and termination work through the real client."""
     results = {}
@@ -76,12 +77,14 @@ def test_clients_use_all_that_a_run_offers(play):
     assert (results["b"].value, results["c"].value) == ("cancelled", "terminated")
 
 
+@pytest.mark.long
 def test_a_signal_that_comes_before_its_run_waits_for_it(play):
     """A client retries while the run that it asks about may still be started."""
     outcome = play(Signal(0.3, "a", "note", ("early",)), Start(1.0, "Patient", "a", client=2))
     assert outcome.failure is None
 
 
+@pytest.mark.long
 def test_a_run_that_waits_for_ever_is_counted_where_it_waits(play):
     """A run that legitimately waits for ever does not fail the simulation, but is counted with its
     line.
@@ -96,6 +99,7 @@ def test_a_run_that_waits_for_ever_is_counted_where_it_waits(play):
     assert (ended.runs, ended.waiting) == (1, {})
 
 
+@pytest.mark.long
 def test_checks_are_told_what_never_ended(play):
     """A user's invariant can require that a run ends after a signal or a cancellation."""
     found = {}
@@ -136,6 +140,7 @@ def test_runs_end_the_same_however_often_they_leave_memory(play):
     )
 
 
+@pytest.mark.long
 def test_a_month_passes_in_no_time(play):
     """Virtual time without events costs nothing, even a month with all nodes down."""
     begun = perf_counter()
@@ -151,6 +156,7 @@ def test_a_month_passes_in_no_time(play):
     assert perf_counter() - begun < 20
 
 
+@pytest.mark.long
 def test_an_effect_that_happens_twice_is_found(depth):
     """Without an idempotency key, some crash of the owner repeats a step's effect, and the user's
     invariant reports it.
@@ -185,6 +191,7 @@ def kinds_of_the_dead(outcome):
     return told[: told.index(Kind.STARTED)]
 
 
+@pytest.mark.long
 def test_an_escape_fails_the_run_with_its_line(play):
     """A step that reads the real clock fails the run, with file, line and remedy."""
     failure = play(Start(0.5, "Escaping", "a")).failure
@@ -196,6 +203,7 @@ def test_an_escape_fails_the_run_with_its_line(play):
 REACH = flows.reach_out.function.__code__.co_firstlineno
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("way", "called", "line"),
     [
@@ -215,11 +223,13 @@ def test_a_step_does_not_escape_by_another_name(play, way, called, line):
     assert failure.message.startswith(f"{flows.__file__}:{line} calls {called}, which leaves")
 
 
+@pytest.mark.long
 def test_a_step_may_log(play):
     """Log lines may contain the real time, because they do not enter the trace."""
     assert play(Start(0.5, "Reaching", "a", ("log",))).failure is None
 
 
+@pytest.mark.long
 def test_a_run_that_hangs_is_no_liveness(play):
     """A run that does not end within the recovery time fails the simulation and is named."""
     outcome = play(Start(0.5, "Hanging", "a"), healing_seconds=5.0)
@@ -233,6 +243,7 @@ def test_a_run_that_hangs_is_no_liveness(play):
     assert recorded == [("I36", failure.recorded)], "the trace does not depend on file paths"
 
 
+@pytest.mark.long
 def test_a_run_without_an_end_is_named_with_its_line(play):
     """A run that requests steps for ever keeps the nodes busy, and the failure names the requesting
     line.
@@ -244,6 +255,7 @@ def test_a_run_without_an_end_is_named_with_its_line(play):
     assert failure.message.endswith(f" (at {code.co_filename}:{code.co_firstlineno + 2})")
 
 
+@pytest.mark.long
 def test_a_failing_check_of_the_user_is_the_outcome(play):
     """An exception of a user's invariant is reported as it is, with its line."""
 
@@ -256,6 +268,7 @@ def test_a_failing_check_of_the_user_is_the_outcome(play):
     assert failure.message == f"never satisfied (at {__file__}:{line})"
 
 
+@pytest.mark.long
 def test_points_are_counted_and_struck_exactly(play, depth):
     """A strike changes nothing before its point: until then the traces are equal, line by line."""
     plain = play(Start(0.5, "Order", "a", (2,)))
@@ -271,6 +284,7 @@ def test_points_are_counted_and_struck_exactly(play, depth):
     assert struck.lines[at][3][0] == "crash"
 
 
+@pytest.mark.long
 def test_a_strike_can_part_the_owner_from_all_others(depth):
     """A strike can isolate the owner from all other nodes, and everything finishes afterwards."""
     scenario = Scenario(
@@ -281,12 +295,14 @@ def test_a_strike_can_part_the_owner_from_all_others(depth):
     assert [line[3][0] for line in outcome.lines if line[2] == Kind.FAULT] == ["partition"] * 2
 
 
+@pytest.mark.long
 def test_a_cluster_without_a_majority_makes_no_promise(play):
     """If too many disks are lost, liveness is not required and no failure is reported."""
     faults = (Partition(((1,), (2, 3)), at=0.5),)
     assert play(faults=faults, nodes=3).failure is None
 
 
+@pytest.mark.long
 def test_a_run_leaves_nothing_behind(play):
     """The objects of a run are freed when its outcome is returned, so a campaign does not grow."""
     play(Start(0.5, "Patient", "a"), Signal(1.0, "a", "note", ("hello",)))
@@ -296,6 +312,7 @@ def test_a_run_leaves_nothing_behind(play):
     assert gc.collect() < FORGOTTEN_MAX
 
 
+@pytest.mark.long
 def test_what_ails_a_disk_ails_the_next_one_too(play):
     """Disk faults also apply to a replaced disk, and overlapping ones end separately."""
     outcome = play(
@@ -312,6 +329,7 @@ def test_what_ails_a_disk_ails_the_next_one_too(play):
     assert outcome.failure is None
 
 
+@pytest.mark.long
 def test_who_is_not_healed_stands_still_for_ever(play):
     """If only two of three nodes are healed, the third stays frozen, even if the fault that had
     stopped it was to end at that moment.
@@ -323,6 +341,7 @@ def test_who_is_not_healed_stands_still_for_ever(play):
     assert said == [(Kind.STOPPED, ("the run is over",))]
 
 
+@pytest.mark.long
 def test_an_upgrade_is_part_of_a_run(play):
     """The group's level rises after the last old node was upgraded, while a run is open."""
     sleeper = Start(0.1, "Long", "s", (1,))

@@ -89,6 +89,7 @@ def played(workflow, *arguments, depth=Depth.CORE):
     return simulate(Scenario(app=app, acts=(act,), seconds=3.0), depth)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("workflow", [InStep, InWorkflow])
 @pytest.mark.parametrize("name", WAYS)
 def test_a_way_out_ends_the_run_with_its_line(name, workflow):
@@ -102,6 +103,7 @@ def test_a_way_out_ends_the_run_with_its_line(name, workflow):
     assert failure.message.startswith(f"{__file__}:{line} calls {name}, which leaves")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("workflow", [InStep, InWorkflow])
 def test_at_node_depth_too(workflow):
     """User code is watched at node depth too."""
@@ -117,6 +119,7 @@ def test_what_is_the_same_in_every_run_is_allowed(name, workflow):
     assert played(workflow, name).failure is None
 
 
+@pytest.mark.long
 def test_the_advice_fits_the_place():
     """The error recommends workflow functions in workflows, and others in steps."""
     assert played(InWorkflow, "datetime.now").failure.message.endswith("Write instead: fa.now()")
@@ -135,6 +138,7 @@ def test_a_library_that_leaves_names_the_line_that_called_it(reserved_address):
     assert failure.message.startswith(f"{__file__}:{line} calls socket.socket")
 
 
+@pytest.mark.long
 def test_outside_of_simulations_nothing_is_watched(tmp_path):
     """After a run the audit hook ignores all events."""
     assert played(InStep, "a seed").failure is None

@@ -11,6 +11,7 @@ from simulations.scale.model import Shape, costs_of, deviations
 SHAPES = (Shape(4, 2, 3), Shape(6, 3, 5))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "shape", [SHAPES[0], pytest.param(SHAPES[1], marks=pytest.mark.long)], ids=str
 )

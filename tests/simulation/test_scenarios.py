@@ -48,6 +48,7 @@ removals and replaced disks; ``tests/cluster`` long absences and repeated crashe
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "name",
     [pytest.param(name, marks=[pytest.mark.long] * (name in LONG)) for name in STORIES],
@@ -71,6 +72,7 @@ def test_scenario_is_described(name):
     assert set(story.marks) <= {*EXPECTED, *CHANGING, *RESHAPING, *SCENARIOS_ONLY}
 
 
+@pytest.mark.long
 def test_every_workload_succeeds_without_faults():
     """Without faults, every workload finishes with its expected result and effects."""
     ended = {}
@@ -95,6 +97,7 @@ def test_every_write_has_its_own_value():
     assert len(values) == len(set(values)) > 50
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_let_lead_decides_the_leader(nodes):
     """The scripted faults make the given node the leader, for every seed."""
@@ -168,12 +171,14 @@ def failure_of(story):
     return failure
 
 
+@pytest.mark.long
 def test_a_missing_mark_fails_a_scenario():
     """A scenario fails if it never reaches its marks, even if every run passed."""
     played = play(ScenarioTest(scenario=QUIET, marks=("figure 8",)))
     assert (played.failures, played.missing, played.passed) == ((), ("figure 8",), False)
 
 
+@pytest.mark.long
 def test_marks_are_not_required_at_the_other_depth():
     """At node depth, marks are not required."""
     story = ScenarioTest(scenario=evolve(QUIET, sockets=False), marks=("figure 8",))
@@ -191,6 +196,7 @@ def test_a_scenario_with_changes_has_its_own_depth():
     assert [ScenarioTest(scenario=QUIET).at(depth) for depth in Depth] == list(Depth)
 
 
+@pytest.mark.long
 def test_an_open_run_fails_a_scenario():
     """A scenario fails if a run stays open, unless it permits that."""
     waits = evolve(QUIET, acts=(Start(1.5, "Collect", "forgotten", (1,)),))
@@ -198,6 +204,7 @@ def test_an_open_run_fails_a_scenario():
     assert play_once(ScenarioTest(scenario=waits, open_ended=("forgotten",)), 0).failure is None
 
 
+@pytest.mark.long
 def test_expectations_find_violations():
     """Expectations about terms and leaders fail a scenario that violates them."""
     crash = evolve(QUIET, faults=(*let_lead(1), Crash(1, 3.0, 4.0)))
@@ -208,6 +215,7 @@ def test_expectations_find_violations():
     assert failure_of(stays).checker == "hostage"
 
 
+@pytest.mark.long
 def test_lost_and_reordered_signals_are_found():
     """A ledger that misses an acknowledged signal, or has it after a later one, fails."""
     lines = play_once(ScenarioTest(scenario=QUIET), 0).lines
@@ -232,6 +240,7 @@ def test_unknown_scenario():
     assert "figure-9" in result.output
 
 
+@pytest.mark.long
 def test_command(tmp_path):
     """The command runs the requested scenario and draws its timeline."""
     arguments = ["back-off-is-kept", "--timeline", str(tmp_path)]
@@ -307,6 +316,7 @@ class Restless:
             await nothing()
 
 
+@pytest.mark.long
 def test_a_run_that_never_rests_is_named():
     """If a run keeps the cluster busy, the failure names it."""
     acts = (Start(at=0.1, workflow="Restless", id="busy-one"),)

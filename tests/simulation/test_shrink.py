@@ -88,6 +88,7 @@ def drawn_with(wrong, count=20, **options):
 # -- whole scenarios ----------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_bad_day_shrinks_to_two_faults():
     """Every failing scenario shrinks to the two faults that matter, in their simplest form."""
     for scenario in drawn_with(crash_within_partition, nodes=5):
@@ -148,6 +149,7 @@ def test_a_lone_node_that_dies_after_an_effect_is_tried_first(brittle_day):
     assert [one.faults[0].at for one in planted.ran[1:3]] == [0.201, 0.701]
 
 
+@pytest.mark.long
 def test_that_guess_is_for_promises_of_users(brittle_day):
     """The first guess is only made for user invariants, and only if the scenario has a crash."""
     invariant = Brittle(brittle_day, "I8").shrink(brittle_day, budget=30)

@@ -165,6 +165,7 @@ async def test_a_missing_event_loop_is_explained(node_of, step, loop):
     assert f'@fa.step(loop="{loop}")' in note
 
 
+@pytest.mark.long
 async def test_a_step_whose_task_other_code_cancels_is_tried_again(node_of):
     """The node has not cancelled it, so the run still waits for an outcome."""
     async with node_of(fa.App([cancelled_by_a_library], loop="asyncio"), embedded=False) as node:
@@ -251,6 +252,7 @@ async def test_a_time_limit_holds_in_virtual_time(tmp_path, autojump_clock):
         assert (await c.client(1).execute(Calls.run, "sleeps")).startswith("StepTimedOut")
 
 
+@pytest.mark.long
 def test_steps_of_asyncio_run_in_a_simulation(monkeypatch):
     """``simulate`` runs them as the node would."""
     monkeypatch.setitem(os.environ, "PYTHONHASHSEED", "0")  # else the process would start again

@@ -108,6 +108,7 @@ async def test_a_late_outcome_does_not_count(node_of, events):
     assert outcomes(events) == ["cancelled"]
 
 
+@pytest.mark.long
 async def test_a_result_waits_for_what_the_body_has_sent(node_of):
     """The values need several reports."""
     async with node_of(APP, embedded=True) as node:

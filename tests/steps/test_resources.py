@@ -85,6 +85,7 @@ async def test_steps_share_resources(node_of, embedded, loop, pools):
     assert not pool.is_open
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
 async def test_simulated_steps_have_resources(tmp_path, autojump_clock, loop, pools):
     """Each node has its own, in virtual time."""
@@ -108,6 +109,7 @@ async def test_a_lifespan_that_fails_ends_the_start(node_of, embedded):
             raise AssertionError("the node has started")
 
 
+@pytest.mark.long
 async def test_missing_resources_are_named(node_of):
     """Outside of steps, of another type, and in a worker process there are none."""
     app = fa.App([has_none, wants_another], lifespan=lifespan)

@@ -38,6 +38,7 @@ def test_second_opener_is_refused(tmp_path):
     DirectoryDisk(tmp_path).close()
 
 
+@pytest.mark.long
 def test_another_process_is_refused_until_the_first_is_dead(tmp_path):
     """The lock works between processes, and ends when its process is killed."""
     command = [sys.executable, "-c", OPEN_AND_WAIT, str(tmp_path)]

@@ -12,6 +12,7 @@ from tests.storage.building import ENVIRONMENT, ONE, TWO, restored
 COMMIT_FOR_EVER = Path(__file__).with_name("commit_for_ever.py")
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("acknowledged_before_kill", [1, 40, 1500])
 def test_kill_loses_nothing_acknowledged(tmp_path, acknowledged_before_kill):

@@ -318,6 +318,7 @@ def test_file_that_is_no_database_is_corruption(directory_disk, tmp_path):
 # -- applied_index_atomic -------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @settings(max_examples=max(50, settings.default.max_examples // 2))
 @given(seed=st.integers(0, 2**32), checkpoints=st.sets(st.integers(1, 8)), power_cut=st.booleans())
 def test_applied_index_atomic(tmp_path_factory, seed, checkpoints, power_cut):
@@ -390,6 +391,7 @@ def scripts(draw):
     return script
 
 
+@pytest.mark.long
 @given(script=scripts(), seed=st.integers(0, 2**32), power_cut=st.booleans())
 def test_recovery_idempotent(tmp_path_factory, script, seed, power_cut):
     """After a crash or power cut at any moment, the log has every acknowledged write, and the

@@ -262,6 +262,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=max(50, settings.default.max_examples // 2))
 @given(steps=STEPS)
 def test_store_is_a_sorted_mapping(tmp_path_factory, steps):

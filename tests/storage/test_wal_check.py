@@ -77,6 +77,7 @@ def test_any_wrong_bit_in_a_size_is_detected(connection, pages, frames):
         wal[at] ^= 1 << bit % 8
 
 
+@pytest.mark.long
 def test_any_wrong_bit_in_a_frame_is_detected(connection):
     """The damage is in the last transaction but one."""
     grow(connection, 8)
@@ -116,6 +117,7 @@ def test_header_in_two_sectors_may_be_torn(connection, first, old_bytes):
     assert lost(wal, first - 1) is None
 
 
+@pytest.mark.long
 def test_torn_transaction_is_no_damage(connection):
     """Any sectors of the last transaction may still have the previous content of the WAL."""
     grow(connection, 16)

@@ -236,6 +236,7 @@ def test_writes_run_between_the_slices_of_a_compaction(writer, worker):
     assert size.data_bytes == 2000 * len(b"payload")
 
 
+@pytest.mark.long
 def test_compaction_is_checkpointed(faulty, worker, monkeypatch):
     """The WAL does not grow without limit during a long compaction."""
     device, disk = faulty

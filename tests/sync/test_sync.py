@@ -69,6 +69,7 @@ def flows(node):
         yield client
 
 
+@pytest.mark.long
 def test_the_client_is_generated():
     """``python -m tests.sync.generate`` has nothing to write."""
     assert [path.name for path, _ in outdated()] == []
@@ -94,6 +95,7 @@ def test_every_kind_of_call_waits(node, flows, is_remote):
         client.execute("Triple", 1)
 
 
+@pytest.mark.long
 def test_many_threads_share_a_client(flows):
     """The first requests come at the same time, and open one connection."""
     before = set(threading.enumerate())  # those of other tests may still be ending
@@ -151,6 +153,7 @@ def program(node, order):
     )
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_client_survives_a_fork(node):
     """The child connects anew and ends at once; the parent keeps its connection."""
@@ -159,6 +162,7 @@ def test_a_client_survives_a_fork(node):
     assert (output, errors) == ("2\n4\n3\n8\n", "")
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_ctrl_c_ends_a_call(node):
     """At once, and the client can still be used."""

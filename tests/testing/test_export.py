@@ -35,6 +35,7 @@ class Slow:
         return answer
 
 
+@pytest.mark.long
 async def test_a_history_larger_than_any_message_comes_in_parts(tmp_path, autojump_clock):
     """A row of more bytes than a page has is taken apart and put together again, and no part is
     more than a message carries.
@@ -53,6 +54,7 @@ async def test_a_history_larger_than_any_message_comes_in_parts(tmp_path, autoju
     assert any(part.next_offset for part in channel.parts)
 
 
+@pytest.mark.long
 async def test_any_node_exports_the_same_history(tmp_path, autojump_clock):
     """Leader or follower, owner or standby: every node exports everything that was acknowledged."""
     async with cluster(tmp_path, UNCHANGED) as c:
@@ -64,6 +66,7 @@ async def test_any_node_exports_the_same_history(tmp_path, autojump_clock):
         assert exported[0].status == "completed"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limit", [1, 7, 64, 1000])
 async def test_parts_of_any_size_make_the_same_history(
     tmp_path, autojump_clock, monkeypatch, limit
@@ -94,6 +97,7 @@ class Busy:
             await fa.sleep(0.01)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "limit"), [("PAGE_ITEMS_MAX", 10), ("PAGE_BYTES_MAX", 900)])
 async def test_an_open_run_is_exported_as_it_was_when_asked(
     tmp_path, autojump_clock, monkeypatch, name, limit

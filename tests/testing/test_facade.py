@@ -61,6 +61,7 @@ def test_every_public_name_is_there():
     assert not hasattr(facade, "nope")
 
 
+@pytest.mark.long
 def test_neither_pytest_nor_hypothesis_is_needed_for_the_rest():
     """Where they are not installed, all names are there that are not built on them; the others
     say what to install.

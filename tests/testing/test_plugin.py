@@ -73,6 +73,7 @@ TRIO = ("-o", "trio_mode=true")
 NO_TRIO = ("-p", "no:trio")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", [TRIO, NO_TRIO, ("-o", "trio_mode=false")])
 def test_a_test_that_asks_for_a_fixture_is_simulated(play, options):
     """Works with every setting of pytest-trio, for functions and methods. Other tests are not
@@ -98,6 +99,7 @@ def test_a_test_that_asks_for_a_fixture_is_simulated(play, options):
     play(source, *options).assert_outcomes(passed=3)
 
 
+@pytest.mark.long
 def test_other_async_tests_are_left_to_pytest_trio(play):
     """Simulated tests and tests of pytest-trio with its fixtures can be in one module."""
     source = """
@@ -118,6 +120,7 @@ def test_other_async_tests_are_left_to_pytest_trio(play):
     play(source, *TRIO).assert_outcomes(passed=2)
 
 
+@pytest.mark.long
 def test_each_seed_is_a_run_with_a_cluster_of_its_own(play):
     """The marker gives the number of seeds, or a single one. Each run has new fixtures."""
     source = """
@@ -141,6 +144,7 @@ def test_each_seed_is_a_run_with_a_cluster_of_its_own(play):
     play(source, "--simulated-seed", "5").assert_outcomes(passed=3)
 
 
+@pytest.mark.long
 def test_a_failure_shows_its_seed_and_the_command_to_repeat_it(play):
     """The first seed that fails ends the test; what is shown begins in the test, and ends with the
     timeline and the command.
@@ -170,6 +174,7 @@ def test_a_failure_shows_its_seed_and_the_command_to_repeat_it(play):
     result.stdout.no_fnmatch_line("*door.py*")
 
 
+@pytest.mark.long
 def test_invariants_of_the_marker_are_checked_in_the_end(play):
     """A failing invariant fails the test after the cluster has become idle."""
     source = """
@@ -190,6 +195,7 @@ def test_invariants_of_the_marker_are_checked_in_the_end(play):
     result.stdout.fnmatch_lines(["*assert not world.ledger*"])
 
 
+@pytest.mark.long
 def test_skipping_and_failing_work_inside(play):
     """``pytest.skip``, ``pytest.fail`` and ``xfail`` work as usual."""
     source = """
@@ -283,6 +289,7 @@ def test_under_hypothesis_each_example_is_a_run(play):
     result.stdout.fnmatch_lines(["E*test_small(", "E*number=10,"])
 
 
+@pytest.mark.long
 def test_pytest_starts_without_flowactor():
     """The plugin module imports neither flowactor nor Trio nor Hypothesis."""
     code = f"""

@@ -42,6 +42,7 @@ def simulated(**settings):
 # -- time ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @simulated(nodes=3)
 async def test_a_signal_arrives_after_days_and_a_crash(cluster):
     """The client does not use a session that has expired in the days that were left out."""
@@ -52,6 +53,7 @@ async def test_a_signal_arrives_after_days_and_a_crash(cluster):
     assert await handle.result() == "Ada"
 
 
+@pytest.mark.long
 @simulated(nodes=1)
 async def test_a_month_leaps_from_timer_to_timer(cluster):
     """Each timer of thirty days fires within a second of its due time, without real waiting."""
@@ -69,6 +71,7 @@ async def test_a_month_leaps_from_timer_to_timer(cluster):
     assert cluster.now - begun == pytest.approx(30.5 * DAY, abs=1)
 
 
+@pytest.mark.long
 def test_a_month_is_cheap():
     """Long virtual times need few steps, because clocks jump ahead and heartbeats are skipped."""
     steps = []
@@ -82,6 +85,7 @@ def test_a_month_is_cheap():
     assert steps[0] < 5_000
 
 
+@pytest.mark.long
 @simulated()
 async def test_time_does_not_leap_over_what_a_fault_sets_off(cluster):
     """After a fault there are no jumps until elections and leases have settled."""
@@ -93,6 +97,7 @@ async def test_time_does_not_leap_over_what_a_fault_sets_off(cluster):
     assert cluster._calendar.left_out_ns == left_out_ns > 0
 
 
+@pytest.mark.long
 @simulated()
 async def test_workflows_see_the_time_that_was_left_out(cluster):
     """A run that starts after a jump sees the advanced time."""
@@ -108,6 +113,7 @@ async def test_workflows_see_the_time_that_was_left_out(cluster):
 # -- faults -------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @simulated()
 async def test_a_run_survives_the_crash_of_its_owner(cluster):
     """Another node becomes the owner, the effect happens once, and the old owner returns."""
@@ -123,6 +129,7 @@ async def test_a_run_survives_the_crash_of_its_owner(cluster):
     assert cluster.world.ledger("payments").values == ["tea"]
 
 
+@pytest.mark.long
 def test_an_effect_without_a_key_happens_twice():
     """The user's invariant detects it after the cluster has become idle, and the error shows the
     timeline.
@@ -151,6 +158,7 @@ def test_an_effect_without_a_key_happens_twice():
     assert "FAILED ledger payments: 'tea' happened twice" in notes
 
 
+@pytest.mark.long
 @simulated()
 async def test_a_paused_node_stands_still_and_goes_on(cluster):
     """The node does not serve during the pause, and serves again afterwards."""
@@ -163,6 +171,7 @@ async def test_a_paused_node_stands_still_and_goes_on(cluster):
     assert follower in cluster.serving
 
 
+@pytest.mark.long
 @simulated()
 async def test_a_pause_that_is_over_at_once_leaves_nothing(cluster):
     """If pause and resume happen at the same time, the node continues."""
@@ -172,6 +181,7 @@ async def test_a_pause_that_is_over_at_once_leaves_nothing(cluster):
     assert cluster.serving == (1, 2, 3)
 
 
+@pytest.mark.long
 @simulated(nodes=5)
 async def test_a_minority_is_cut_off_until_it_is_healed(cluster):
     """A client of the minority gets no answer, one of the majority does, and after healing both
@@ -190,6 +200,7 @@ async def test_a_minority_is_cut_off_until_it_is_healed(cluster):
     assert await alone.variable("x", int).get() in (1, 2)
 
 
+@pytest.mark.long
 @simulated()
 async def test_a_power_cut_loses_no_acknowledged_data(cluster):
     """Days later every node comes back by itself, what was acknowledged is there, and what fell
@@ -209,6 +220,7 @@ async def test_a_power_cut_loses_no_acknowledged_data(cluster):
     assert cluster.serving == (1, 2, 3)
 
 
+@pytest.mark.long
 @simulated()
 async def test_a_schedule_is_played_from_now_on(cluster):
     """Faults begin and end at their times, relative to the call."""
@@ -223,6 +235,7 @@ async def test_a_schedule_is_played_from_now_on(cluster):
     assert len(cluster.befell) == 3
 
 
+@pytest.mark.long
 @simulated()
 async def test_impossible_faults_are_rejected(cluster):
     """Errors name the node and the fix, and nothing has happened."""
@@ -243,6 +256,7 @@ async def test_impossible_faults_are_rejected(cluster):
 # -- how it ends --------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_errors_and_results_of_the_body_are_passed_on():
     """Errors are not wrapped in an exception group, and the result is returned."""
 
@@ -260,6 +274,7 @@ def test_errors_and_results_of_the_body_are_passed_on():
     assert simulate_test(count, app=app, nodes=5, sockets=True) == 5
 
 
+@pytest.mark.long
 def test_a_run_that_is_stuck_fails_the_test():
     """After a test, all runs must end, unless this check is switched off."""
 
@@ -271,6 +286,7 @@ def test_a_run_that_is_stuck_fails_the_test():
     simulate_test(body, app=app, settle_seconds=0)
 
 
+@pytest.mark.long
 def test_an_escape_is_named():
     """Neither a step nor the test itself can read the real clock."""
 
@@ -300,6 +316,7 @@ def test_a_test_that_hangs_is_shown_with_its_tasks():
         simulate_test(wait_for_nothing, app=app, nodes=1, limit_seconds=30)
 
 
+@pytest.mark.long
 def test_the_same_seed_is_the_same_run():
     """All measurable values are equal for the same seed, and differ for another one."""
 
@@ -314,6 +331,7 @@ def test_the_same_seed_is_the_same_run():
     assert one != other
 
 
+@pytest.mark.long
 def test_places_survive_crashes():
     """The owner dies while branches wait. The rest enter in order, and all replicas agree."""
 
@@ -345,6 +363,7 @@ def take(item: str) -> str:
     return f"a fake of {item}"
 
 
+@pytest.mark.long
 def test_a_step_can_be_replaced():
     """All nodes execute the fake instead, from the next attempt on. After the test the step is the
     old one.

@@ -51,6 +51,7 @@ class Orders(SimulatedMachine):
         assert sorted(world.results) == self.ordered
 
 
+@pytest.mark.long
 def test_correct_code_passes():
     """Correct code always matches the model."""
     run_state_machine_as_test(Orders, settings=settings(QUICK, max_examples=5))

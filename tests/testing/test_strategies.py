@@ -36,6 +36,7 @@ SEARCH = settings(
 # -- schedules ----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @given(nodes=st.integers(1, 5), data=st.data())
 def test_schedules_can_be_played(nodes, data):
     """Every schedule is in order, has no contradictions, and damages at most a minority of
@@ -101,6 +102,7 @@ def test_the_simplest_order_of_tasks_is_first_come_first_served():
 # -- scenarios ----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @settings(max_examples=20)
 @given(scenario=scenarios(app, Approval, seconds=3, runs=2))
 def test_scenarios_start_runs_and_send_them_their_signals(scenario):
@@ -120,6 +122,7 @@ def test_arguments_that_do_not_fit_are_refused_as_they_are_drawn():
         scenarios(app, "Nope")
 
 
+@pytest.mark.long
 @settings(max_examples=5, deadline=None)
 @given(scenario=scenarios(app, Careful, ("tea",), runs=1, seconds=2, kinds=("crash", "partition")))
 def test_sound_code_passes(scenario):
@@ -180,6 +183,7 @@ def test_a_planted_bug_shrinks_to_what_it_needs():
     assert script_of(smallest) == smallest
 
 
+@pytest.mark.long
 def test_at_node_depth_the_order_of_tasks_is_drawn():
     """The order of tasks is drawn only for node depth."""
     drawn = scenarios(app, Careful, ("tea",), depth=Depth.NODE)
@@ -187,6 +191,7 @@ def test_at_node_depth_the_order_of_tasks_is_drawn():
     assert found.deviations == frozenset({1})
 
 
+@pytest.mark.long
 def test_an_app_that_cannot_be_found_is_called_by_a_stand_in():
     """The script then has a placeholder for the app's name."""
     hidden = fa.App([shop.Hanging])

@@ -96,6 +96,7 @@ are looked at: that of the second command, and what ``tests/cli/test_simulate.py
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "place",
     [pytest.param(place, marks=[pytest.mark.long] * (place in LONG)) for place in COMMANDS],

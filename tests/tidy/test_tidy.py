@@ -275,6 +275,7 @@ RULES: tuple[tuple[Rule, str, str, str], ...] = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "rule", dict.fromkeys(rule for rule, *_ in RULES), ids=lambda rule: rule.__name__
 )
@@ -290,6 +291,7 @@ def test_the_rule_can_fail(rule, path, bad, good):
     assert list(rule(Source.parse(path, good))) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pattern", [UNFINISHED, MACHINE_PATH], ids=["unfinished", "machine_path"])
 def test_texts_are_finished_and_at_home_anywhere(pattern):
     """No file speaks of work left undone, or of a place that exists on one machine only."""

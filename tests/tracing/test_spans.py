@@ -91,6 +91,7 @@ async def order(client):
     return run
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
 def test_each_kind_of_client_passes_its_trace_on(spans, tmp_path, loop):
     """Trio, asyncio and threads, to steps in event loops, threads and processes."""
@@ -174,6 +175,7 @@ async def test_steps_of_an_actor_are_in_the_trace_of_their_message(spans, tmp_pa
     assert senders == ["signal hurry", "start Delivery/run Delivery", "update send"]
 
 
+@pytest.mark.long
 async def test_a_trace_goes_on_behind_an_actor(spans, tmp_path, autojump_clock):
     """What two messages cause stays apart, also if the second waits for the first."""
     async with cluster(tmp_path, APP, 1) as group:
@@ -186,6 +188,7 @@ async def test_a_trace_goes_on_behind_an_actor(spans, tmp_path, autojump_clock):
     assert list(traces.values()) == [6, 6]
 
 
+@pytest.mark.long
 async def test_a_message_between_runs_has_one_span(spans, tmp_path, autojump_clock):
     """Three nodes apply it. The end of a parent sends one, too."""
     async with cluster(tmp_path, APP, 3) as group:
@@ -219,6 +222,7 @@ async def test_failures_are_marked(spans, tmp_path, autojump_clock):
     assert errors["start Nothing"] == "flowactor.errors.UnknownWorkflowType"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("caller_traces", [True, False])
 async def test_sampling_keeps_whole_traces(
     provider, spans, tmp_path, autojump_clock, caller_traces
@@ -244,6 +248,7 @@ async def test_an_older_group_stores_no_trace(spans, tmp_path, autojump_clock):
     assert spans.paths() == sorted([*RUN, "signal packed", "start Order"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("level", [3, 4])
 async def test_a_trace_is_sent_only_to_nodes_that_know_it(
     spans, tmp_path, autojump_clock, monkeypatch, level
@@ -288,6 +293,7 @@ async def test_a_seeded_cluster_makes_no_spans(spans, tmp_path, autojump_clock):
     assert spans.paths() == ["POST /pay"]
 
 
+@pytest.mark.long
 async def test_without_a_provider_nothing_is_stored_or_imported(tmp_path, autojump_clock):
     """Programs that do not trace do not pay for it."""
     async with cluster(tmp_path, APP, 1) as group:
@@ -303,6 +309,7 @@ def test_an_invalid_trace_is_none(text):
     assert TraceContext.parse(text) is None
 
 
+@pytest.mark.long
 async def test_patches_new_histories_and_undos_show(spans, tmp_path, autojump_clock):
     """Once each, though three nodes apply the log."""
     async with cluster(tmp_path, APP) as c:

@@ -13,6 +13,7 @@ from flowactor.transport import message_batches as frames
 from flowactor.transport.hello import HelloReply
 
 
+@pytest.mark.long
 @given(
     names=st.lists(st.text(max_size=50), min_size=1, max_size=100),
     target=st.integers(1, 5000),
@@ -35,6 +36,7 @@ def test_nothing_is_no_frame() -> None:
     assert frames.unpack(b"\x80", Hello) == []
 
 
+@pytest.mark.long
 def test_the_number_of_messages_in_a_frame_is_bounded() -> None:
     """More small messages than the limit are packed into two frames; the receiver accepts both."""
     message = records.encode(HelloReply())

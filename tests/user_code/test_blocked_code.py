@@ -109,6 +109,7 @@ async def test_looping_run_can_be_terminated(node_of):
         await assert_serves(node)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", [pytest.param("blocks", marks=LONG), "exits", "loops"])
 async def test_query_holds_up_nobody(node_of, how):
     """A query that misbehaves is at most an error for its caller. The run goes on."""

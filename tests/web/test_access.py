@@ -101,6 +101,7 @@ def test_a_revoked_certificate_ends_a_visit(site):
             keep_looking()
 
 
+@pytest.mark.long
 def test_a_reader_changes_nothing(site):
     """Also with a form that no page offers. The audit log has the attempt."""
     with visit(site, "reader") as visitor:
@@ -112,6 +113,7 @@ def test_a_reader_changes_nothing(site):
     assert audited(site, AccountRefused, "rita", "terminate")
 
 
+@pytest.mark.long
 def test_an_operator_of_some_types_meets_no_others(site):
     """Not in lists, counts, searches, nor in an action on all runs."""
     order = site.node.client.start(Order.run, "good", id="own")
@@ -130,6 +132,7 @@ def test_an_operator_of_some_types_meets_no_others(site):
     assert audited(site, AccountActed, "otto", "start bulk")
 
 
+@pytest.mark.long
 def test_a_token_counts_until_it_is_taken_back(site):
     """It replaces the account of the certificate. Afterwards every page asks for a login."""
     (site.folder / "tokens").write_text(Tokens.line_of("word", Account("ada", Role.ADMIN)))
@@ -177,6 +180,7 @@ def test_a_copied_cookie_ends_with_its_login(site, monkeypatch, end):
         assert copy.get("/").headers["location"].startswith("/login")
 
 
+@pytest.mark.long
 def test_plain_visitors_log_in_while_a_cluster_changes_to_tls(site, tmp_path):
     """One port serves both kinds."""
     config = attrs.evolve(site.config, data=tmp_path, tls_optional=True)

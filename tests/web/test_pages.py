@@ -5,6 +5,7 @@ import pytest
 from tests.web.workflows import MARKUP, Broken, Long, Order, Sum
 
 
+@pytest.mark.long
 def test_texts_of_users_stay_texts(node, visitor):
     """Markup in an id, an argument, a variable, a signal, a reason and an error is shown as it was
     written.
@@ -22,6 +23,7 @@ def test_texts_of_users_stay_texts(node, visitor):
         assert "<img" not in page.text
 
 
+@pytest.mark.long
 def test_a_run_shows_what_it_waits_for(node, visitor):
     """A failing step is there with its traceback, and can be retried at once."""
     order = node.client.start(Order.run, "slow card", id="waiting")
@@ -69,6 +71,7 @@ def test_forms_of_other_sites_are_refused(node, visitor):
     assert not run.describe().status.is_open
 
 
+@pytest.mark.long
 def test_the_list_is_filtered_and_has_pages(node, visitor):
     """Status and type narrow the list, an id leads to its run, and older runs have a page."""
     run = node.client.start(Broken.run, "1", id="broken-1")
@@ -90,6 +93,7 @@ def test_the_list_is_filtered_and_has_pages(node, visitor):
     assert "many-0<" in visitor.get(older).text
 
 
+@pytest.mark.long
 def test_an_action_on_all_runs_of_a_filter(node, visitor):
     """The page counts the runs, the answer tells the progress, and other runs stay as they are."""
     orders = [node.client.start(Order.run, "good", id=f"bulk-{n}") for n in range(3)]
@@ -110,6 +114,7 @@ def test_an_action_on_all_runs_says_which_refused_it(node, visitor):
     assert "nope" in done
 
 
+@pytest.mark.long
 def test_a_long_history_has_pages(node, visitor):
     """The run shows its input and its newest steps; the pages have every event once."""
     run = node.client.start(Long.run, 213, id="long")

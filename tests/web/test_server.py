@@ -25,6 +25,7 @@ def config(folder, web):
     return fa.NodeConfig(listen="127.0.0.1:0", data=folder, bootstrap=True, web=web)
 
 
+@pytest.mark.long
 async def test_a_node_serves_the_dashboard(tmp_path):
     """The page lists a run, and is not for names that another site may give to this machine."""
     async with fa.Node(fa.App([Greet]), config(tmp_path, "127.0.0.1:0")) as node:
@@ -50,6 +51,7 @@ async def test_addresses_that_cannot_be_used_are_refused(tmp_path):
                 pass
 
 
+@pytest.mark.long
 def test_a_service_mounts_the_dashboard(tmp_path):
     """Under asyncio and below a path: all links stay there, and forms work."""
 

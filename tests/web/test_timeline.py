@@ -2,6 +2,7 @@
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -88,6 +89,7 @@ def test_an_empty_history_has_no_timeline():
     assert build_timeline([], 5) is None
 
 
+@pytest.mark.long
 def test_updates_promises_and_messages_last_until_their_answers():
     """Answers may come in another order, and the wait for a person is squeezed."""
     timeline = build_timeline(

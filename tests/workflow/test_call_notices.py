@@ -85,6 +85,7 @@ def test_correct_code_is_not_reported(caplog):
     assert caplog.messages == []
 
 
+@pytest.mark.long
 def test_only_the_first_activations_are_watched(caplog):
     """Later ones run at full speed, and a profiler of the user keeps its hook."""
     for _ in range(NOTICED_ACTIVATIONS):

@@ -117,6 +117,7 @@ class Crowd:
         return self.entered
 
 
+@pytest.mark.long
 def test_an_activation_at_its_limit_does_not_wake_tasks_for_nothing():
     """Where an activation is cut has no effect on the tasks that resume."""
     driver = Driver(Crowd)

@@ -499,6 +499,7 @@ class Program:
         await echo(100)
 
 
+@pytest.mark.long
 @settings(max_examples=150)
 @given(
     program=programs(),
@@ -592,6 +593,7 @@ import tests.workflow.flows
 """
 
 
+@pytest.mark.long
 def test_a_process_that_ends_executes_no_steps():
     """Suspended code that is closed at interpreter shutdown does not run step bodies."""
     done = subprocess.run(

@@ -129,6 +129,7 @@ def error_of(driver: Driver) -> fa.EndlessLoop:
     return error
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", KINDS)
 def test_a_loop_that_never_waits_fails_its_run(how: str, monkeypatch):
     """The driver replays the history, which ends the same way. The code cannot catch the error, and
@@ -146,6 +147,7 @@ def test_a_loop_that_never_waits_fails_its_run(how: str, monkeypatch):
     gc.collect()
 
 
+@pytest.mark.long
 def test_the_error_names_the_line_of_the_loop():
     """Also as the site of the command that fails the run."""
     driver = Driver(Loops, "sleeps_for_0_seconds")
@@ -175,6 +177,7 @@ class Deaf:
                 Deaf.caught += 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("everything", [False, True])
 def test_a_run_that_swallows_its_cancellation_can_be_cancelled(everything: bool):
     """In a cancelled scope no ``await`` waits any more. The message tells what to change."""
@@ -280,6 +283,7 @@ class Changing:
             await type(self).wait(self)
 
 
+@pytest.mark.long
 def test_repaired_code_agrees_with_the_recorded_end(monkeypatch):
     """A failed run stays open to queries after its code was repaired, if the repaired code asked
     for nothing else.
@@ -293,6 +297,7 @@ def test_repaired_code_agrees_with_the_recorded_end(monkeypatch):
         driver.replay()
 
 
+@pytest.mark.long
 def test_a_replay_of_code_that_loops_ends(monkeypatch):
     """Code that was changed into an endless loop disagrees with its history; it stops no node."""
     monkeypatch.setattr(Changing, "wait", staticmethod(lambda self: fa.sleep(5)))
@@ -302,6 +307,7 @@ def test_a_replay_of_code_that_loops_ends(monkeypatch):
         driver.replay()
 
 
+@pytest.mark.long
 def test_histories_of_level_1_may_have_gone_on_for_longer(monkeypatch):
     """The first release did not limit code, so its histories replay without this limit."""
     monkeypatch.setattr(endless_loops, "LOOP_TURNS_MAX", 10 * LOOP_TURNS_MAX)

@@ -415,6 +415,7 @@ class Trapped:
             return scope.cancel_called
 
 
+@pytest.mark.long
 async def test_the_run_fails_and_the_node_goes_on(tmp_path, autojump_clock):
     """On owner and standbys, live, replayed and queried: the run fails with the error, none is
     parked, and no actor crashes.

@@ -332,6 +332,7 @@ def noted(count: int) -> Exception:
     return error
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("error", "text"),
     [

@@ -276,6 +276,7 @@ def executed(plans):
     return found
 
 
+@pytest.mark.long
 @given(plans=PLANS)
 def test_what_was_executed_passes(plans):
     """Histories of calls that took effect one at a time, between request and answer, pass with any
@@ -284,6 +285,7 @@ def test_what_was_executed_passes(plans):
     check_linearizable(executed(plans))
 
 
+@pytest.mark.long
 @given(plans=PLANS, data=st.data())
 def test_what_cannot_have_been_read_fails(plans, data):
     """Changing a single read to a value that was never written makes the history invalid, and the
@@ -357,6 +359,7 @@ ANSWERS = {
 }
 
 
+@pytest.mark.long
 @given(plans=PLANS.map(lambda plans: plans[:5]), data=st.data())
 def test_the_verdict_is_that_of_the_definition(plans, data):
     """On small histories with some invented answers, the search agrees with trying every order."""
@@ -393,6 +396,7 @@ def crowd(size, clients, seed):
     return executed(plans)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_a_thousand_operations_on_one_key(seed):
     """The checker decides valid and invalid histories of ten concurrent clients on one key, with
@@ -408,6 +412,7 @@ def test_a_thousand_operations_on_one_key(seed):
     assert find_violation(operations, Register()) is not None
 
 
+@pytest.mark.long
 def test_ten_thousand_operations_do_not_exhaust_the_stack():
     """Long histories do not exhaust the stack, because the search is a loop."""
     check_linearizable(

@@ -22,6 +22,7 @@ def flowactor_app():
     )
 
 
+@pytest.mark.long
 async def test_limits_may_change_under_waiting_runs(simulated_cluster):
     """Runs that began under the old rate do not count against the new one."""
     client = simulated_cluster.client
@@ -32,6 +33,7 @@ async def test_limits_may_change_under_waiting_runs(simulated_cluster):
         await run.result()
 
 
+@pytest.mark.long
 async def test_triggers_overlap_and_a_backfill_repeats_a_deleted_run(simulated_cluster):
     """Neither is a fault of the schedule."""
     client, time = simulated_cluster.client, dt.datetime(2020, 1, 1, tzinfo=dt.UTC)

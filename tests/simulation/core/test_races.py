@@ -1,5 +1,7 @@
 """Races found by trying every offset: both events fall into the same commit."""
 
+import pytest
+
 import flowactor as fa
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Scenario, Start
@@ -21,6 +23,7 @@ class Impatient:
         return "gave up"
 
 
+@pytest.mark.long
 def test_a_step_is_given_up_while_its_retry_falls_due():
     """If a retry is due while the code's decision to give up the step is not committed yet, no body
     begins, and the run continues.

@@ -52,6 +52,7 @@ def misfortune(life, kind):
             agenda.at(begin_ns, lambda: setattr(device, "failing_syncs", 1))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(24))
 def test_nothing_acknowledged_is_lost(seed):
     """After any crash, the next process finds all acknowledged writes in order, plus a prefix of
@@ -62,6 +63,7 @@ def test_nothing_acknowledged_is_lost(seed):
     assert device.statistics.power_cuts > 0
 
 
+@pytest.mark.long
 def test_misfortunes_are_met():
     """The crashes above cover all cases: interrupted work, lost sectors, failed syncs, full disks,
     compacted logs, and copies in progress.

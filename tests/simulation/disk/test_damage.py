@@ -37,6 +37,7 @@ MAIN_STEP, WAL_STEP = 997, 1609
 """
 
 
+@pytest.mark.long
 def test_bit_of_the_main_file():
     """A wrong bit of ``log.db`` is reported at the start, or changes nothing of what is found, then
     or after some work. Tries a sample, and every bit of the cell counts of pages.
@@ -55,6 +56,7 @@ def test_bit_of_the_main_file():
     assert {"reported", "harmless"} == set(outcomes)
 
 
+@pytest.mark.long
 def test_bit_of_the_wal():
     """A wrong bit of a WAL transaction that is followed by another is reported. In the last
     transaction it is reported or costs only that one, because it looks unfinished.
@@ -79,6 +81,7 @@ def place_in_wal(device, random):
     return next(p for p in places if guarded_place(device.files, p)[0] == WAL_FILE)
 
 
+@pytest.mark.long
 def test_flipped_bit_of_the_wal_is_reported():
     """The fault ``BitFlip`` is always reported if it can be distinguished from a torn tail."""
     for seed in range(100):
@@ -88,6 +91,7 @@ def test_flipped_bit_of_the_wal_is_reported():
         assert outcome(right, found_on, device) == "reported", f"seed {seed}"
 
 
+@pytest.mark.long
 def test_misdirected_write_to_the_wal_is_reported():
     """A misdirected WAL sector is reported where it landed. Where it is missing, the transaction
     only looks torn.
@@ -107,6 +111,7 @@ def test_misdirected_write_to_the_wal_is_reported():
             found_on(damaged)
 
 
+@pytest.mark.long
 def test_sector_of_the_main_file():
     """A sector of ``log.db`` that is replaced by another one or by zeros is reported or does no
     harm.

@@ -92,6 +92,7 @@ def test_nothing_is_left_behind():
     assert restored(make_disk(device)).entries == entries(1, 100)
 
 
+@pytest.mark.long
 def test_dying_process_neither_fails_nor_matters():
     """After a crash a process may clean up, write and sync without errors. The next process finds
     the disk as it was at the crash.
@@ -137,6 +138,7 @@ def test_full_disk_recovers():
     image.close()
 
 
+@pytest.mark.long
 def test_process_leaves_a_full_disk():
     """Log and state can be closed on a full disk without exceptions, and the next process finds all
     acknowledged data.

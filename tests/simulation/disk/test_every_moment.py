@@ -133,6 +133,7 @@ def start(disk):
 # -- applied_index_atomic: install ----------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_install_is_atomic(copy):
     """Installing a snapshot is atomic under any interruption.
 
@@ -196,6 +197,7 @@ def look_at_install(device, promised):
 # -- recovery_idempotent: compaction --------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_compaction_loses_nothing():
     """Interrupted compaction, in slices with writes in between, loses no relevant entry and can be
     repeated.
@@ -239,6 +241,7 @@ def compact(disk, acknowledge):
 # -- snapshot_resumes -----------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_arrival_resumes(copy):
     """An interrupted snapshot transfer resumes at least from the last synced offset, and the result
     equals the sender's state.
@@ -288,6 +291,7 @@ def arrive(copy):
 # -- copies, groups -------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_copy_disturbs_nothing():
     """If making a copy is interrupted, the state has a single index, and the copy is gone at the
     next start.
@@ -312,6 +316,7 @@ def copy_while_flushing(disk, acknowledge):
             copy.discard()
 
 
+@pytest.mark.long
 def test_groups_come_and_go_whole():
     """Groups are created and deleted atomically under any interruption, and never inherit the state
     of an earlier group with the same number.

@@ -28,6 +28,7 @@ from tests.simulation.disk.building import (
 )
 
 
+@pytest.mark.long
 def test_restart_after_a_failed_sync_loses_nothing():
     """A restart after a failed sync loses nothing in a later power cut.
 
@@ -132,6 +133,7 @@ FILES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("write_file", "look"), FILES.values(), ids=list(FILES))
 def test_what_was_found_once_is_found_again(write_file, look):
     """Whichever sync of a file fails, what the next process finds is still there after a power
@@ -154,6 +156,7 @@ def test_what_was_found_once_is_found_again(write_file, look):
                 assert look(after, end) == found, f"sync {number}, seed {seed}"
 
 
+@pytest.mark.long
 def test_start_that_fails_again_and_again_loses_nothing():
     """A disk on which several starts in a row fail to sync keeps all acknowledged data, also if the
     power fails in between.

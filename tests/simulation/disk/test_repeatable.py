@@ -29,6 +29,7 @@ def digests(seeds, hash_seed):
     return dict(line.split() for line in done.stdout.splitlines())
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_same_seed_same_bytes():
     """Devices with equal seeds are identical in a process with another hash seed, in another order,

@@ -14,6 +14,7 @@ traffic = module_from_spec(specification)
 specification.loader.exec_module(traffic)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("frames", [False, True], ids=["websocket", "frames"])
 def test_connections_keep_their_promise_on_bad_days(seed: int, frames: bool) -> None:

@@ -23,6 +23,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", CHANGES)
 def test_a_change_costs_nothing_but_time(name):
     """Under every change, each order is paid once, all requests are answered, and the cluster
@@ -44,6 +45,7 @@ def lives(outcome, machine):
     ][:-1]
 
 
+@pytest.mark.long
 def test_a_stopped_node_hands_over():
     """A node that shuts down gracefully hands over its runs and its leadership first, so no other
     node waits for a lease or an election.
@@ -62,6 +64,7 @@ def test_a_stopped_node_hands_over():
     assert outcome.marks["leader changed"] >= 1
 
 
+@pytest.mark.long
 def test_a_removed_node_ends():
     """A removed node learns of its removal, stops, and is not restarted."""
     outcome = simulate(scenario(changes=(Remove(1, 1.0),)), Depth.NODE, keep=True)
@@ -73,6 +76,7 @@ def test_a_removed_node_ends():
     assert "taken out" in ends[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("node", [1, 3])
 def test_a_node_removed_while_it_was_away_ends(node):
     """A node removed while it was down is told when it comes back, stops, and is not restarted.
@@ -89,6 +93,7 @@ def test_a_node_removed_while_it_was_away_ends(node):
     assert "taken out" in ends[-1]
 
 
+@pytest.mark.long
 def test_a_machine_with_a_new_disk_is_a_new_node():
     """A machine with a new disk joins under a new node id, and the old node is lost."""
     changes = (Replace(2, 1.0, 1.5, (1, 3)),)
@@ -97,6 +102,7 @@ def test_a_machine_with_a_new_disk_is_a_new_node():
     assert outcome.marks["node lost"] == 1
 
 
+@pytest.mark.long
 def test_who_loses_its_disk_before_there_is_a_cluster_founds_it_again():
     """A founder that loses its disk before the cluster exists founds it again, because the others
     wait for it and cannot admit it.
@@ -107,6 +113,7 @@ def test_who_loses_its_disk_before_there_is_a_cluster_founds_it_again():
     assert "node lost" not in outcome.marks
 
 
+@pytest.mark.long
 def test_a_group_without_a_majority_keeps_nobody_from_joining():
     """The management group can admit a new node while the only execution group has lost its
     majority. It refuses a replacement for the lost node.
@@ -120,6 +127,7 @@ def test_a_group_without_a_majority_keeps_nobody_from_joining():
     assert "node lost" not in outcome.marks
 
 
+@pytest.mark.long
 def test_a_node_that_is_needed_is_not_given_up():
     """The removal of a silent node is refused if the only group would lose its majority. When the
     node returns, everything continues.
@@ -131,6 +139,7 @@ def test_a_node_that_is_needed_is_not_given_up():
     assert lives(outcome, 3)[-1][0] == Kind.STARTED
 
 
+@pytest.mark.long
 def test_who_dies_as_the_others_are_healed_ends():
     """A process that is killed at the moment when its machine is frozen ends."""
     changes = (Replace(3, 4.0, None, (1,)),)
@@ -147,6 +156,7 @@ def test_a_cluster_that_is_not_founded_needs_all_founders():
     assert outcome.marks["a majority was lost"] == 1
 
 
+@pytest.mark.long
 def test_who_is_lost_says_nothing_of_groups():
     """A founder that lost its disk and returns after the first group has ended is refused."""
     changes = (Tune((("slots_per_move", 1000),), 0.9), Split(0, 1.0), Drain(0, 1.5))
@@ -156,6 +166,7 @@ def test_who_is_lost_says_nothing_of_groups():
     assert outcome.marks["wiped disk refused"] == 1
 
 
+@pytest.mark.long
 def test_who_finds_no_seed_asks_others():
     """A machine whose only seed was removed joins through other nodes."""
     changes = (Remove(2, 0.5), Join(4, 3.5, (2,)))
@@ -165,6 +176,7 @@ def test_who_finds_no_seed_asks_others():
     assert lives(outcome, 4)[1][0] == Kind.STARTED
 
 
+@pytest.mark.long
 def test_the_same_seed_is_the_same_run():
     """Cluster changes are reproducible by seed."""
     changed = scenario(nodes=1, changes=(Join(2, 1.0), Join(3, 1.0)))
@@ -179,6 +191,7 @@ def test_each_depth_refuses_what_it_cannot_play():
         simulate(scenario(changes=(Reshape((1,), 1.0),)), Depth.NODE)
 
 
+@pytest.mark.long
 def test_voters_change_at_core_depth():
     """Voters change one by one or all at once. Runs continue, former voters lose theirs, and the
     group ends up with the last wanted voters.
@@ -194,6 +207,7 @@ def test_voters_change_at_core_depth():
     assert outcome.marks["owner lost its vote"] >= 1
 
 
+@pytest.mark.long
 def test_a_node_is_a_stranger_for_a_while():
     """A node is removed while it is cut off. Back again, it campaigns, is told of its removal, and
     rejoins after the faults.
@@ -211,6 +225,7 @@ def test_a_node_is_a_stranger_for_a_while():
     assert outcome.marks["stranger asked for votes"] >= 1
 
 
+@pytest.mark.long
 def test_who_is_sent_away_with_a_read_does_not_ask_at_once_again():
     """A removed node that is redirected with a read does not immediately ask the same former leader
     again.
@@ -311,6 +326,7 @@ def test_a_change_is_told_as_python():
     assert names["SCENARIO"] == changed
 
 
+@pytest.mark.long
 def test_lost_disks_of_a_founded_cluster_excuse_nobody():
     """If two of five founders lose their disks long after the founding, everything is still
     required of the others.

@@ -54,11 +54,13 @@ def test_processes_agree():
     assert here == elsewhere("77")
 
 
+@pytest.mark.long
 def test_keeping_the_record_changes_nothing():
     """Keeping the trace for a timeline does not change the run."""
     assert simulate_nodes(scenario()).digest == simulate_nodes(scenario(), keep=True).digest
 
 
+@pytest.mark.long
 def test_each_seed_is_a_run_of_its_own():
     """Different seeds give different delays, timeouts and task orders."""
     found = {simulate_nodes(scenario(seed=seed, acts=(), invariants=())).digest for seed in (1, 2)}

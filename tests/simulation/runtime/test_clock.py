@@ -1,5 +1,6 @@
 """Machine clocks: exact, wrong as instructed, and never going back."""
 
+import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
@@ -50,6 +51,7 @@ def test_a_drift_keeps_what_it_gained():
     assert clock.now_ns() == EPOCH_NS + 25 * NANOSECONDS
 
 
+@pytest.mark.long
 @given(
     st.lists(
         st.tuples(

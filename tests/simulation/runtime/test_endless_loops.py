@@ -20,6 +20,7 @@ def turn_in_circles():
         pass
 
 
+@pytest.mark.long
 def test_a_loop_that_never_awaits_ends_with_its_line():
     """A task that never awaits is ended, and the failure names file, line and function."""
 
@@ -37,6 +38,7 @@ def test_a_loop_that_never_awaits_ends_with_its_line():
     assert Failure.of(caught.value, 1.0).checker == "endless"
 
 
+@pytest.mark.long
 def test_what_swallows_every_exception_ends_too():
     """Code that swallows every ``Exception`` is ended too."""
     caught = []
@@ -52,6 +54,7 @@ def test_what_swallows_every_exception_ends_too():
     assert not caught
 
 
+@pytest.mark.long
 def test_an_action_of_the_agenda_that_never_ends_is_ended():
     """An endless loop in a scheduled event is ended. At core depth, workflow code runs there."""
 

@@ -108,6 +108,7 @@ def test_reading_code_and_logging_are_allowed(caplog):
     assert "at work" in caplog.text
 
 
+@pytest.mark.long
 def test_chance_that_got_away_is_repeatable():
     """Random functions imported by name before the run are not refused, but are reproducible."""
     drawn = random.random
@@ -169,6 +170,7 @@ def test_the_shared_chance_of_numpy_is_refused(name, numpy_random):
     assert "numpy.random.default_rng(seed)" in str(caught.value)
 
 
+@pytest.mark.long
 def test_the_shared_chance_of_numpy_is_repeatable_and_put_back(numpy_random):
     """NumPy functions imported by name are reproducible, and the generator's state is restored
     after the run.

@@ -39,6 +39,7 @@ def test_trio_keeps_its_scheduler_where_the_simulator_looks():
     assert {"runq", "deadlines", "waiting_for_idle"} <= set(_run.Runner.__slots__)
 
 
+@pytest.mark.long
 def test_the_same_seed_is_the_same_order():
     """The order of tasks depends on the seed only, and differs between seeds."""
     orders = [order(seed)[0] for seed in range(5)]
@@ -52,6 +53,7 @@ def test_without_deviations_the_oldest_task_comes_first():
     assert order(1, frozenset())[0] == order(2, frozenset())[0] == turns
 
 
+@pytest.mark.long
 def test_a_tape_of_all_choices_is_the_run_without_a_tape():
     """Listing all batches as deviations gives the same run as shuffling all."""
     for seed in range(5):
@@ -59,6 +61,7 @@ def test_a_tape_of_all_choices_is_the_run_without_a_tape():
         assert order(seed, frozenset(range(1, choices + 1)))[0] == turns
 
 
+@pytest.mark.long
 def test_leaving_out_a_deviation_leaves_the_others_as_they_are():
     """Removing one deviation does not affect the order of other batches."""
     seed = next(

@@ -21,6 +21,7 @@ async def tick(runtime):
 FEW = Limits(steps_max=20_000, instant_steps_max=2_000)
 
 
+@pytest.mark.long
 def test_a_deadlock_ends_with_the_tree_of_tasks():
     """A deadlock ends the run with a list of all tasks and their lines."""
 
@@ -66,6 +67,7 @@ def test_a_busy_loop_ends():
         simulate(main, seed=1, limits=FEW)
 
 
+@pytest.mark.long
 def test_events_that_call_each_other_for_ever_end():
     """Events that schedule each other for the same moment are ended."""
 
@@ -80,6 +82,7 @@ def test_events_that_call_each_other_for_ever_end():
         simulate(main, seed=1, limits=FEW)
 
 
+@pytest.mark.long
 def test_a_run_without_end_ends():
     """A limit on the total number of steps ends a run in which time keeps passing."""
 

@@ -114,6 +114,7 @@ def test_the_page_shows_the_run(page):
     assert count(page, "#still") == 0
 
 
+@pytest.mark.long
 def test_no_two_labels_lie_on_each_other(page):
     """Labels do not overlap at any zoom level."""
     x, y = middle(page, "#lanes .absence.down")
@@ -337,6 +338,7 @@ def test_fifty_thousand_lines_stay_quick(browser, files):
     assert browser.errors == []
 
 
+@pytest.mark.long
 def test_page_and_picture_agree_on_time(page):
     """The rulers of page and picture have the same ticks and labels."""
     for span in (1_000, 37_000_000, 3_820_000_000, 4 * 10**12, 40 * 86_400 * 10**9):

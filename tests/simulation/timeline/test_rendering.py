@@ -36,6 +36,7 @@ def hostile():
     return sample.small(workflow_id=HOSTILE, title=HOSTILE)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_bytes_do_not_depend_on_the_process():
     """Another process with another hash seed renders the same bytes."""
@@ -143,6 +144,7 @@ def test_the_picture_of_a_long_wait_is_broken():
     assert len(edges) == 2
 
 
+@pytest.mark.long
 def test_the_picture_of_a_large_run_is_bounded():
     """If there are too many messages, the picture shows their density and says so."""
     picture = render_svg(sample.large(20_000))
@@ -150,6 +152,7 @@ def test_the_picture_of_a_large_run_is_bounded():
     assert "messages (Append, AppendReply) are shown as density below their sender" in picture
 
 
+@pytest.mark.long
 def test_the_picture_of_a_large_failed_run_is_of_its_end():
     """The picture of a long failed run shows the time before the failure and says what is
     omitted.
