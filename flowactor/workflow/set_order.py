@@ -207,10 +207,12 @@ def _with_ordered_sets(function: types.FunctionType) -> types.CodeType | None:
     statement = _statement_at(code.co_firstlineno, _statements(code.co_filename, module))
     if statement is None:
         return None
-    found = _compiled(code.co_filename, module, statement).get(_key(code))
-    if found is None:
+    found = _compiled(code.co_filename, module, statement).get(_key(code), [])
+    if len(found) > 1:  # lambdas on one line
+        found = [pair for pair in found if _is_same(pair[0], code)]
+    if not found:
         return None
-    plain, changed = found
+    plain, changed = found[0]
     if plain.co_code != code.co_code or changed.co_freevars != code.co_freevars:
         return None  # the file has changed, or something else has rewritten the code
     return changed
@@ -247,7 +249,12 @@ def _key(code: types.CodeType) -> tuple[str, int]:
     return code.co_qualname, code.co_firstlineno
 
 
-Compiled = dict[tuple[str, int], tuple[types.CodeType, types.CodeType]]
+def _is_same(first: types.CodeType, second: types.CodeType) -> bool:
+    """Compare names, constants and columns. Flags depend on how the module was compiled."""
+    return first.replace(co_flags=second.co_flags) == second
+
+
+Compiled = dict[tuple[str, int], list[tuple[types.CodeType, types.CodeType]]]
 
 
 @functools.cache
@@ -259,8 +266,10 @@ def _compiled(filename: str, module: str, place: int) -> Compiled:
     tree = ast.Module([*_imports_in(statements), statements[place]], [])
     plain = _compile(tree, filename)
     changed = _compile(_Orderer().visit(tree), filename)
-    others = {_key(code): code for code in _functions_in(changed)}
-    return {_key(code): (code, others[_key(code)]) for code in _functions_in(plain)}
+    found: Compiled = {}
+    for pair in zip(_functions_in(plain), _functions_in(changed), strict=True):
+        found.setdefault(_key(pair[0]), []).append(pair)
+    return found
 
 
 def _imports_in(statements: Iterable[ast.stmt]) -> Iterator[ast.stmt]:

@@ -71,3 +71,19 @@ def test_compiled_functions_are_what_they_were():
     after = function.__code__.co_firstlineno, inspect.getsource(function), function.__closure__
     assert after == before
     assert set_flows.ThroughSets().order({"x"}) == ["x"], "outside of a run, sets stay sets"
+
+
+PRICES = {"small": lambda: 1, "large": lambda: 100}
+PICKS = (lambda team: [*team][0], lambda team: [*team][-1], lambda team: len(team) + 0)
+
+
+def test_lambdas_on_one_line_keep_their_own_code():
+    """They share a name and a line, and may differ only in a constant."""
+
+    @fa.workflow
+    class Picks:
+        async def run(self) -> list[object]:
+            return [PRICES["small"](), PRICES["large"](), *(pick({*"cab"}) for pick in PICKS)]
+
+    fa.App([Picks])
+    assert Driver(Picks).run() == [1, 100, "a", "c", 3]
