@@ -52,7 +52,7 @@ _READING: Final = ("__getattr__", "__bool__")
 """Methods that may run when an object is encoded."""
 _LIBRARIES: Final = frozenset(
     {"abc", "attr", "builtins", "collections", "dataclasses", "enum", "pydantic", "pydantic_core"}
-    | {"typing", "typing_extensions"}
+    | {"fractions", "ipaddress", "pathlib", "typing", "typing_extensions", "uuid"}
 )
 """Packages that implement value classes. Their methods are not code of the class."""
 _LAZY: Final = (range, ipaddress.IPv4Network, ipaddress.IPv6Network)

@@ -5,7 +5,11 @@ import json
 import sys
 import types
 from dataclasses import dataclass
+from fractions import Fraction
+from ipaddress import ip_address, ip_network
+from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import cbor2
 import pydantic
@@ -13,7 +17,7 @@ import pytest
 from cbor2 import CBORTag, undefined
 
 import flowactor as fa
-from flowactor.codec import declared_classes, payloads
+from flowactor.codec import declared_classes, payload_guard, payloads
 from flowactor.codec.payload_types import TypeMismatch
 from flowactor.machine.events import Failure
 from flowactor.workflow.failures import checked_failure
@@ -142,6 +146,16 @@ def test_a_client_passes_its_classes_without_hints(make):
     assert back == value
     assert getattr(back, "double", 42) == 42
     assert hasattr(back, "double") == hasattr(value, "double")
+
+
+@pytest.mark.parametrize(
+    "key", [UUID(int=1), Path("a"), Fraction(1, 2), ip_address("::1"), ip_network("10.0.0.0/8")]
+)
+def test_standard_types_need_no_declaration_as_keys(key: Any, monkeypatch):
+    """Their ``__hash__`` is written in Python, but is not code of the app."""
+    monkeypatch.setattr(payload_guard, "is_declared", lambda _: False)
+    value = [{key: 1}, {key}]
+    assert received(payloads.encode_arguments([value], HINTS, "query")) == value
 
 
 def test_a_client_in_the_process_of_the_node_declares_what_it_sends():
