@@ -179,6 +179,10 @@ EXPANDED_ELEMENTS_MAX: Final = 65_536
 """Elements of the ranges and networks in a caller's value, in places where they may be converted to
 lists. ``range(10**9)`` takes 20 bytes, and its list 40 GB.
 """
+COLLECTIONS_MAX: Final = 1_000_000
+"""Lists, maps and objects in a caller's value or frame. An empty list takes one byte, and 140 bytes
+while it is decoded.
+"""
 EXPONENT_MAX: Final = 400
 """The exponent of a caller's number that may be converted to an integer or a fraction. Every float
 fits, and ``1e999999999`` would take 400 MB.

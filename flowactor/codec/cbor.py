@@ -11,8 +11,11 @@ from typing import Any, Final, NoReturn
 
 import cbor2
 
-__all__ = ["load_one"]
+from flowactor.limits import COLLECTIONS_MAX
 
+__all__ = ["count_opening_bytes", "has_too_many_collections", "load_one"]
+
+_OPENS_NOTHING: Final = bytes([*range(0x80), *range(0xE0, 0x100)])
 _PAIR: Final = b"\x82"
 _MARK: Final = b"one item"
 _MARK_BYTES: Final = cbor2.dumps(_MARK)
@@ -60,6 +63,33 @@ def load_one(data: bytes, *, depth_max: int, immutable: bool = False) -> Any:
     if mark != _MARK:
         raise ValueError("bytes follow the end of the item")
     return item
+
+
+def count_opening_bytes(data: bytes) -> int:
+    """A fast upper bound of the number of arrays, maps and tags: strings may have such bytes."""
+    return len(data.translate(None, _OPENS_NOTHING))
+
+
+def has_too_many_collections(data: bytes) -> bool:
+    """True if ``data`` has more than ``COLLECTIONS_MAX`` arrays and maps. It decodes nothing, and
+    leaves it to the decoder to refuse malformed bytes.
+    """
+    if len(data) <= COLLECTIONS_MAX or count_opening_bytes(data) <= COLLECTIONS_MAX:
+        return False
+    at, count, end = 0, 0, len(data)
+    while at < end and count <= COLLECTIONS_MAX:
+        head = data[at]
+        number, at = head & 0x1F, at + 1
+        if 24 <= number <= 27:  # the number is in the next 1, 2, 4 or 8 bytes
+            size = 1 << (number - 24)
+            number, at = int.from_bytes(data[at : at + size]), at + size
+        elif number > 27:  # the item has no length: its parts follow, up to a stop byte
+            number = 0
+        if 0x40 <= head < 0x80:  # a string
+            at += number
+        elif 0x80 <= head < 0xC0:
+            count += 1
+    return count > COLLECTIONS_MAX
 
 
 def _load_slowly(data: bytes, depth_max: int, *, immutable: bool) -> Any:

@@ -7,13 +7,14 @@ bytes.
 """
 
 import json
+import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 import cbor2
 
-from flowactor.codec.cbor import load_one
+from flowactor.codec.cbor import count_opening_bytes, has_too_many_collections, load_one
 from flowactor.codec.declared_classes import declare
 from flowactor.codec.payload_context import ACTIVE, CALL, FAITHFUL_VALUES
 from flowactor.codec.payload_decoder import from_wire
@@ -33,11 +34,12 @@ from flowactor.codec.payload_json import from_json_form, to_json_form
 from flowactor.codec.payload_types import TypeMismatch
 from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, UnencodableValue
-from flowactor.limits import LEVEL, PAYLOAD_BYTES_MAX
+from flowactor.limits import COLLECTIONS_MAX, LEVEL, PAYLOAD_BYTES_MAX
 
 __all__ = [
     "LEFT_OUT",
     "at_level",
+    "check_collections",
     "decode_arguments",
     "decode_fields",
     "decode_payload",
@@ -57,7 +59,11 @@ LEFT_OUT: Final = object()
 """An argument that was left out, although a later one is given."""
 _DEFAULT: Final = "default"
 _TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
-_OPENS_NOTHING: Final = bytes([*range(0x80), *range(0xE0, 0x100)])
+_TOO_MANY: Final = (
+    f"it has more than {COLLECTIONS_MAX} lists, maps and objects: pass it as bytes, or store it"
+    " elsewhere and pass a reference"
+)
+_JSON_STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 _FLAT: Final = frozenset({str, int, bool, bytes, type(None)})
 
 
@@ -102,6 +108,8 @@ def decode_payload(data: bytes, hint: Any, where: str, *, is_from_caller: bool =
         InvalidInput: the bytes are not a payload, or the value does not match the hint; names the
             path of the field. No type is converted, except int to float.
     """
+    if is_from_caller:
+        check_collections(data, where)
     plain = _read(data, where)
     kind = type(plain)
     if kind in _FLAT and (hint is kind or hint is None or hint is Any):
@@ -165,7 +173,15 @@ def decode_arguments(
         InvalidInput: there are too few or too many, or one does not match its type; names the path,
             ``$.order.amount``.
     """
+    if strict:
+        check_collections(data, where)
     return _arguments(_read(data, where), hints, required, where, strict=strict)
+
+
+def check_collections(data: bytes, where: str) -> None:
+    """Raise ``InvalidInput`` if decoding a caller's payload would take too much memory."""
+    if has_too_many_collections(data):
+        raise InvalidInput(f"{where}: {_TOO_MANY}")
 
 
 def payload_from_json(
@@ -199,14 +215,20 @@ def parse_json(text: str, where: str) -> Any:
     """Parse JSON from a caller.
 
     Raises:
-        InvalidInput: it is not JSON, or is nested too deeply.
+        InvalidInput: it is not JSON, is nested too deeply, or has too many collections.
     """
+    if _opens_too_many(text) and _opens_too_many(_JSON_STRING.sub("", text)):
+        raise InvalidInput(f"{where}: {_TOO_MANY}")
     try:
         return json.loads(text)
     except ValueError as error:
         raise InvalidInput(f"{where}: not JSON: {error}") from None
     except RecursionError:
         raise InvalidInput(f"{where}: {_TOO_DEEP}") from None
+
+
+def _opens_too_many(text: str) -> bool:
+    return len(text) > COLLECTIONS_MAX and text.count("[") + text.count("{") > COLLECTIONS_MAX
 
 
 def payload_to_json(data: bytes) -> Any:
@@ -341,7 +363,7 @@ def _write(plain: Any, where: str, level: int = LEVEL) -> bytes:
 
 def _may_be_too_deep(data: bytes) -> bool:
     """Each level begins with the first byte of an array, a map or a tag."""
-    return len(data.translate(None, _OPENS_NOTHING)) >= DEPTH_MAX
+    return count_opening_bytes(data) >= DEPTH_MAX
 
 
 def _path_to_text(plain: Any) -> str | None:

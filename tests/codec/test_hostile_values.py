@@ -17,7 +17,8 @@ import cbor2
 import pytest
 from cbor2 import CBORTag, undefined
 
-from flowactor.codec import records
+from flowactor.cluster.api.client_connection import _requests_in
+from flowactor.codec import cbor, payloads, records
 from flowactor.codec.payload_types import TypeMismatch, type_name
 from flowactor.codec.payloads import (
     decode_arguments,
@@ -27,6 +28,7 @@ from flowactor.codec.payloads import (
     payload_to_json,
 )
 from flowactor.errors import InvalidInput, MalformedDataError
+from flowactor.limits import COLLECTIONS_MAX
 from flowactor.machine.events import Failure, Frame
 from flowactor.workflow.failures import checked_failure
 from tests.codec.fuzz import Blob, Totals
@@ -195,3 +197,37 @@ def test_fuzzed_input_under_a_memory_cap():
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert int(re.findall(r"(\d+) accepted", done.stdout)[0]) > 100
+
+
+@pytest.fixture
+def few_collections(monkeypatch) -> int:
+    for module in (cbor, payloads):
+        monkeypatch.setattr(module, "COLLECTIONS_MAX", 10)
+    return 10
+
+
+@pytest.mark.long
+def test_a_million_empty_lists_are_refused_before_they_are_decoded():
+    """Each takes one byte of a request, and would take 140 bytes of memory."""
+    data = b"\x81\x9f" + b"\x80" * COLLECTIONS_MAX + b"\xff"
+    with pytest.raises(InvalidInput, match="more than 1000000 lists"):
+        decode_arguments(data, {"x": Any}, 1, "query", strict=True)
+
+
+@pytest.mark.parametrize("empty", [[], {}])
+def test_collections_are_counted_in_values_json_and_frames(few_collections: int, empty: Any):
+    """Recorded values have no such limit."""
+    value = [empty] * few_collections
+    for read in (from_caller, from_json):
+        assert read(value[2:], Any) == value[2:]
+        with pytest.raises(InvalidInput, match="lists, maps and objects"):
+            read(value[1:], Any)
+    with pytest.raises(MalformedDataError, match="too many arrays"):
+        _requests_in(cbor2.dumps([value]))
+    assert decode_payload(cbor2.dumps(value), Any, "result") == value
+
+
+def test_strings_and_numbers_do_not_count_as_collections(few_collections: int):
+    """Their bytes may look like the beginning of a list."""
+    value = ['\\"[{' * few_collections, "\x80" * 300, *[0x80808080, -0.1] * few_collections]
+    assert from_caller(value, Any) == from_json(value, Any) == value

@@ -12,6 +12,8 @@ from attrs import evolve
 
 from flowactor.cluster.protocol.requests import Ended, Request, Response, RunView, StepView
 from flowactor.cluster.protocol.validation import Serve, respond
+from flowactor.codec.cbor import has_too_many_collections
+from flowactor.errors import MalformedDataError
 from flowactor.limits import (
     CLIENT_ANSWER_BYTES_MAX,
     CLIENT_REQUESTS_MAX,
@@ -42,12 +44,18 @@ async def serve_client(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pump, connection, client.outbox, client.sent)
         while True:
-            for request in frames.unpack(await connection.receive(), Request):
+            for request in _requests_in(await connection.receive()):
                 if client.begin_wait(request):
                     nursery.start_soon(client.wait_and_answer, request)
                 else:
                     await client.capacity.acquire()
                     nursery.start_soon(client.answer, request)
+
+
+def _requests_in(frame: bytes) -> list[Request]:
+    if has_too_many_collections(frame):  # values are bytes here, so no request comes close
+        raise MalformedDataError("a frame with too many arrays and maps")
+    return frames.unpack(frame, Request)
 
 
 class ClientConnection:
