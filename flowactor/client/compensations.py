@@ -3,9 +3,10 @@
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
+from flowactor.client.fork_effects import Effect, ForkPoint, effects_in, issued_in
 from flowactor.errors import InvalidInput
 from flowactor.identity import StepKey, describe_key
-from flowactor.machine.commands import Command, MarkPatch, MarkUndo, ScheduleStep, Send
+from flowactor.machine.commands import MarkUndo
 from flowactor.machine.events import StepCompleted
 from flowactor.workflow import Activated
 
@@ -32,15 +33,6 @@ class _Saga(NamedTuple):
         return path[:depth] == self.mark.scope and not is_older
 
 
-class _Effect(NamedTuple):
-    """A step or a message, with its number among all commands and its activation."""
-
-    number: int
-    position: int
-    key: StepKey
-    is_step: bool
-
-
 class Compensations:
     """The sagas of one history that have compensated, in the order in which they began to."""
 
@@ -49,20 +41,13 @@ class Compensations:
         self._completed: Final = {
             event.step for one in history for event in one.events if type(event) is StepCompleted
         }
-        issued: list[tuple[int, Command]] = []
-        marks: list[tuple[int, MarkUndo]] = []
-        for position, activated in enumerate(history):
-            for command in activated.commands:
-                if isinstance(command, MarkUndo):
-                    marks.append((position, command))
-                elif not isinstance(command, MarkPatch):
-                    issued.append((position, command))
-        self._effects: Final = [
-            _Effect(number, position, each.key, is_step=False)
-            if isinstance(each, Send)
-            else _Effect(number, position, each.step, is_step=True)
-            for number, (position, each) in enumerate(issued)
-            if isinstance(each, Send | ScheduleStep)
+        issued = issued_in(history)
+        self._effects: Final = effects_in(issued)
+        marks = [
+            (position, command)
+            for position, activated in enumerate(history)
+            for command in activated.commands
+            if isinstance(command, MarkUndo)
         ]
         unfinished: dict[tuple[int, ...], list[int]] = {}
         for position, mark in marks:
@@ -104,8 +89,8 @@ class Compensations:
         for saga in undone:
             self._check_explained(saga)
         last = max(failed, *(saga.finished for saga in undone))
-        own: list[_Effect] = []
-        others: list[_Effect] = []
+        own: list[Effect] = []
+        others: list[Effect] = []
         for effect in self._effects:
             if first <= effect.position <= last:
                 if self._is_own(effect, undone):
@@ -124,14 +109,22 @@ class Compensations:
             )
         return first, tuple(effect.key for effect in called)
 
+    def kept_at(self, point: ForkPoint) -> StepKey | None:
+        """The first call that a fork there keeps although it forgets the saga's compensations."""
+        forgotten = [saga for saga in self._sagas if not point.reaches(saga.failed)]
+        kept = (
+            effect.key
+            for effect in self._effects
+            for saga in forgotten
+            if point.keeps(effect) and saga.has(effect.key) and effect.number >= saga.mark.first
+        )
+        return next(kept, None)
+
     @staticmethod
-    def _is_own(effect: _Effect, sagas: Sequence[_Saga]) -> bool:
-        """True if it is in a saga or follows one, and False if it is beside them. Handlers run
-        again in every fork that gets their message again.
-        """
+    def _is_own(effect: Effect, sagas: Sequence[_Saga]) -> bool:
+        """True if it is in a saga or follows one, and False if it is beside them."""
         path = effect.key[0]
-        is_handler = any(number < 0 for number in (*path[:1], *path[2:]))
-        return is_handler or any(
+        return effect.is_in_handler or any(
             (saga.has(effect.key) and effect.number >= saga.mark.first)
             or (path == saga.mark.scope[: len(path)] and effect.position >= saga.finished)
             for saga in sagas

@@ -1,32 +1,34 @@
 """Finds the place in a history at which a fork leaves it."""
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from flowactor.client.compensations import Compensations
+from flowactor.client.fork_effects import ForkPoint
+from flowactor.client.old_compensations import OldCompensations
 from flowactor.errors import InvalidInput, NotFound
 from flowactor.identity import StepKey, describe_key
 from flowactor.machine import events
 from flowactor.machine.commands import CreatePromise, FailRun, ScheduleStep, Send
 from flowactor.machine.events import Failure, RunEvent
+from flowactor.machine.level import FAITHFUL_FORKS
 from flowactor.machine.replies import RunStatus
 from flowactor.workflow import Activated, members_of
 
-__all__ = ["ForkPoint", "fork_point"]
+__all__ = ["fork_point", "kept_but_compensated"]
+
+_FAILURE: Final = "@failure"
+"""As ``before``: the point of the error or the cancellation, whatever was compensated."""
 
 
-class ForkPoint(NamedTuple):
-    """Where a fork begins.
-
-    Attributes:
-        position: how many activations it keeps.
-        repeats: its code gets all events of the next activation, failures and time-outs included.
-        redo: steps that run again whatever their outcome was.
+class _Ending(NamedTuple):
+    """What has ended a run: the point before it, the activation that received it, and the event
+    with the error unless the code itself raised it.
     """
 
+    point: ForkPoint
     position: int
-    repeats: bool = False
-    redo: tuple[StepKey, ...] = ()
+    cause: RunEvent | None = None
 
 
 def fork_point(history: Sequence[Activated], status: str, before: str) -> ForkPoint:
@@ -35,45 +37,77 @@ def fork_point(history: Sequence[Activated], status: str, before: str) -> ForkPo
 
     Raises:
         NotFound: the run has not called that step.
-        InvalidInput: the run has completed, and no step is given; or a saga has compensated, and no
-            point is safe.
+        InvalidInput: the run has completed, and no step is given; or a saga may have compensated,
+            and no point is known to be safe.
     """
-    calls = {
-        command.step: (position, command)
-        for position, activated in enumerate(history)
-        for command in activated.commands
-        if isinstance(command, ScheduleStep)
-    }
-    if before:
+    if before and before != _FAILURE:
+        calls = _calls_in(history)
         step = _last_call([command for _, command in calls.values()], before)
         position = calls[step][0]
         return _before_step(history, step, position, min(position + 1, len(history) - 1))
     if status == RunStatus.COMPLETED.value:
         raise InvalidInput("the run has completed: name the step before which to fork it")
+    ending = _ending(history, status)
+    if ending is None:
+        return ForkPoint(len(history))
+    if before:
+        return ending.point
+    if not _has_marks(history):
+        OldCompensations(history, ending.position, ending.cause).check(ending.point)
+        return ending.point
+    return _before_sagas(history, ending)
+
+
+def kept_but_compensated(
+    history: Sequence[Activated], status: str, point: ForkPoint
+) -> StepKey | None:
+    """The first call that a fork at this point keeps although a saga may have compensated it."""
+    if _has_marks(history):
+        return Compensations(history).kept_at(point)
+    ending = _ending(history, status)
+    if ending is None:
+        return None
+    return OldCompensations(history, ending.position, ending.cause).kept_at(point)
+
+
+def _has_marks(history: Sequence[Activated]) -> bool:
+    """True if the run records when its sagas compensate."""
+    first = history[0].events[0] if history else None
+    return isinstance(first, events.RunStarted) and first.level >= FAITHFUL_FORKS
+
+
+def _calls_in(history: Sequence[Activated]) -> dict[StepKey, tuple[int, ScheduleStep]]:
+    return {
+        command.step: (position, command)
+        for position, activated in enumerate(history)
+        for command in activated.commands
+        if isinstance(command, ScheduleStep)
+    }
+
+
+def _ending(history: Sequence[Activated], status: str) -> _Ending | None:
+    """None unless the run has failed or was cancelled."""
     if status == RunStatus.CANCELLED.value:
         for position, activated in enumerate(history):
             if any(isinstance(event, events.CancelRequested) for event in activated.events):
-                return _before_sagas(Compensations(history), ForkPoint(position), position)
+                return _Ending(ForkPoint(position), position)
     end = history[-1].commands[-1] if history and history[-1].commands else None
     if not isinstance(end, FailRun):
-        return ForkPoint(len(history))
+        return None
     position, cause = _cause(history, end.failure)
     point = ForkPoint(position)
     if isinstance(cause, events.StepEnded):
-        point = _before_step(history, cause.step, calls[cause.step][0], position)
-    sagas = Compensations(history)
-    if cause is None:  # the code itself raised the error
-        position = sagas.passed_through(set(_errors_in(end.failure))) or position
-    return _before_sagas(sagas, point, position)
+        point = _before_step(history, cause.step, _calls_in(history)[cause.step][0], position)
+    elif cause is None:
+        position = Compensations(history).passed_through(set(_errors_in(end.failure))) or position
+    return _Ending(point, position, cause)
 
 
-def _before_sagas(sagas: Compensations, point: ForkPoint, failed: int) -> ForkPoint:
-    """Move the point back until the fork keeps no step whose compensation it would forget.
-    ``failed`` is the activation that received the failure or the cancellation.
-    """
-    found = sagas.restart(point.position, failed)
+def _before_sagas(history: Sequence[Activated], ending: _Ending) -> ForkPoint:
+    """Move the point back until the fork keeps no step whose compensation it would forget."""
+    found = Compensations(history).restart(ending.point.position, ending.position)
     if found is None:
-        return point
+        return ending.point
     position, redo = found
     return ForkPoint(position + 1, redo=redo) if redo else ForkPoint(position, repeats=True)
 

@@ -4,13 +4,15 @@ The fork keeps the activations before its point. Whatever the code waits for the
 outcome if that was a success, and begins again otherwise.
 """
 
+import logging
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from attrs import evolve
 
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.fork_point import ForkPoint, fork_point
+from flowactor.client.fork_effects import ForkPoint
+from flowactor.client.fork_point import fork_point, kept_but_compensated
 from flowactor.client.fork_repeats import check_repeats
 from flowactor.cluster.protocol.requests import RunView
 from flowactor.codec.records import encode
@@ -170,6 +172,12 @@ def _timeout_ns(origin: ExportedHistory) -> int:
 def _plan(origin: ExportedHistory, before: str, forked: events.Forked) -> ForkPlan:
     history = list(activations(origin.rows))
     point = fork_point(history, origin.status, before)
+    if before and (undone := kept_but_compensated(history, origin.status, point)):
+        logging.getLogger("flowactor").warning(
+            "a fork of %r before %r keeps the result of %r, which a saga may have compensated."
+            " That call does not run again. To repeat it, fork before it",
+            *(forked.origin_id, before, describe_key(undone)),
+        )
     kept, later = history[: point.position], history[point.position :]
     waits = _Waits(origin.run_id)
     for activated in kept:

@@ -7,11 +7,13 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.machine.level import FAITHFUL_FORKS
 from tests.cluster.harness import cluster
 
 DOWN: set[str] = set()
 EFFECTS: list[str] = []
 LONG = pytest.mark.long
+OLD = FAITHFUL_FORKS - 1
 
 
 @fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
@@ -140,6 +142,56 @@ class Order:
             saga.on_failure(undo, receipt)
             await fa.execute_child(do.run, "ship", id="shipment")
 
+    async def through_a_helper(self) -> None:
+        async with fa.saga() as saga:
+            await saga.step(do, "charge", undo=lambda what: undo(what))  # noqa: PLW0108
+            await saga.step(do, "reserve", undo=self._release)
+            await do("ship")
+
+    async def _release(self, what: str) -> None:
+        await undo(what)
+
+    async def started_above(self) -> None:
+        child = await fa.start_child(do.run, "ship", 5)
+        async with fa.saga() as saga:
+            await saga.step(do, "charge", undo=undo)
+            await child.result()
+
+    async def spawned_above(self) -> None:
+        async with fa.open_nursery() as nursery:
+            nursery.start_soon(do, "ship", 5)
+            async with fa.saga() as saga:
+                await saga.step(do, "charge", undo=undo)
+                await fa.sleep(10)
+
+    async def reported(self) -> None:
+        try:
+            await do("ship", 1)
+        finally:
+            with fa.CancelScope(shield=True):
+                await undo("nothing")
+
+    async def reported_child(self) -> None:
+        try:
+            await fa.execute_child(do.run, "ship", 1)
+        finally:
+            with fa.CancelScope(shield=True):
+                await undo("nothing")
+
+    async def reported_sleep(self) -> None:
+        try:
+            await fa.sleep(1)
+            await do("ship")
+        finally:
+            with fa.CancelScope(shield=True):
+                await undo("nothing")
+
+    async def reported_elsewhere(self) -> None:
+        try:
+            await fa.execute_child(do.run, "ship")
+        finally:
+            await self._release("nothing")
+
     async def beside_a_completed_saga(self) -> None:
         await fa.gather(pay_and_ship(" other"), self._slowly())
 
@@ -246,11 +298,92 @@ async def test_a_cancelled_saga_starts_before_its_first_step(node, autojump_cloc
         assert_everything_once()
 
 
-async def test_an_explicit_point_is_kept(node, autojump_clock):
-    """An operator may have repeated the payment by hand."""
-    async with node() as client:
-        await (await (await compensated(client, "plain")).fork(before=do)).result()
-        assert EFFECTS == ["look", "validate", "ship"]
+def warnings_of_forks(caplog):
+    return [text for text in caplog.messages if text.startswith("a fork of")]
+
+
+@pytest.mark.parametrize("level", [FAITHFUL_FORKS, OLD])
+@pytest.mark.parametrize(
+    ("before", "effects", "is_warned"),
+    [
+        ("do#4", ["ship"], True),
+        pytest.param("@failure", ["ship"], True, marks=LONG),
+        pytest.param("do#3", ["reserve", "ship"], True, marks=LONG),
+        pytest.param("do#1", ["validate", "charge", "reserve", "ship"], False, marks=LONG),
+        pytest.param("undo#0", [], False, marks=LONG),
+    ],
+)
+async def test_an_explicit_point_is_kept(
+    node, autojump_clock, caplog, level, before, effects, is_warned
+):
+    """An operator may have repeated the payment by hand, so skipping it is only a warning."""
+    async with node(level=level) as client:
+        await (await (await compensated(client, "plain")).fork(before)).wait()
+        assert ["look", "validate", *effects] == EFFECTS
+    assert len(warnings_of_forks(caplog)) == is_warned
+
+
+@pytest.mark.parametrize(
+    "way",
+    [
+        "plain",
+        *(
+            pytest.param(way, marks=LONG)
+            for way in (
+                *("registered_later", "nested", "branches", "side_by_side", "with_children"),
+                *("through_a_helper", "paid_before_the_block", "started_above", "spawned_above"),
+            )
+        ),
+    ],
+)
+async def test_an_old_saga_is_not_forked_by_default(node, autojump_clock, way):
+    """Its history has no marks, so the caller must name the first compensated step."""
+    async with node(level=OLD) as client:
+        run = await compensated(client, way)
+        with pytest.raises(fa.InvalidInput, match=r"called .*undo#0.* may have compensated"):
+            await run.fork()
+
+
+@LONG
+async def test_an_old_cancelled_saga_is_not_forked_by_default(node, autojump_clock):
+    """The refusal names the steps of the block, and a fork before the first of them is right."""
+    async with node(level=OLD) as client:
+        run = await client.start(Order.run, "nested")
+        await trio.sleep(0.7)
+        await run.cancel()
+        await run.wait()
+        with pytest.raises(fa.InvalidInput, match="may have compensated do#1, do#2, do#3"):
+            await run.fork()
+        await (await run.fork("do#1")).result()
+        assert_everything_once()
+
+
+@LONG
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("way", ["reported", "reported_child", "reported_sleep"])
+async def test_old_cleanup_is_not_taken_for_a_saga(node, autojump_clock, way, is_cancelled):
+    """A step in the ``finally`` block of the interrupted function is no compensation."""
+    async with node(level=OLD) as client:
+        DOWN.add("ship")
+        run = await client.start(Order.run, way)
+        await trio.sleep(0.7)
+        if is_cancelled:
+            await run.cancel()
+        await run.wait()
+        DOWN.clear()
+        await (await run.fork()).result()
+        assert EFFECTS == ["look", "ship"]
+
+
+@LONG
+async def test_the_point_of_the_failure_can_be_chosen(node, autojump_clock):
+    """No step names the point before a failed child, so the refusal offers ``@failure``."""
+    async with node(level=OLD) as client:
+        run = await compensated(client, "reported_elsewhere")
+        with pytest.raises(fa.InvalidInput, match="before='@failure' if nothing was compensated"):
+            await run.fork()
+        await (await run.fork("@failure")).result()
+        assert EFFECTS == ["look", "ship"]
 
 
 @pytest.mark.parametrize(
