@@ -23,6 +23,7 @@ from flowactor import flows
 from flowactor.machine.commands import FailRun
 from flowactor.machine.level import EVERY_AWAIT_IS_CHECKED
 from flowactor.workflow import summary
+from tests.cluster.harness import cluster
 from tests.workflow import test_forgotten_awaits as older
 from tests.workflow.driver import Driver, complete
 from tests.workflow.flows import echo
@@ -410,14 +411,14 @@ Approval = flows.flow("approval", approve, context={})
 @pytest.mark.long
 async def test_a_forgotten_await_fails_a_message_of_an_actor_and_a_flow(autojump_clock, tmp_path):
     """The message changes nothing."""
-    async with fa.local_cluster(fa.App([Account, Approval]), data=tmp_path, size=1) as (node,):
-        account = node.client.get_actor(Account, "ann")
+    async with cluster(tmp_path, fa.App([Account, Approval]), 1) as c:
+        account = c.client(1).get_actor(Account, "ann")
         with pytest.raises(fa.FlowactorError) as raised:
             await account.update(Account.pay_out)
         assert_names_its_line(str(raised.value))
         assert await account.query(Account.total) == 0
         with pytest.raises(fa.WorkflowFailed) as failed:
-            await node.client.execute(Approval.run, 5)
+            await c.client(1).execute(Approval.run, 5)
         assert_names_its_line(str(failed.value.__cause__))
 
 
