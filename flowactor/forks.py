@@ -71,7 +71,7 @@ def _count() -> None:
 
 def _in_child() -> None:
     FORKS.depth += 1
-    hidden = {file.fileno() for file in _FILES} - {-1}
+    hidden = set(map(_descriptor_of, _FILES)) - {-1}
     addresses = {each.getsockname()[:2] for each in _LISTENERS if each.fileno() != -1}
     _FILES.clear()
     _LISTENERS.clear()
@@ -86,6 +86,13 @@ def _in_child() -> None:
         for descriptor in hidden:
             os.dup2(null, descriptor, inheritable=False)
         os.close(null)
+
+
+def _descriptor_of(file: _File) -> int:
+    try:
+        return file.fileno()
+    except ValueError:  # a closed file; a closed socket returns -1
+        return -1
 
 
 def _bound_sockets() -> Iterator[tuple[int, str, int]]:
