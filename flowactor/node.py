@@ -32,7 +32,15 @@ import trio
 from attrs import evolve
 
 from flowactor.actors import Promise, single_error
-from flowactor.bridge import Call, EventLoop, Home, current_loop, has_mock_clock, in_own_thread
+from flowactor.bridge import (
+    Call,
+    EventLoop,
+    Home,
+    current_loop,
+    has_mock_clock,
+    in_own_thread,
+    refuse_green_sockets,
+)
 from flowactor.bridge.event_loops import shielded
 from flowactor.client import Client
 from flowactor.cluster.acceptor import ConnectionAcceptor
@@ -68,6 +76,7 @@ from flowactor.cluster.system_clock import SystemClock
 from flowactor.cluster.user_code import UserCode
 from flowactor.errors import (
     CallerError,
+    ConfigurationError,
     DeadlineExceeded,
     FlowactorError,
     InvalidInput,
@@ -322,11 +331,22 @@ class Node:
     async def serve(self, host: EventLoop | None) -> AsyncIterator[None]:
         """Run the node in this event loop of Trio. ``host`` is that of the program around it."""
         try:
+            await self._check_sockets()
             async with self._serve(host):
                 yield
         finally:
             self._is_serving = False
             self._observe.close()
+
+    async def _check_sockets(self) -> None:
+        """A single embedded node can serve its own program without working sockets."""
+        if isinstance(self._world.transport, WebSocketTransport):
+            try:
+                await refuse_green_sockets()
+            except ConfigurationError as error:
+                if not self._embedded or self.config.join or self.config.peers:
+                    raise
+                _LOGGER.warning("only node.client will work: %s", error)
 
     @asynccontextmanager
     async def _serve(self, host: EventLoop | None) -> AsyncIterator[None]:

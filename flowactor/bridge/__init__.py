@@ -16,7 +16,7 @@ from flowactor.bridge.event_loops import (
     current_loop,
     has_mock_clock,
 )
-from flowactor.bridge.green_threads import refuse_green_threads
+from flowactor.bridge.green_threads import refuse_green_sockets, refuse_green_threads
 from flowactor.bridge.own_thread import OwnThread, in_own_thread
 
 __all__ = [
@@ -31,5 +31,6 @@ __all__ = [
     "current_loop",
     "has_mock_clock",
     "in_own_thread",
+    "refuse_green_sockets",
     "refuse_green_threads",
 ]

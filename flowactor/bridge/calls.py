@@ -1,13 +1,12 @@
 """Calls of async functions in the event loop where they belong, from wherever they are awaited."""
 
+from _queue import SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Awaitable, Callable
-from queue import SimpleQueue
 from typing import Any, Final, Generic, TypeVar, TypeVarTuple
 
 import trio
 
 from flowactor.bridge.event_loops import EventLoop, Reply, checkpoint, current_loop
-from flowactor.bridge.green_threads import refuse_green_threads
 from flowactor.bridge.own_thread import end_of_thread
 from flowactor.errors import CallerError
 from flowactor.forks import FORKS
@@ -78,7 +77,6 @@ class Home:
         """
         if FORKS.depth != self._fork_depth:
             raise CallerError(_FORKED)
-        refuse_green_threads()  # the patch may have come after the connection
         reply: _BlockingReply[T] = _BlockingReply()
         call = Call(self._calls, None, reply)
         inbox = self._loop.inbox

@@ -1,38 +1,67 @@
-"""Detects gevent and eventlet, whose monkey patches Trio cannot run under."""
+"""Detects the monkey patches of gevent and eventlet that Trio cannot run under.
+
+Other patches are allowed, such as those that ``grequests`` applies before flowactor is imported.
+"""
 
 import select
+import socket
 import sys
 from typing import Final
 
+import trio
+
 from flowactor.errors import ConfigurationError
 
-__all__ = ["refuse_green_threads"]
+__all__ = ["refuse_green_sockets", "refuse_green_threads"]
 
 _PATCHERS: Final = (
-    ("gevent.monkey", "is_module_patched", ("threading", "select", "socket")),
-    ("eventlet.patcher", "is_monkey_patched", ("thread", "select", "socket")),
+    ("gevent.monkey", "is_module_patched", "threading"),
+    ("eventlet.patcher", "is_monkey_patched", "thread"),
 )
-"""The module of each library, its test for a patch, and the patches that break an event loop."""
+"""The module of each library, its test for a patch, and its name for the patch of threads."""
 
 
-def refuse_green_threads() -> None:
-    """Check that this process has real threads and sockets. Without them, an event loop of Trio
-    crashes or blocks all greenlets.
+def refuse_green_threads(*, needs_new_loop: bool = True) -> None:
+    """Check that this process has real threads and, for a new event loop, ``select.epoll``. Without
+    them, an event loop of Trio crashes or blocks all greenlets.
 
     Raises:
         ConfigurationError: gevent or eventlet has monkey-patched the standard library.
     """
-    if library := _patcher():
+    can_poll = hasattr(select, "epoll") or hasattr(select, "kqueue")
+    if _has_green_threads() or (needs_new_loop and not can_poll):
         raise ConfigurationError(
-            f"flowactor cannot run in a process that {library} has monkey-patched, because it needs"
-            " real threads and select.epoll. Use threads or processes instead of greenlets, such as"
-            " gunicorn --worker-class gthread or celery --pool threads, and do not apply the patch"
+            "flowactor cannot run in a process that gevent or eventlet has monkey-patched, because"
+            " it needs real threads and select.epoll. Use threads or processes instead of"
+            " greenlets, such as gunicorn --worker-class gthread or celery --pool threads, and do"
+            " not apply the patch"
         )
 
 
-def _patcher() -> str:
-    for module, test, patches in _PATCHERS:
+async def refuse_green_sockets() -> None:
+    """Check that Trio can use new sockets. It binds the methods of the socket class when it is
+    imported, and they do not accept the sockets of a later patch.
+
+    Raises:
+        ConfigurationError: gevent or eventlet has replaced sockets after Trio was imported.
+    """
+    if not socket.socket.__module__.startswith(("gevent", "eventlet")):
+        return
+    sender, receiver = trio.socket.socketpair()
+    with sender, receiver:
+        try:
+            await sender.send(b"?")
+        except TypeError:
+            raise ConfigurationError(
+                "flowactor cannot use the network, because gevent or eventlet has monkey-patched"
+                " sockets after Trio was imported. Remove the patch, or apply it (or import"
+                " grequests) before all other imports"
+            ) from None
+
+
+def _has_green_threads() -> bool:
+    for module, test, threads in _PATCHERS:
         is_patched = getattr(sys.modules.get(module), test, None)
-        if is_patched is not None and any(map(is_patched, patches)):
-            return module.partition(".")[0]
-    return "" if hasattr(select, "epoll") or hasattr(select, "kqueue") else "gevent or eventlet"
+        if is_patched is not None and is_patched(threads):
+            return True
+    return False

@@ -1,7 +1,7 @@
 """``Moment``: something that happens once, for waiting in any event loop or thread."""
 
+from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Callable
-from queue import Empty, SimpleQueue
 from threading import Lock
 from typing import Final
 

@@ -6,9 +6,9 @@ import json
 import os
 import signal
 import threading
+from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Iterable
 from functools import partial
-from queue import Empty, SimpleQueue
 from types import FrameType
 from typing import Final
 

@@ -9,7 +9,7 @@ from types import MappingProxyType
 
 import trio
 
-from flowactor.bridge import Home, current_loop, has_mock_clock, in_own_thread
+from flowactor.bridge import Home, current_loop, has_mock_clock, in_own_thread, refuse_green_sockets
 from flowactor.client.client import Client
 from flowactor.client.remote import Dial, RemoteChannel
 from flowactor.client.system import SystemEntropy
@@ -113,6 +113,8 @@ async def _connected(
     network: Transport,
     entropy: Entropy,
 ) -> AsyncIterator[Client]:
+    if isinstance(network, WebSocketTransport):
+        await refuse_green_sockets()
     levels: dict[str, int] = {}
     dial = _dial_one_cluster(network, levels, facts)
     channel = RemoteChannel(addresses, dial, entropy.seed(), levels)

@@ -6,8 +6,8 @@ bodies run. It reads the running task of the loop and changes nothing.
 
 import asyncio
 import sys
+from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Callable
-from queue import Empty, SimpleQueue
 from threading import Thread, get_ident
 from typing import Any, Final, Protocol
 

@@ -2,9 +2,9 @@
 
 import sys
 import threading
+from _queue import SimpleQueue  # gevent replaces the class in ``queue``
 from collections import deque
 from collections.abc import Callable
-from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
 import trio

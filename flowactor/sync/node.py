@@ -7,7 +7,8 @@ from types import TracebackType
 from typing import Final, Self, TypeVar
 
 from flowactor.actors import single_error
-from flowactor.bridge import OwnThread
+from flowactor.bridge import OwnThread, refuse_green_threads
+from flowactor.client.request_sender import RequestSender
 from flowactor.errors import CallerError, FlowactorError
 from flowactor.node import Node as AsyncNode
 from flowactor.node_config import NodeConfig, World
@@ -78,7 +79,13 @@ class Node:
         with single_error():
             self._thread.check()
         sender = self._node.client._sender  # noqa: SLF001  # its other half
-        self.client = Client(BlockingSender(lambda: sender))
+
+        def checked_sender() -> RequestSender:
+            # After a late patch the node cannot start threads for steps, so calls would hang.
+            refuse_green_threads(needs_new_loop=False)
+            return sender
+
+        self.client = Client(BlockingSender(checked_sender))
         return self
 
     def __exit__(

@@ -144,6 +144,28 @@ def test_a_child_of_a_program_with_a_node_never_hangs(tmp_path):
     assert done.stdout.splitlines() == ["2 3", "0", "True", "True", "6", "3 True", "8 10"]
 
 
+CLOSED_PIPE = """
+import os, socket, stat
+from flowactor.forks import hide_from_forks, hide_port_from_forks
+
+listener = hide_port_from_forks(socket.create_server(("127.0.0.1", 0)))
+with hide_from_forks(open(os.pipe()[0], "rb", buffering=0)) as pipe:
+    pass
+if os.fork() == 0:
+    print(stat.S_ISSOCK(os.fstat(listener.fileno()).st_mode), flush=True)
+    os._exit(0)
+os.wait()
+"""
+
+
+@pytest.mark.long
+def test_the_port_is_hidden_after_a_worker_has_ended():
+    """The closed pipe of that worker does not keep a forked child from giving up the port."""
+    command = [*PYTHON, "-c", CLOSED_PIPE]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
+    assert (done.stdout, done.stderr) == ("False\n", "")
+
+
 async def test_a_connection_that_was_opened_during_a_fork_is_replaced(monkeypatch):
     """The child may have inherited the first connection, so that one is shut down."""
     connect, opened = trio.open_tcp_stream, []
@@ -161,35 +183,67 @@ async def test_a_connection_that_was_opened_during_a_fork_is_replaced(monkeypatc
 
 
 PATCHED = """
-import sys
+import asyncio, os, sys
 from gevent import monkey
-{}
-config = fa.NodeConfig(data=sys.argv[1], listen="127.0.0.1:0", bootstrap=True)
-for use in (
-    lambda: fa.sync.connect(sys.argv[2]).execute("double", 1),
-    fa.sync.Node(fa.App([]), config).__enter__,
-):
+{early}
+import flowactor as fa
+
+@fa.step
+def one() -> int:
+    return 1
+
+def embedded(name):
+    config = fa.NodeConfig(data=f"{{sys.argv[1]}}/{{name}}", listen="127.0.0.1:0", bootstrap=True)
+    return fa.sync.Node(fa.App([one]), config)
+
+def new_node():
+    with embedded("new") as node:
+        return node.client.execute(one.run)
+
+async def under_asyncio():
+    async with fa.connect(sys.argv[2]) as client:
+        return await client.execute("at_import")
+
+def attempt(use):
     try:
-        use()
+        return use() and "works"
     except fa.ConfigurationError as error:
-        print(error)
+        return "refused" if "gevent" in str(error) else error
+
+uses = [
+    lambda: fa.sync.connect(sys.argv[2]).execute("at_import"),
+    lambda: asyncio.run(under_asyncio()),
+    new_node,
+]
+if {is_late}:
+    old_client, old_node = fa.sync.connect(sys.argv[2]), embedded("old").__enter__()
+    old_client.execute("at_import")
+    uses += [lambda: old_client.execute("at_import"), lambda: old_node.client.execute(one.run)]
+    {late}
+print(*map(attempt, uses), flush=True)
+os._exit(0)  # the old node is still running
 """
+EVERYTHING = "monkey.patch_all()"
+NO_THREADS = "monkey.patch_all(thread=False, select=False)"
+"""What importing ``grequests`` does."""
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "imports",
+    ("early", "late", "outcomes"),
     [
-        "monkey.patch_all(); import flowactor as fa",
-        "import flowactor as fa; monkey.patch_all(aggressive=False)",
+        (EVERYTHING, "", "refused refused refused"),
+        (NO_THREADS, "", "works works works"),
+        ("", "monkey.patch_all(aggressive=False)", "refused refused refused works refused"),
+        ("", NO_THREADS, "refused refused works works works"),
     ],
 )
-def test_gevent_is_refused_with_advice(tmp_path, imports):
-    """The client and the node raise an error instead of crashing inside Trio or hanging."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        address = f"127.0.0.1:{listener.getsockname()[1]}"
-        command = [*PYTHON, "-c", PATCHED.format(imports), tmp_path, address]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
-    assert ["gevent" in line and "gthread" in line for line in done.stdout.splitlines()] == [
-        True
-    ] * 2
+def test_under_gevent_everything_works_or_is_refused(node, tmp_path, early, late, outcomes):
+    """Nothing hangs or crashes inside Trio, whether the patch comes before or after the import,
+    and a client that is connected already keeps working.
+    """
+    script = PATCHED.format(early=early, is_late=bool(late), late=late or "pass")
+    command = [*PYTHON, "-c", script, tmp_path, node[1]["address"]]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=90, check=True)
+    assert done.stdout.strip() == outcomes
+    assert ("cannot use the network" in done.stderr) == (late == NO_THREADS)

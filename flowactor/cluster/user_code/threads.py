@@ -10,12 +10,12 @@ and the interpreter's lock is free. Answers come back in bursts, too.
 """
 
 import threading
+from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import count
-from queue import Empty, SimpleQueue
 from typing import Any, Final, Protocol, TypeVar, TypeVarTuple
 
 import trio
