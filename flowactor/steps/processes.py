@@ -35,6 +35,10 @@ __all__ = ["WorkerProcesses"]
 
 _GUARD: Final = Path(__file__).with_name("worker_guard.py")
 _READ_BYTES: Final = 16 * 1024
+_AT_START: Final = (
+    " before it had imported the step; see its error output. A worker process imports the main"
+    ' module again, so a script must start its node under `if __name__ == "__main__":`'
+)
 
 _End = socket.socket | FileIO
 
@@ -106,6 +110,7 @@ class _Worker:
         self._ended: Final = trio.Event()
         self._trouble: Exception | None = None
         self._exit_code = -int(signal.SIGKILL)
+        self._has_imported = False
         # Of the current attempt:
         self._reporter: Reporter | None = None
         self._ready = trio.Event()
@@ -152,7 +157,7 @@ class _Worker:
         if self._trouble is not None:
             return _not_started(info, self._trouble)
         text = f"the process of step {info.name} ended with code {self._exit_code}"
-        return encode_failure(Unavailable(text))
+        return encode_failure(Unavailable(text if self._has_imported else text + _AT_START))
 
     async def _send(self, call: StepCall, info: StepInfo) -> None:
         job = WorkerJob(
@@ -234,6 +239,7 @@ class _Worker:
     def _take(self, kind: Report, payload: bytes) -> None:
         try:
             if kind is Report.READY:
+                self._has_imported = True
                 self._ready.set()
             elif kind is Report.OUTCOME:
                 self._answer.set(pickle.loads(payload))  # noqa: S301  # from our own worker

@@ -1,5 +1,6 @@
 """The code of a worker process: it takes jobs from the node and runs one at a time."""
 
+import asyncio
 import decimal
 import multiprocessing
 import os
@@ -11,6 +12,7 @@ from contextvars import copy_context
 from functools import partial
 from importlib import import_module
 from multiprocessing import resource_tracker, spawn
+from pathlib import Path
 from typing import Any, Final
 
 from attrs import evolve, frozen
@@ -71,17 +73,20 @@ def serve(jobs_descriptor: int, reports_descriptor: int, tracker_descriptor: int
         with logs.importing():
             _prepare(receive())
         while True:
-            outcome = _perform(receive(), reports, logs)
+            outcome, helpers = _perform(receive(), reports, logs)
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):  # closed by the body
                     stream.flush()
-            reports.write(Report.OUTCOME, pickle.dumps((outcome, _has_children())))
+            reports.write(Report.OUTCOME, pickle.dumps((outcome, _has_children_beside(helpers))))
 
 
 def _prepare(data: dict[str, Any]) -> None:
     if setup := os.environ.get(WORKER_SETUP):
         module, _, name = setup.partition(":")
         getattr(import_module(module), name)()
+    if sys.version_info >= (3, 14):
+        # ``flowactor node`` lets modules call ``get_event_loop``, which no longer creates a loop.
+        asyncio.set_event_loop(asyncio.new_event_loop())
     # With this flag, a main module without ``if __name__ == "__main__"`` cannot start more workers.
     flags = vars(multiprocessing.current_process())
     flags["_inheriting"] = True
@@ -89,7 +94,19 @@ def _prepare(data: dict[str, Any]) -> None:
     del flags["_inheriting"]
 
 
-def _has_children() -> bool:
+def _children() -> set[str]:
+    """Return the ids of this process's children, or no ids if the system does not list them."""
+    found: set[str] = set()
+    with suppress(OSError):
+        for thread in Path("/proc/self/task").iterdir():
+            with suppress(OSError):  # the thread has just ended
+                found.update((thread / "children").read_text().split())
+    return found
+
+
+def _has_children_beside(helpers: set[str]) -> bool:
+    if helpers:
+        return not _children() <= helpers
     try:
         os.waitpid(-1, os.WNOHANG)
     except ChildProcessError:
@@ -97,20 +114,22 @@ def _has_children() -> bool:
     return True
 
 
-def _perform(job: WorkerJob, reports: ReportWriter, logs: LogForwarder) -> Outcome:
+def _perform(job: WorkerJob, reports: ReportWriter, logs: LogForwarder) -> tuple[Outcome, set[str]]:
+    """Return the outcome, and the child processes that imports had started before the body."""
     try:
         if job.module not in sys.modules:
             with logs.importing():
                 import_module(job.module)
         function = _found(job.module, job.name)
     except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
-        return encode_failure(error, level=job.info.level)
+        return encode_failure(error, level=job.info.level), set()
+    helpers = _children()
     logs.adopt(job.levels)
     reports.write(Report.READY)
     reporter = PipeReporter(reports, job.last_details or b"")
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
     try:
-        return copy_context().run(_call, function, job.arguments, info)
+        return copy_context().run(_call, function, job.arguments, info), helpers
     finally:
         reporter.is_over = True
 
@@ -124,9 +143,8 @@ def _found(module: str, name: str) -> Callable[..., Any]:
 
 
 def _call(function: Callable[..., Any], arguments: bytes, info: StepInfo) -> Outcome:
-    decimal.setcontext(
-        decimal.getcontext().copy()
-    )  # it is changed in place, unlike other variables
+    # Unlike other context variables, the context of decimal is changed in place.
+    decimal.setcontext(decimal.getcontext().copy())
     step_name = info.step[1]
     where = f"step {step_name}"
     try:

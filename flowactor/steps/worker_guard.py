@@ -81,6 +81,8 @@ def _main() -> None:
     lifeline, *of_worker = map(int, sys.argv[1:5])
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    # The node decides what SIGINT means. Programs would inherit SIG_IGN, but not a handler.
+    signal.signal(signal.SIGINT, lambda *_: None)
     _adopt_orphans()
     if worker := os.fork():
         for descriptor in of_worker:

@@ -11,7 +11,7 @@ import flowactor as fa
 from flowactor.observability.events import StepAbandoned
 from flowactor.steps.cpu_limit import usable_cpus
 from flowactor.steps.process_reports import Report, ReportReader, ReportWriter
-from tests.steps import computing
+from tests.steps import computing, with_helper
 from tests.steps.computing import Computes, Fails, ProcessId, app
 
 pytestmark = pytest.mark.processes
@@ -74,6 +74,32 @@ async def test_programs_end_with_the_step_that_started_them(node_of, tmp_path, t
             cause = failed.__cause__
         assert isinstance(cause, error)
         assert [runs(int(pid)) for pid in path.read_text().split()] == [False] * 4
+
+
+@pytest.mark.long
+async def test_a_program_that_an_import_started_ends_with_the_worker(node_of):
+    """It belongs to no attempt, so the worker is reused until a step leaves a program behind."""
+    async with node_of(with_helper.app, embedded=True) as node:
+        helper = await node.client.execute(with_helper.helper_id.run, False)
+        assert runs(helper)
+        assert await node.client.execute(with_helper.helper_id.run, True) == helper
+        assert not runs(helper)
+
+
+@pytest.mark.long
+async def test_sigint_is_left_to_the_node(node_of):
+    """A service manager may send it to every process, and the node may still want to drain."""
+    async with node_of(with_helper.app, embedded=True) as node:
+        assert await node.client.execute(with_helper.is_interrupted.run) == "finished"
+
+
+@pytest.mark.long
+async def test_a_worker_that_ends_during_its_imports_gets_advice(node_of, monkeypatch):
+    """The usual cause is a script that starts its node again when the worker imports it."""
+    monkeypatch.setenv("FAILS_AT_IMPORT", "1")
+    async with node_of(with_helper.app, embedded=True) as node:
+        with pytest.raises(fa.WorkflowFailed, match=r'code 3 before .*__name__ == "__main__"'):
+            await node.client.execute(with_helper.helper_id.run, False)
 
 
 @pytest.mark.long

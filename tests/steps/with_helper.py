@@ -1,0 +1,34 @@
+"""Process steps of a module that starts a program when a worker imports it."""
+
+import multiprocessing
+import os
+import signal
+import subprocess
+import time
+
+import flowactor as fa
+
+ONCE = fa.RetryPolicy(maximum_attempts=1)
+SLEEPS = ["/bin/sleep", "60"]
+
+if multiprocessing.current_process().name == "flowactor worker":
+    if os.environ.get("FAILS_AT_IMPORT"):
+        os._exit(3)
+    helper = subprocess.Popen(SLEEPS)
+
+
+@fa.step(process=True, retry=ONCE)
+def helper_id(leaves_a_program: bool) -> int:
+    if leaves_a_program:
+        os.spawnv(os.P_NOWAIT, SLEEPS[0], SLEEPS)
+    return helper.pid
+
+
+@fa.step(process=True, retry=ONCE)
+def is_interrupted() -> str:
+    os.killpg(0, signal.SIGINT)  # the session of this worker and its guard
+    time.sleep(0.2)
+    return "finished"
+
+
+app = fa.App([helper_id, is_interrupted])
