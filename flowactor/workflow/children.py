@@ -6,7 +6,7 @@ from typing import Any, Literal, TypeVar, TypeVarTuple, Unpack, overload
 from attrs import evolve
 
 from flowactor.errors import InvalidInput, WorkflowMisuse
-from flowactor.identity import RunId
+from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.level import CHILD_IDS_REUSED, LONG_LIVES
 from flowactor.machine.message_kinds import (
@@ -107,7 +107,9 @@ async def _child(
         raise WorkflowMisuse(f"fa.{what} works only in workflow code: use client.start")
     scheduler, task = await sender(what)
     call, start = _start_of(what, workflow, args, options, scheduler.level)
-    is_typed = isinstance(workflow, Call) and scheduler.level >= LONG_LIVES
+    # Handlers of actors were released with untyped results, and actors have no versions.
+    is_run = scheduler.info.version != ACTOR_VERSION
+    is_typed = isinstance(workflow, Call) and is_run and scheduler.level >= LONG_LIVES
     returns = workflow.result_type if is_typed else call.returns
     mail, given = scheduler.mail, options.get("id")
     key = mail.key(task, f"start {call.name}")

@@ -210,3 +210,42 @@ async def test_an_actor_is_parked_at_the_message_that_cannot_read(autojump_clock
         assert await cart.skip()
         cart = await deploy(c, app)
         assert await cart.query("noted") == ["before", "after"]
+
+
+@fa.workflow
+class Quote:
+    async def run(self) -> Item:
+        return TEA
+
+
+@fa.actor
+class Account:
+    def __init__(self, key: str) -> None:
+        self.number = int(key)
+
+    @fa.signal
+    def touch(self) -> None:
+        self.number += 1
+
+    @fa.update
+    async def price(self) -> int:
+        return (await fa.execute_child(fa.call(Quote.run)))["price"]
+
+
+async def test_the_result_of_a_call_stays_untyped(autojump_clock, tmp_path):
+    """Actors have no versions, so handlers that were written for this must keep working."""
+    async with cluster(tmp_path, fa.App([Account, Quote]), 1) as c:
+        assert await c.client(1).get_actor(Account, "1").update(Account.price) == TEA.price
+
+
+async def test_an_actor_with_a_bad_key_can_be_removed(autojump_clock, tmp_path):
+    """No code can ever construct it, so the operator skips its messages and deletes it."""
+    async with cluster(tmp_path, fa.App([Account]), 1) as c:
+        account = c.client(1).get_actor(Account, "typo")
+        for _ in range(3):
+            await account.signal(Account.touch)
+        for _ in range(3):
+            await trio.sleep(1)
+            assert await account.skip()
+        await account.delete()
+        assert await c.client(1).select(type="Account").count() == 0
