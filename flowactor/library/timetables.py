@@ -2,7 +2,9 @@
 
 import datetime as dt
 import re
+import warnings
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from typing import Final
 
 from attrs import frozen
@@ -116,7 +118,31 @@ def cron(expression: str, timezone: str = "UTC") -> Timetable:
     Raises:
         ConfigurationError: the expression or the time zone is invalid.
     """
+    fields = expression.split()
+    regular = [",".join(map(_regular_term, field.split(","))) for field in fields]
+    is_odd = len(fields) == 5 and regular != fields
+    meant = " ".join(regular) if is_odd else expression
     try:
-        return _Calendar(Cron(checked_cron(expression, "cron"), timezone))
+        timetable = _Calendar(Cron(checked_cron(meant, "cron"), timezone))
     except InvalidInput as error:
         raise ConfigurationError(str(error)) from None
+    if is_odd:
+        warnings.warn(f"cron {expression!r} is malformed, and is read as {meant!r}", stacklevel=2)
+    return timetable
+
+
+def _regular_term(term: str) -> str:
+    """Translate the terms that earlier releases accepted in flows, such as ``5-`` and ``*/+2``.
+    Refusing them would stop the import of a flow that has open runs.
+    """
+    span, _, step = term.partition("/")
+    first, _, last = span.partition("-")
+    first, last, step = map(_digits, (first, "" if first == "*" else last, step))
+    return first + (last and f"-{last}") + (step and f"/{step}")
+
+
+def _digits(text: str) -> str:
+    if not (text.isascii() and text.isdecimal()):
+        with suppress(ValueError):
+            return str(int(text))
+    return text

@@ -180,3 +180,24 @@ def test_older_runs_keep_the_times_of_their_release(cron, after, of_timer, expec
     """Their timers are in their histories, so a replay must compute the same ones."""
     assert Driver(Times, cron, at(after), of_timer, level=5).result() == expected
     assert Driver(Times, cron, at(after), of_timer).result() != expected
+
+
+@pytest.mark.parametrize(
+    ("given", "meaning"),
+    [
+        ("5- 5/ * * mon-", "5 5 * * mon"),
+        ("50-/2 */ * * *", "50-59/2 * * * *"),
+        ("+5,1_0 *-5/+2 * * *", "5,10 */2 * * *"),
+        ("0 0 *-5 * fri", "0 0 * * fri"),
+        ("\u0665 0 * *-2 *-", "5 0 * * *"),
+    ],
+)
+def test_flows_accept_the_odd_terms_of_earlier_releases(given, meaning):
+    """A flow is built when its module is imported, so a refusal would stop all its open runs."""
+    with pytest.warns(UserWarning, match="is malformed, and is read as"):
+        timetable = flows.cron(given)
+    time = at("2026-01-01T00:00Z")
+    expected = schedule(meaning).times_after(time)
+    for _ in range(30):
+        time = timetable.next_after(time)
+        assert time == next(expected)
