@@ -1,6 +1,7 @@
 """A start that is repeated after the class of an argument has gained a field with a default."""
 
 import dataclasses
+import uuid
 from typing import Any
 
 import attrs
@@ -95,3 +96,47 @@ async def test_a_repeated_start_returns_the_same_run(autojump_clock, tmp_path, m
         with pytest.raises(fa.AlreadyExists):
             await client.start(new.run, new.order(), 0, id="order-0", if_running="refuse")
         assert await client.execute(new.run, new.order(), 0, id="order-0") == "shipped"
+
+
+def test_a_new_field_may_be_given_with_its_default():
+    """A model that was built from a dump has all its fields set, also in nested models."""
+    old, new = Release(model), Release(model, note="")
+    dumped = new.signature.encode((new.order_class(**new.order().model_dump()),), {})
+    assert is_same_input(new.signature, old.input(), dumped)
+    assert is_same_input(new.signature, dumped, old.input())
+    assert is_same_input(new.signature, old.input(), new.input(note=""))
+
+
+def test_setting_a_field_that_both_inputs_have_is_another_input():
+    """``exclude_unset`` tells them apart: one clears the note, and the other leaves it alone."""
+    old, new = Release(model, note=""), Release(model, note="", gift=False)
+    assert not is_same_input(old.signature, old.input(), old.input(note=""))
+    assert not is_same_input(new.signature, old.input(), new.input(note="", gift=False))
+    assert not is_same_input(new.signature, old.input(note=""), new.input(gift=False))
+
+
+def payments(**added):
+    """The signature of a workflow that takes unions of models inside a dictionary."""
+    card = pydantic.create_model("Card", number=(str, ...), **added)
+    bank = pydantic.create_model("Bank", number=(str, ...), **added)
+
+    def run(payments: dict[str, list[card | bank | None]]) -> None: ...
+
+    signature = Signature(run, "arguments")
+    return signature, card, bank, lambda *items: signature.encode(({"ann": [*items, None]},), {})
+
+
+def test_unions_and_default_factories():
+    """A factory's value counts as the default, unless it was changed or differs at each call."""
+    _, old_card, _, old_input = payments()
+    recorded = old_input(old_card(number="1"))
+    signature, card, bank, given = payments(tags=(list[str], pydantic.Field(default_factory=list)))
+    assert is_same_input(signature, recorded, given(card(number="1")))
+    assert is_same_input(signature, recorded, given(card(number="1", tags=[])))
+    assert not is_same_input(signature, recorded, given(bank(number="1")))
+    assert not is_same_input(signature, recorded, given(card(number="1"), card(number="1")))
+    changed = card(number="1")
+    changed.tags.append("urgent")
+    assert not is_same_input(signature, recorded, given(changed))
+    signature, card, _, given = payments(id=(uuid.UUID, pydantic.Field(default_factory=uuid.uuid4)))
+    assert not is_same_input(signature, recorded, given(card(number="1")))

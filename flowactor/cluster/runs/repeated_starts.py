@@ -10,6 +10,7 @@ from typing import Any
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.user_code import UserCode, has_plain_types
+from flowactor.codec.new_fields import with_new_fields_unset
 from flowactor.codec.payloads import first_form, payload_to_json
 from flowactor.machine.history_rows import first_input
 from flowactor.machine.replies import Started
@@ -44,7 +45,10 @@ async def run_with_same_input(
 def is_same_input(signature: Signature, recorded: bytes, given: bytes) -> bool:
     """True if two inputs are equal once the fields that they lack have their defaults."""
     try:
-        completed = [signature.encode(*signature.decode(data)) for data in (recorded, given)]
+        completed = [
+            signature.encode(*signature.decode(with_new_fields_unset(data, other)))
+            for data, other in ((recorded, given), (given, recorded))
+        ]
     except Exception:  # noqa: BLE001  # users' classes may raise anything; the refusal stands
         return False
     # Reading drops the fields that a class lacks on this node, and the inputs may differ in those.
