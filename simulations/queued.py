@@ -25,6 +25,10 @@ __all__ = ["app_path", "check_debounced", "check_queued", "check_verdicts", "clu
 
 CONCURRENCY: Final = 2
 QUIET: Final = 0.3
+CATCH_UP: Final = 10
+"""With the default of an hour, a leap of the clock would make the schedule catch up on 7,200 times,
+which takes minutes to simulate.
+"""
 
 
 @fa.actor
@@ -163,6 +167,7 @@ def club(rate: int, shards: int, overlap: Overlap) -> fa.App:
     """The app of the swarm with this workload. ``rate`` is per half second; 0 is no limit."""
     limit = fa.Rate(rate, per=0.5) if rate else None
     own = (Door, Guest, Idler, Bouncer, Draft, Typist, Host, Planner, Ballot)
+    beat = fa.call(Guest.run, "beat", "")
     return fa.App(
         [*(known.cls for known in workflows.app.definitions), *own],
         name=f'club({rate}, {shards}, "{overlap}")',
@@ -170,7 +175,7 @@ def club(rate: int, shards: int, overlap: Overlap) -> fa.App:
             fa.Queue("club", concurrency=CONCURRENCY, per_key=1, rate=limit, shards=shards),
             fa.Queue("booth", per_key=1),
         ],
-        schedules=[fa.Schedule("beat", fa.call(Guest.run, "beat", ""), every=0.5, overlap=overlap)],
+        schedules=[fa.Schedule("beat", beat, every=0.5, overlap=overlap, catch_up=CATCH_UP)],
     )
 
 

@@ -12,7 +12,6 @@ from flowactor.machine.archive import Archive
 from flowactor.machine.history_rows import HistoryRows
 from flowactor.machine.queue_news import QueueNews
 from flowactor.machine.replies import RunStatus
-from flowactor.simulation.faults import ClockJump, ClockOffset
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.workflow import Cron
 from simulations import swarm
@@ -23,22 +22,13 @@ from simulations.mutants.workload import Workload
 from simulations.queued import with_queued
 
 
-def _without_leaps(scenario: Scenario) -> Scenario:
-    """After a leap of an hour, the schedule has 7,200 times to catch up on. That takes longer than
-    the suite allows, so it would count as a hang.
-    """
-    clocks = (ClockJump, ClockOffset)
-    kept = (f for f in scenario.faults if not (isinstance(f, clocks) and abs(f.seconds) > 60))
-    return evolve(scenario, faults=tuple(kept))
-
-
 def _with_tallies(scenario: Scenario) -> Scenario:
     acts = (*scenario.acts, *draw_tallies(Random(scenario.seed), scenario.seconds))
     return evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))
 
 
 CONTINUING: Final = Workload(lambda seed: _with_tallies(swarm.draw(seed)))
-QUEUED: Final = Workload(lambda seed: with_queued(_without_leaps(swarm.draw(seed)), Depth.CORE))
+QUEUED: Final = Workload(lambda seed: with_queued(swarm.draw(seed), Depth.CORE))
 CARELESS: Final = Workload(lambda seed: with_careless(swarm.draw(seed), Depth.CORE))
 
 
