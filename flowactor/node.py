@@ -249,7 +249,7 @@ class Node:
         """The run actors of the first execution group."""
         return self._executions[FIRST_GROUP].run_actors
 
-    async def drain(self, timeout: float | None = None) -> bool:
+    async def drain(self, timeout: float | None = None) -> None:
         """Start no more steps on this node, and wait until the outcomes of the running steps are
         recorded. This cannot be undone, so end the node's block afterwards. ``NodeConfig.drain``
         does both for you.
@@ -257,16 +257,15 @@ class Node:
         Args:
             timeout: the longest wait in seconds; by default there is no limit.
 
-        Returns:
-            False if the timeout expired first.
-
         Raises:
+            DeadlineExceeded: the timeout expired first. The steps keep running.
             CallerError: the node is not running.
         """
         seconds = self._drain_seconds(timeout)
         if self._home is None:
-            return await self._drain(seconds)
-        return await self._home.call(self._drain, seconds)
+            await self._drain(seconds)
+        else:
+            await self._home.call(self._drain, seconds)
 
     # -- start and shutdown -----------------------------------------------------------------------
 
@@ -278,7 +277,7 @@ class Node:
             raise InvalidInput(f"timeout is {timeout!r}, it must be a number of seconds from 0 up")
         return math.inf if timeout is None else timeout
 
-    async def _drain(self, seconds: float) -> bool:
+    async def _drain(self, seconds: float) -> None:
         self.metrics.is_stopping = True
         with trio.move_on_after(seconds):
             await self.steps.slots.drain()
@@ -287,15 +286,18 @@ class Node:
                 each.run_actors.has_outcomes for each in self._executions.values()
             ):
                 await trio.sleep(LOOK_SECONDS)
-            return True
-        return False
+            return
+        raise DeadlineExceeded(f"steps are still running after a drain of {seconds:g} s")
 
     async def _wind_down(self, error: BaseException | None) -> None:
         """Drain and leave as configured, in the node's loop. ``error`` has ended the block."""
         if self.config.leave:
             self._leaving = trio.CancelScope()
-        if self.config.drain and not await self._drain(self.config.drain):
-            _LOGGER.warning("steps are still running after a drain of %g s", self.config.drain)
+        if self.config.drain:
+            try:
+                await self._drain(self.config.drain)
+            except DeadlineExceeded as late:
+                _LOGGER.warning("%s", late)
         if self._leaving is not None:
             with self._leaving:
                 self.leave_error = await self._leave()

@@ -58,10 +58,10 @@ class Node:
         """After the end of the block: why ``NodeConfig.leave`` did not succeed."""
         return self._node.leave_error
 
-    def drain(self, timeout: float | None = None) -> bool:
+    def drain(self, timeout: float | None = None) -> None:
         """Start no more steps, and wait for the running ones; see ``flowactor.Node.drain``."""
         node = self._node
-        return self._call(node._drain, node._drain_seconds(timeout))  # noqa: SLF001  # its other half
+        self._call(node._drain, node._drain_seconds(timeout))  # noqa: SLF001  # its other half
 
     def _call(self, function: Callable[[A], Awaitable[R]], argument: A) -> R:
         """Call a function in the event loop of the node."""

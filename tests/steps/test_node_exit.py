@@ -159,7 +159,7 @@ def test_a_node_without_an_event_loop_drains(tmp_path, end):
         if end == "Ctrl-C":
             raise KeyboardInterrupt
         if end == "drain()":
-            assert node.drain()
+            node.drain()
     assert (result_after_a_restart(tmp_path), attempts) == ("done", [1])
 
 
@@ -168,7 +168,8 @@ def test_a_drain_ends_at_its_time_limit(tmp_path, caplog):
     with fa.sync.Node(app(), config(tmp_path, drain=0.05)) as node:
         node.client.start(waiting.run, 60, id="job")
         assert began.wait(20)
-        assert not node.drain(timeout=0.01)
+        with pytest.raises(fa.DeadlineExceeded, match="still running"):
+            node.drain(timeout=0.01)
     assert "still running after a drain of 0.05 s" in caplog.text
     assert (result_after_a_restart(tmp_path), attempts) == ("done", [1, 2])
 
