@@ -532,10 +532,17 @@ def test_the_library_uses_public_names_only():
         "debounce": {"DEBOUNCE_TYPE", "built_in", "postpone"},
         "queues": {"QUEUE_TYPE", "built_in", "admit"},
         "schedules": {"SCHEDULE_TYPE", "built_in", "ScheduleEvent", "DUE_TIMES_STAY", "has_level"},
-        "timetables": {"Cron", "checked_cron", "ONE_CRON", "has_level"},
+        "timetables": {
+            "Cron",
+            "checked_cron",
+            "ONE_CRON",
+            "has_level",
+            "FAITHFUL_VALUES",
+            "span_seconds",
+        },
         "back_off": {
             "FAITHFUL_VALUES",
-            "at_most_once_calls",
+            "noting_at_most_once",
             "has_level",
             "must_await",
             "span_seconds",
@@ -545,6 +552,6 @@ def test_the_library_uses_public_names_only():
         "flow_context": {"ISOLATED_NODES", "has_level"},
         "flow_run": {"ISOLATED_NODES", "has_level"},
         "graph_workflow": {"must_await"},
-        "saga": {"ContinuedAsNew", "SagaMarks", "at_most_once_calls", "must_await", "undoing"},
+        "saga": {"ContinuedAsNew", "SagaMarks", "noting_at_most_once", "must_await", "undoing"},
         "supervisor": {"must_await"},
     }
