@@ -110,6 +110,7 @@ class _Worker:
         self._ended: Final = trio.Event()
         self._trouble: Exception | None = None
         self._exit_code = -int(signal.SIGKILL)
+        self._has_imported = False  # the main module, which happens before the first job
         self._has_imported = False
         # Of the current attempt:
         self._reporter: Reporter | None = None
@@ -157,6 +158,11 @@ class _Worker:
         if self._trouble is not None:
             return _not_started(info, self._trouble)
         text = f"the process of step {info.name} ended with code {self._exit_code}"
+        if not self._has_imported and self._exit_code >= 0:
+            text += (
+                " before the step began; see its stderr. Workers import the main script, so a"
+                ' script must start its node under if __name__ == "__main__"'
+            )
         return encode_failure(Unavailable(text if self._has_imported else text + _AT_START))
 
     async def _send(self, call: StepCall, info: StepInfo) -> None:
@@ -238,6 +244,7 @@ class _Worker:
 
     def _take(self, kind: Report, payload: bytes) -> None:
         try:
+            self._has_imported = True
             if kind is Report.READY:
                 self._has_imported = True
                 self._ready.set()

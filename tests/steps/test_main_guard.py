@@ -1,0 +1,30 @@
+"""Worker processes import the main script, so it needs ``if __name__ == "__main__"``."""
+
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.long
+
+SCRIPT = """
+import flowactor as fa
+
+@fa.step(process=True, retry=fa.RetryPolicy(maximum_attempts=1))
+def compute() -> None:
+    pass
+
+config = fa.NodeConfig(data="data", listen="127.0.0.1:0", bootstrap=True)
+with fa.sync.Node(fa.App([compute]), config) as node:
+    node.client.execute(compute.run)
+"""
+
+
+def test_a_script_without_the_guard_is_told_to_add_it(tmp_path):
+    """The worker's own error only says that the data directory is in use."""
+    (tmp_path / "script.py").write_text(SCRIPT)
+    command = [sys.executable, "script.py"]
+    ended = subprocess.run(
+        command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
+    )
+    assert 'under if __name__ == "__main__"' in ended.stderr.splitlines()[-1]
