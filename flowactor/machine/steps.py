@@ -83,15 +83,17 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
         reason = f"attempt {operation.attempt} of {describe_key(key)} is not running"
         live.refuse(operation.run_id, "FailAttempt", reason)
         return
-    failure = operation.failure
+    failure = reported = operation.failure
+    if reported.was_cut_off:  # older clients could not read this field in a view or a history
+        failure = evolve(reported, was_cut_off=False)
     step.last_failure = failure
-    due_ns = live.clock_ns + _delay_ns(step, failure)
-    if not _may_retry(step.rule, step.attempt, failure):
+    due_ns = live.clock_ns + _delay_ns(step, reported)
+    if not _may_retry(step.rule, step.attempt, reported):
         _end(live, run, step, failure)
     elif step.deadline_ns and due_ns >= step.deadline_ns:
         _end(live, run, step, failure, _out_of_time(step))
     else:
-        if failure.was_cut_off:
+        if reported.was_cut_off:
             _leave_uncounted(step)
         step.state = StepState.BACKING_OFF
         step.due_ns = due_ns

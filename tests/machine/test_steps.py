@@ -270,3 +270,16 @@ def test_a_change_of_the_owner_does_not_use_up_an_attempt(make_group, make_step,
         group.apply(at=100 * number)
     (ended,) = group.run().inbox.values()
     assert ended.attempts == failures + 1
+
+
+def test_the_mark_of_a_cut_off_attempt_is_not_stored(make_group, make_step):
+    """Older clients could not decode the run's view. The attempt is still not counted."""
+    group = make_group()
+    group.apply(RaiseLevel(6, "test"))
+    for node in group.voters:
+        group.announce(node, ("T", 1))
+    group.start(at=0)
+    group.advance(make_step(attempts=1))
+    group.fail(KEY, failure=Failure("E", "cut off", was_cut_off=True))
+    step = group.run().steps[KEY]
+    assert (step.state, step.last_failure) == (StepState.BACKING_OFF, Failure("E", "cut off"))

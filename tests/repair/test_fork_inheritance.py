@@ -8,10 +8,11 @@ import trio
 
 import flowactor as fa
 from flowactor.client import forks
-from flowactor.client.exports import ExportedHistory
+from flowactor.client.request_sender import RequestSender
+from flowactor.cluster.protocol import old_histories
 from flowactor.cluster.protocol.requests import ExportHistory, Request
 from flowactor.cluster.protocol.validation import readable_at
-from flowactor.cluster.runs import call_service
+from flowactor.cluster.runs import call_service, run_queries
 from flowactor.codec import records
 from flowactor.machine.level import FAITHFUL_FORKS
 from flowactor.machine.old_answers import ANSWER_NS
@@ -35,6 +36,20 @@ class Report:
         async with fa.saga() as saga:
             await saga.step(work, "report", undo=lambda _: work("retract"))
         return fa.scheduled_time()
+
+
+@fa.workflow
+class Dated:
+    async def run(self) -> dt.datetime | None:
+        await work(f"collect {fa.scheduled_time()}")
+        await work("send")
+        return fa.scheduled_time()
+
+
+@fa.workflow
+class Replacing:
+    async def run(self) -> None:
+        await fa.execute_child(Dated.run, id="child", if_closed="replace")
 
 
 @fa.workflow
@@ -63,7 +78,9 @@ class Payer:
         return await fa.get_handle(account).update(Account.deposit, 5, id=payment)
 
 
-APP = fa.App([limited, Line, Report, Account, Payer], queues=[fa.Queue("q", concurrency=1)])
+APP = fa.App(
+    [limited, Line, Report, Dated, Replacing, Account, Payer], queues=[fa.Queue("q", concurrency=1)]
+)
 
 
 @pytest.fixture
@@ -136,22 +153,72 @@ async def test_an_old_run_keeps_its_time_when_it_continues(nodes, autojump_clock
         assert await c.client(1).get_handle(run.id, workflow=Report.run).result(30) == time
 
 
-async def test_an_old_client_can_export_and_fork(nodes, autojump_clock):
-    """It gets a history without the records of level 6, and its fork still has the time."""
+class OldChannel:
+    """Passes a client's requests to a node as those of a client of the previous level."""
+
+    def __init__(self, client):
+        self.request = readable_at(FAITHFUL_FORKS - 1, client._sender.send_as_it_is)
+
+
+def old_handle(client, run):
+    sender = RequestSender(OldChannel(client), client._sender.entropy)
+    return fa.WorkflowHandle(sender, run.id, run.run_id, dt.datetime)
+
+
+@pytest.mark.parametrize("page_bytes", [10_000, pytest.param(40, marks=pytest.mark.long)])
+async def test_an_old_client_can_export(nodes, autojump_clock, monkeypatch, page_bytes):
+    """It gets a history without the records of level 6, even if its rows span several pages."""
+    for module in (run_queries, old_histories):
+        monkeypatch.setattr(module, "PAGE_BYTES_MAX", page_bytes)
+    async with nodes() as c:
+        BROKEN.add("report")
+        run, _ = await scheduled(c.client(1))
+        await run.wait()
+        whole, old = await run.export(), await old_handle(c.client(1), run).export()
+        assert (len(old.rows), old.stamps) == (len(whole.rows), whole.stamps)
+        for new in ("MarkUndo", "scheduled='2"):
+            assert new in repr(whole.rows)
+            assert new not in repr(old.rows)
+
+
+@pytest.mark.parametrize("name", [None, pytest.param("copy", marks=pytest.mark.long)])
+async def test_the_fork_of_an_old_client_has_the_scheduled_time(nodes, autojump_clock, name):
+    """The node needs the time to replay a kept step that has it as an argument."""
     async with nodes() as c:
         client = c.client(1)
-        BROKEN.add("report")
-        run, time = await scheduled(client)
+        await client.schedules.put(fa.Schedule("s", fa.call(Dated.run), cron="0 0 1 1 *"))
+        run = await client.schedules.trigger("s")
+        time = await client.get_handle(run.id, workflow=Dated.run).result(5)
+        fork = await old_handle(client, run).fork(work, id=name)
+        assert await fork.result(5) == time
+
+
+@pytest.mark.long
+async def test_an_old_client_is_told_to_upgrade(nodes, autojump_clock):
+    """Its fork would lose an option that it cannot decode."""
+    async with nodes() as c:
+        run = await c.client(1).start(Replacing.run)
         await run.wait()
-        BROKEN.clear()
-        serve = readable_at(FAITHFUL_FORKS - 1, client._sender.send_as_it_is)
-        part = await serve(Request(0, 0, "", 0, 0, ExportHistory(run.id, "", 0, 0)))
-        old = ExportedHistory(part.run_id, part.started_ns, tuple(map(records.decode, part.pieces)))
-        for new in ("MarkUndo", "scheduled='2"):
-            assert new in repr((await run.export()).rows)
-            assert new not in repr(old.rows)
-        await client._sender.change(forks.fork_request(old, "", run.id, "1" * 32, 0))
-        assert await client.get_handle(run.id, workflow=Report.run).result(5) == time
+        with pytest.raises(fa.Refused, match="upgrade flowactor on the client"):
+            await old_handle(c.client(1), run).export()
+
+
+@pytest.mark.long
+async def test_a_backfilled_run_keeps_its_time_in_a_queue_and_an_import(nodes, autojump_clock):
+    """It continues as new before it is exported."""
+    time = dt.datetime(2001, 1, 1, tzinfo=dt.UTC)
+    async with nodes() as c:
+        client, call = c.client(1), fa.call(Report.run, 2, queue="q")
+        await client.schedules.put(fa.Schedule("s", call, cron="0 0 1 1 *"))
+        await client.schedules.backfill("s", time - dt.timedelta(1), time + dt.timedelta(1))
+        await trio.sleep(2)
+        run = client.get_handle("s@2001-01-01T00:00:00Z", workflow=Report.run)
+        assert await run.result(5) == time
+        history = await run.export()
+        await run.delete()
+        await trio.sleep(2)
+        await client.import_run(history)
+        assert await (await run.fork(work, id="copy")).result(5) == time
 
 
 async def test_an_old_client_can_export_a_step_with_limited_attempts(nodes, autojump_clock):
@@ -229,5 +296,5 @@ async def test_before_the_upgrade_only_a_delayed_fork_is_refused(nodes, autojump
         await origin.terminate()
         assert await (await origin.fork()).update(Account.deposit, 5, id="payment-0") == "5"
         delayed = await c.client(1).start(Line.run, [], delay=100)
-        with pytest.raises(fa.Refused, match="upgrade all nodes"):
+        with pytest.raises(fa.Refused, match=r"delay of its origin .* upgrade all nodes"):
             await delayed.fork(id="copy")

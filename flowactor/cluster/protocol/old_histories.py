@@ -1,30 +1,82 @@
-"""Exports for clients below level 6, which cannot decode what ordinary runs record from then on."""
+"""Exports and forks for clients below level 6, which cannot decode what ordinary runs record from
+then on: the marks of sagas, the scheduled time, and how attempts are counted.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from attrs import evolve
 
-from flowactor.cluster.protocol.requests import ExportHistory, HistoryPart
+from flowactor.cluster.protocol.requests import Answer, ExportHistory, HistoryPart, Request
 from flowactor.codec import records
+from flowactor.errors import NotFound, Refused
+from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine.commands import Command, MarkUndo, ScheduleStep
 from flowactor.machine.events import RunStarted
+from flowactor.machine.fork_plan import ForkPlan
 from flowactor.machine.history import Arrived
+from flowactor.machine.level import SCHEDULED_TIMES
 from flowactor.machine.operations import Advance
+from flowactor.machine.replies import Rejected
+from flowactor.machine.requests import ForkRun
 
-__all__ = ["without_fork_records"]
+__all__ = ["serve_old_client"]
+
+_Serve = Callable[[Request], Awaitable[Answer]]
 
 
-def without_fork_records(asked: ExportHistory, part: HistoryPart) -> HistoryPart:
-    """Leave out the marks of sagas, the scheduled time, and how attempts are counted. A row that is
-    so large that it spans several parts cannot be changed.
+async def serve_old_client(serve: _Serve, request: Request) -> Answer:
+    """Answer a request of such a client.
+
+    Raises:
+        Refused: the run has used a feature that the client does not know.
     """
-    whole = range(bool(asked.offset), len(part.pieces) - bool(part.next_offset))
-    pieces = (_row(piece) if at in whole else piece for at, piece in enumerate(part.pieces))
-    return evolve(part, pieces=tuple(pieces))
+    match request.body:
+        case ExportHistory() as asked:
+            return await _export(serve, request, asked)
+        case ForkRun() as fork:
+            return await _fork(serve, request, fork)
+        case _:
+            return await serve(request)
 
 
-def _row(data: bytes) -> bytes:
+async def _export(serve: _Serve, request: Request, asked: ExportHistory) -> Answer:
+    """The client's offsets count the bytes of the converted rows."""
+    part = await _whole_rows(serve, request, asked)
+    if not isinstance(part, HistoryPart) or not part.pieces:
+        return part
+    first, *rest = (_row(piece, asked.workflow_id) for piece in part.pieces)
+    start = max(asked.offset, 0)
+    end = start + PAGE_BYTES_MAX
+    if len(first) <= end:
+        return evolve(part, pieces=(first[start:], *rest))
+    piece = first[start:end]
+    return evolve(part, pieces=(piece,), next_after=asked.after, next_offset=end, stamps=())
+
+
+async def _whole_rows(serve: _Serve, request: Request, asked: ExportHistory) -> Answer:
+    """The rows after ``asked.after``, none of them cut. A long one is read in several parts."""
+    begun, asked = b"", evolve(asked, offset=0)
+    while True:
+        part = await serve(evolve(request, body=asked))
+        if not isinstance(part, HistoryPart) or not part.pieces:
+            return part
+        pieces = (begun + part.pieces[0], *part.pieces[1:])
+        if whole := pieces[: len(pieces) - bool(part.next_offset)]:
+            return evolve(part, pieces=whole, next_offset=0)
+        begun, asked = pieces[0], evolve(asked, run_id=part.run_id, offset=part.next_offset)
+
+
+def _row(data: bytes, workflow_id: str) -> bytes:
     match row := records.decode(data):
         case Advance(commands=commands):
             kept = tuple(_command(each) for each in commands if not isinstance(each, MarkUndo))
+            # Without these options, the client's forks would run differently from their origin.
+            if any(getattr(each, "level", 1) >= MarkUndo.level for each in kept):
+                raise Refused(
+                    f"the history of {workflow_id!r} has an at-most-once step or a child with"
+                    " if_closed, which this client does not know: upgrade flowactor on the client"
+                )
             return records.encode(evolve(row, commands=kept))
         case Arrived(event=RunStarted() as started):
             return records.encode(evolve(row, event=evolve(started, scheduled="")))
@@ -36,3 +88,29 @@ def _command(command: Command) -> Command:
     if not isinstance(command, ScheduleStep):
         return command
     return evolve(command, retry=evolve(command.retry, counts_only_failures=False))
+
+
+async def _fork(serve: _Serve, request: Request, fork: ForkRun) -> Answer:
+    """Restore the scheduled time, which was missing in the history that the client has read."""
+    first = None if fork.malformed() else fork.plan.events[0]
+    if not isinstance(first, RunStarted) or first.level < SCHEDULED_TIMES:
+        return await serve(request)
+    origin = fork.plan.origin
+    asked = ExportHistory(origin.workflow_id, origin.run_id, after=1, offset=0)
+    with suppress(NotFound):  # a repeated request may find its origin deleted
+        part = await _whole_rows(serve, evolve(request, group=0), asked)
+        if isinstance(part, Rejected) and part.code != NotFound.__name__:
+            return part
+        pieces = part.pieces if isinstance(part, HistoryPart) else ()
+        row = records.decode(pieces[0]) if pieces else None
+        if isinstance(row, Arrived) and isinstance(row.event, RunStarted):
+            started = evolve(first, scheduled=row.event.scheduled)
+            fork = evolve(fork, plan=_with_start(fork.plan, started))
+    return await serve(evolve(request, body=fork))
+
+
+def _with_start(plan: ForkPlan, started: RunStarted) -> ForkPlan:
+    if not plan.kept:
+        return evolve(plan, inbox=(started, *plan.inbox[1:]))
+    first, *rest = plan.kept
+    return evolve(plan, kept=(evolve(first, events=(started, *first.events[1:])), *rest))

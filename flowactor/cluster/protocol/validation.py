@@ -13,14 +13,13 @@ import attrs
 
 from flowactor.cluster.protocol.calls import CallsView
 from flowactor.cluster.protocol.family import FamilyView
-from flowactor.cluster.protocol.old_histories import without_fork_records
+from flowactor.cluster.protocol.old_histories import serve_old_client
 from flowactor.cluster.protocol.repair import RepairView
 from flowactor.cluster.protocol.requests import (
     Answer,
     Body,
     Ended,
     EventPage,
-    ExportHistory,
     FollowedEvents,
     HistoryPart,
     PayloadAnswer,
@@ -121,7 +120,7 @@ def check_level(body: Body, known: int, node: str) -> None:
     """
     wanted = getattr(body, "level", 1)
     if wanted > known:
-        what = getattr(body, "command", type(body).__name__)
+        what = getattr(body, "feature", "") or getattr(body, "command", type(body).__name__)
         raise Refused(
             f"{what} needs level {wanted}, {node} knows level {known}: upgrade all"
             " nodes of the cluster first"
@@ -314,9 +313,7 @@ def readable_at(level: int, serve: Serve) -> Serve:
         return serve
 
     async def serve_readable(request: Request) -> Answer:
-        answer = _without_failed_counts(await serve(request))
-        if isinstance(answer, HistoryPart) and isinstance(request.body, ExportHistory):
-            answer = without_fork_records(request.body, answer)
+        answer = _without_failed_counts(await serve_old_client(serve, request))
         if level >= IMPORTS:
             return answer
         if isinstance(answer, HistoryPart):

@@ -9,7 +9,7 @@ from flowactor.machine.advance import Terminal, perform_command
 from flowactor.machine.commands import ArmTimer, BeginMessage, ContinueAsNew, EndMessage, Send
 from flowactor.machine.fork_plan import ForkPlan, ForkStart, KeptActivation
 from flowactor.machine.holds import begin_fork, delay
-from flowactor.machine.level import FAITHFUL_FORKS, SCHEDULED_TIMES
+from flowactor.machine.level import FAITHFUL_FORKS
 from flowactor.machine.live_state import INTEGER_MAX, LiveState
 from flowactor.machine.message_kinds import Rerun, SendUpdate, StartChild, id_of_message
 from flowactor.machine.notices import RunForked
@@ -50,6 +50,11 @@ class ForkRun:
         """The lowest level of a group whose log may contain it."""
         return self.plan.level
 
+    @property
+    def feature(self) -> str:
+        """What a refusal names if the level is too low."""
+        return "a fork that waits for the delay of its origin" if self.plan.until_ns else "fork"
+
     def malformed(self) -> Rejected | None:
         """The refusal of a plan that no interpreter could follow."""
         given = self.plan.events
@@ -85,8 +90,6 @@ class ForkRun:
         if live.level >= FAITHFUL_FORKS:
             _note_rerun(live, run, plan, takes_over=current is not None)
             _inherit_answers(live, run, plan)
-        if live.level >= SCHEDULED_TIMES and current is not None:
-            plan = _with_scheduled_time(plan, live.history.started(current.run_id))
         run.position = plan.position
         for kept in plan.kept:
             _copy(live, run, kept)
@@ -152,18 +155,6 @@ def _inherit_answers(live: LiveState, run: RunState, plan: ForkPlan) -> None:
             live.updates.inherit(run.run_id, answer)
             live.old_answers.answered(run.run_id, "update_answers", answer.id, live.clock_ns)
         live.old_answers.continued(run.run_id)
-
-
-def _with_scheduled_time(plan: ForkPlan, origin: events.RunStarted | None) -> ForkPlan:
-    """A client of an earlier level has planned the fork from a history without the time."""
-    if origin is None or not origin.scheduled:
-        return plan
-    first, *rest = plan.kept[0].events if plan.kept else plan.inbox
-    assert isinstance(first, events.RunStarted), "a plan without it is malformed"
-    given = (evolve(first, scheduled=origin.scheduled), *rest)
-    if not plan.kept:
-        return evolve(plan, inbox=given)
-    return evolve(plan, kept=(evolve(plan.kept[0], events=given), *plan.kept[1:]))
 
 
 def _copy(live: LiveState, run: RunState, kept: KeptActivation) -> None:
