@@ -74,7 +74,7 @@ def test_compiled_functions_are_what_they_were():
 
 
 PRICES = {"small": lambda: 1, "large": lambda: 100}
-PICKS = (lambda team: [*team][0], lambda team: [*team][-1], lambda team: len(team) + 0)
+PICKS = (lambda team: [*team][1], lambda team: [*team][-1], lambda team: len(team) + 0)
 
 
 def test_lambdas_on_one_line_keep_their_own_code():
@@ -86,4 +86,4 @@ def test_lambdas_on_one_line_keep_their_own_code():
             return [PRICES["small"](), PRICES["large"](), *(pick({*"cab"}) for pick in PICKS)]
 
     fa.App([Picks])
-    assert Driver(Picks).run() == [1, 100, "a", "c", 3]
+    assert Driver(Picks).run() == [1, 100, "b", "c", 3]
