@@ -8,6 +8,7 @@ from flowactor.client.streams import VariableWatch
 from flowactor.client.versions import Versioned, versioned
 from flowactor.cluster.protocol.requests import ReadVariable, VariableView
 from flowactor.codec import payloads
+from flowactor.codec.declared_classes import declare
 from flowactor.errors import NotFound, VersionMismatch
 from flowactor.machine.replies import Done, Written
 from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
@@ -24,6 +25,7 @@ class ClusterVariable(Generic[T]):
         self.name = name
         self._sender = sender
         self._type: Any = value_type
+        declare(value_type)
 
     async def get(self) -> T:
         """Read the value.
@@ -80,4 +82,7 @@ class ClusterVariable(Generic[T]):
         return VariableWatch(self._sender, self.name, self._type)
 
     def _encode(self, value: T) -> bytes:
-        return payloads.encode_payload(value, self._type, f"variable {self.name!r}")
+        where = f"variable {self.name!r}"
+        data = payloads.for_request(payloads.encode_payload, value, self._type, where)
+        payloads.check_collections(data, where)  # no reader would accept it
+        return data

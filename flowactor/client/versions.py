@@ -21,8 +21,11 @@ class Versioned(Generic[T]):
 
 
 def versioned(view: VariableView, value_type: Any) -> Versioned[Any]:
-    """The decoded value and version of a variable."""
+    """The decoded value and version of a variable. Nodes do not know its type and store any value,
+    so each reader checks it like a caller's value.
+    """
     if view.value is None:
         return Versioned(None, 0)
     where = f"variable {view.name!r}"
-    return Versioned(payloads.decode_payload(view.value, value_type, where), view.version)
+    value = payloads.decode_payload(view.value, value_type, where, is_from_caller=True)
+    return Versioned(value, view.version)

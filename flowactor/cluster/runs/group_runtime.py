@@ -125,6 +125,7 @@ class GroupRuntime:
             peers=peers,
             spans=self._spans,
             code=code,
+            serve=others.request,
         )
         self._courier: Final = Courier(group, incarnation, others.watch, others)
         self._begin(replica.callbacks)

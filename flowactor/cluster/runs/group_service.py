@@ -194,6 +194,7 @@ class GroupService:
         peers: Peers,
         spans: RunSpans,
         code: UserCode,
+        serve: validation.Serve,
     ) -> None:
         self._node: Final = node
         self._app: Final = app
@@ -216,7 +217,7 @@ class GroupService:
             leases.announced,
         )
         self._calls: Final = CallService(node, app, group, run_actors, parts)
-        self._repairs: Final = RepairService(node, app, group, code, parts)
+        self._repairs: Final = RepairService(node, app, group, code, parts, serve)
         self._actors: Final = ActorService(app, group, run_actors.waiters, code, self._calls, parts)
 
     async def answer(self, request: Request) -> Answer:

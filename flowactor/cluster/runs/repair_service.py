@@ -11,11 +11,12 @@ from flowactor.cluster.protocol.import_checks import check_piece
 from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.runs.call_service import ServiceParts
+from flowactor.cluster.runs.copied_values import check_recorded, refusals_in
 from flowactor.cluster.runs.listing import check_selection
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import UserCode
 from flowactor.codec import records
-from flowactor.errors import DeterminismViolation
+from flowactor.errors import DeterminismViolation, InvalidInput
 from flowactor.identity import NodeId
 from flowactor.limits import BULK_KEPT_SECONDS, NANOSECONDS
 from flowactor.machine.commands import Send
@@ -40,6 +41,7 @@ class RepairService:
     _group: ExecutionGroup
     _code: UserCode
     _parts: ServiceParts
+    _serve: validation.Serve
 
     async def answer(self, request: Request, body: RepairRequest) -> Answer:
         """Return the answer."""
@@ -49,6 +51,8 @@ class RepairService:
             return await self._parts.change(request, self._start_of(body))
         if isinstance(body, ImportRun):
             check_piece(body, self._group.machine.level)
+            for reason in (await self._code.call(refusals_in, body)).values():
+                raise InvalidInput(f"run {body.workflow_id!r} cannot be imported: {reason}")
             return await self._parts.change(request, body)
         return body.malformed() or await self._fork(request, body)
 
@@ -80,6 +84,8 @@ class RepairService:
                 and isinstance(send.message, StartChild)
             ):
                 Call.from_bytes(records.encode(send.message))
+        refusals = await self._code.call(refusals_in, fork)
+        await check_recorded(refusals, fork.plan.origin, self._serve, request.timeout_ms)
         await self._code.call(partial(_replay, definition, fork))
         start = evolve(fork.start, origin=NodeId(0), policy=StartPolicy(place=fork.start.place))
         return await self._parts.change(request, evolve(fork, start=start))

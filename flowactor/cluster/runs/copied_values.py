@@ -1,0 +1,137 @@
+"""Checks the values in the history that a client sends for a fork or an import.
+
+A replay decodes them, so they must not run code of undeclared classes either. Their types are not
+known before that replay. Therefore each object is checked by the class that it names.
+"""
+
+from collections import Counter, OrderedDict, deque
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import attrs
+from cbor2 import CBORTag
+
+from flowactor.cluster.protocol.requests import ExportHistory, HistoryPart, Request
+from flowactor.cluster.protocol.validation import Serve
+from flowactor.codec import records
+from flowactor.codec.cbor import load_one
+from flowactor.codec.declared_classes import is_declared
+from flowactor.codec.payload_decoder import from_wire
+from flowactor.codec.payload_forms import DEPTH_MAX
+from flowactor.codec.payload_guard import check_hashing, from_caller
+from flowactor.codec.payload_types import TypeMismatch, find_imported
+from flowactor.errors import InvalidInput, MalformedDataError, by_code
+from flowactor.identity import SessionId
+from flowactor.machine.fork_plan import ForkedFrom
+from flowactor.machine.replies import Rejected
+
+__all__ = ["check_recorded", "refusals_in"]
+
+_TAG_BYTE: Final = b"\x1b"
+"""Every encoding of the tag that names a class ends with this byte."""
+_CONTAINERS: Final = (Counter, OrderedDict, deque)
+"""They run no code of the app, and their content may be readable only with its type hint."""
+_COPIES_MAX: Final = 40
+"""An exception group holds its members as bytes, which are copied once for each level."""
+
+
+def refusals_in(record: object) -> dict[bytes, str]:
+    """The payloads in a record that would run undeclared code, each with the reason. It may call
+    code of declared classes.
+    """
+    found = {}
+    for data in dict.fromkeys(_payloads_in(record)):
+        try:
+            _check(data)
+        except TypeMismatch as error:
+            found[data] = error.text
+    return found
+
+
+async def check_recorded(
+    refusals: Mapping[bytes, str], origin: ForkedFrom, serve: Serve, timeout_ms: int
+) -> None:
+    """Accept the refused payloads of a fork if its origin has recorded them. A step without type
+    hints, for example, may return an object of any class.
+
+    Raises:
+        InvalidInput: the history of the origin lacks one of them.
+    """
+    left, after, offset, begun = dict(refusals), 0, 0, b""
+    while left:
+        body = ExportHistory(origin.workflow_id, origin.run_id, after, offset)
+        part = await serve(Request(0, timeout_ms, SessionId(""), 0, 0, body))
+        if isinstance(part, Rejected):
+            raise by_code(part.code, part.message)
+        assert isinstance(part, HistoryPart)
+        if not part.pieces:
+            raise InvalidInput(
+                f"the fork has a value that its origin lacks: {next(iter(left.values()))}"
+            )
+        rows = [begun + part.pieces[0], *part.pieces[1:]]
+        after, offset = part.next_after, part.next_offset
+        begun = rows.pop() if offset else b""
+        for data in _payloads_in(tuple(map(records.decode, rows))):
+            left.pop(data, None)
+
+
+def _payloads_in(value: Any) -> Iterator[bytes]:
+    """The bytes in a record that may name a class."""
+    cls: type = type(value)
+    if cls is bytes:
+        if _TAG_BYTE in value:
+            yield value
+    elif cls is tuple:
+        for item in value:
+            yield from _payloads_in(item)
+    elif attrs.has(cls):
+        yield from _payloads_in(attrs.astuple(value, recurse=False))
+
+
+def _check(data: bytes) -> None:
+    waiting, room = list(_decoded(data)), _COPIES_MAX * len(data)
+    while waiting:
+        match waiting.pop():
+            case CBORTag() as tag:
+                from_caller("cbor", _check_object, tag)
+                waiting.append(_parts_of(tag))
+            case list() | tuple() as items:
+                waiting += items
+            case Mapping() as mapping:
+                waiting += (*mapping.keys(), *mapping.values())
+            case bytes() as inner if _TAG_BYTE in inner:  # exceptions in a value are records
+                if (room := room - len(inner)) < 0:
+                    raise TypeMismatch("an exception in it is nested too deeply")
+                with suppress(MalformedDataError):
+                    for each in _payloads_in(records.decode(inner)):
+                        waiting += _decoded(each)
+            case _:
+                pass
+
+
+def _decoded(data: bytes) -> tuple[Any, ...]:
+    """The wire form of a payload, or nothing if a replay could not decode the bytes either."""
+    try:
+        return (load_one(data, depth_max=DEPTH_MAX),)
+    except Exception:  # noqa: BLE001  # cbor2 raises errors of several types
+        return ()
+
+
+def _parts_of(tag: CBORTag) -> Any:
+    """An annotated object repeats its name in its first form, which is not a separate object."""
+    match tag.value:
+        case [name, CBORTag(value=[repeated, content]), rest] if repeated == name:
+            return content, rest
+        case parts:
+            return parts
+
+
+def _check_object(tag: CBORTag) -> None:
+    match tag.value:
+        case [str() as name, *_]:
+            cls = find_imported(name)
+            if isinstance(cls, type) and cls not in _CONTAINERS and not is_declared(cls):
+                check_hashing(from_wire(tag, Any))  # a type hint may put it into a set
+        case _:
+            pass
