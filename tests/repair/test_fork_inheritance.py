@@ -199,8 +199,10 @@ async def test_an_old_client_is_told_to_upgrade(nodes, autojump_clock):
     async with nodes() as c:
         run = await c.client(1).start(Replacing.run)
         await run.wait()
-        with pytest.raises(fa.Refused, match="upgrade flowactor on the client"):
-            await old_handle(c.client(1), run).export()
+        request = Request(0, 0, "", 0, 0, ExportHistory(run.id, "", 0, 0))
+        refusal = await OldChannel(c.client(1)).request(request)
+        assert refusal.code == "Refused"
+        assert "upgrade flowactor on the client" in refusal.message
 
 
 @pytest.mark.long

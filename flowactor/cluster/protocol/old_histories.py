@@ -14,8 +14,8 @@ from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine.commands import Command, MarkUndo, ScheduleStep
 from flowactor.machine.events import RunStarted
 from flowactor.machine.fork_plan import ForkPlan
-from flowactor.machine.history import Arrived
-from flowactor.machine.level import SCHEDULED_TIMES
+from flowactor.machine.history import Arrived, HistoryRecord
+from flowactor.machine.level import FAITHFUL_FORKS, SCHEDULED_TIMES
 from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import ForkRun
@@ -26,11 +26,7 @@ _Serve = Callable[[Request], Awaitable[Answer]]
 
 
 async def serve_old_client(serve: _Serve, request: Request) -> Answer:
-    """Answer a request of such a client.
-
-    Raises:
-        Refused: the run has used a feature that the client does not know.
-    """
+    """Answer a request of such a client."""
     match request.body:
         case ExportHistory() as asked:
             return await _export(serve, request, asked)
@@ -45,7 +41,16 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory) -> Answ
     part = await _whole_rows(serve, request, asked)
     if not isinstance(part, HistoryPart) or not part.pieces:
         return part
-    first, *rest = (_row(piece, asked.workflow_id) for piece in part.pieces)
+    rows = [_row(records.decode(piece)) for piece in part.pieces]
+    commands = (each for row in rows if isinstance(row, Advance) for each in row.commands)
+    # Without these options, the client's forks would run differently from their origin.
+    if any(getattr(each, "level", 1) >= FAITHFUL_FORKS for each in commands):
+        return Rejected(
+            Refused.__name__,
+            f"the history of {asked.workflow_id!r} has an at-most-once step or a child with"
+            " if_closed, which this client does not know: upgrade flowactor on the client",
+        )
+    first, *rest = map(records.encode, rows)
     start = max(asked.offset, 0)
     end = start + PAGE_BYTES_MAX
     if len(first) <= end:
@@ -67,21 +72,15 @@ async def _whole_rows(serve: _Serve, request: Request, asked: ExportHistory) -> 
         begun, asked = pieces[0], evolve(asked, run_id=part.run_id, offset=part.next_offset)
 
 
-def _row(data: bytes, workflow_id: str) -> bytes:
-    match row := records.decode(data):
+def _row(row: HistoryRecord) -> HistoryRecord:
+    match row:
         case Advance(commands=commands):
             kept = tuple(_command(each) for each in commands if not isinstance(each, MarkUndo))
-            # Without these options, the client's forks would run differently from their origin.
-            if any(getattr(each, "level", 1) >= MarkUndo.level for each in kept):
-                raise Refused(
-                    f"the history of {workflow_id!r} has an at-most-once step or a child with"
-                    " if_closed, which this client does not know: upgrade flowactor on the client"
-                )
-            return records.encode(evolve(row, commands=kept))
+            return evolve(row, commands=kept)
         case Arrived(event=RunStarted() as started):
-            return records.encode(evolve(row, event=evolve(started, scheduled="")))
+            return evolve(row, event=evolve(started, scheduled=""))
         case _:
-            return data
+            return row
 
 
 def _command(command: Command) -> Command:
