@@ -300,3 +300,12 @@ async def test_before_the_upgrade_only_a_delayed_fork_is_refused(nodes, autojump
         delayed = await c.client(1).start(Line.run, [], delay=100)
         with pytest.raises(fa.Refused, match=r"delay of its origin .* upgrade all nodes"):
             await delayed.fork(id="copy")
+
+
+async def test_before_the_upgrade_a_delay_that_has_passed_is_no_obstacle(nodes, autojump_clock):
+    """The fork starts at once, as it did at the earlier level."""
+    async with nodes(level=FAITHFUL_FORKS - 1) as c:
+        run = await c.client(1).start(Line.run, ["a"], delay=2)
+        await run.terminate()
+        await trio.sleep(3)
+        assert await (await run.fork()).result(1) == ["a"]

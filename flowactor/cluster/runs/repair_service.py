@@ -46,6 +46,10 @@ class RepairService:
     async def answer(self, request: Request, body: RepairRequest) -> Answer:
         """Return the answer."""
         await self._parts.announced()
+        if isinstance(body, ForkRun) and 0 < body.plan.until_ns <= self._group.clock.now_ns():
+            # The client has no log time. A fork whose delay has passed does not need level 6.
+            body = evolve(body, plan=evolve(body.plan, until_ns=0))
+            request = evolve(request, body=body)
         validation.check_level(body, self._group.machine.level, self._group.name)
         if isinstance(body, StartBulk):
             return await self._parts.change(request, self._start_of(body))
