@@ -120,6 +120,7 @@ _EXITS: Final = (
     _Exit("builtins", "open", FILE),
     _Exit("io", "open", FILE),
     _Exit("threading", "Thread.start", THREAD),
+    _Exit("trio", "to_thread.run_sync", THREAD),  # starts no thread if Trio has an idle one
     _Exit("subprocess", "Popen.__init__", PROCESS),
 )
 

@@ -61,13 +61,14 @@ def test_a_way_out_is_closed_and_names_the_line(name):
 
 def test_a_thread_of_trio_is_a_way_out_too():
     """``trio.to_thread`` is forbidden, because virtual time would pass while a real thread
-    works.
+    works. That also holds if Trio has an idle thread, and so need not start one.
     """
+    trio.run(trio.to_thread.run_sync, int)
 
     async def main(_):
         await trio.to_thread.run_sync(lambda: None)
 
-    with pytest.raises(SimulationEscape, match=r"test_refused_calls\.py:\d+ calls threading"):
+    with pytest.raises(SimulationEscape, match=r"test_refused_calls\.py:\d+ calls trio\.to_thread"):
         simulate(main, seed=1)
 
 
