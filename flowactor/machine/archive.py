@@ -9,6 +9,7 @@ from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, Slot
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.filing import Attributes, DeclareRetention, Filing, Keep, text_of
+from flowactor.machine.level import QUEUE_APART
 from flowactor.machine.messages.rows import ChainedRows
 from flowactor.machine.reminders import Reminders
 from flowactor.machine.replies import RunStatus
@@ -105,16 +106,12 @@ class Archive:
         its attribute has to be trusted: below ``QUEUE_APART``.
         """
         if queue is not None:
-            self._remove_queue_row(run.run_id)
+            self._rows.put("attributes", (run.run_id, QUEUE_ROW), None)
             self._add_queue_row(run, self.filing_of(run.run_id) or Filing(), queue)
 
     def _add_queue_row(self, run: RunState, filing: Filing, queue: str | None) -> None:
         if queue is not None and text_of(dict(filing.attributes).get("queue", "")) != queue:
             self._index(run, ((QUEUE_ROW, f"s{queue}"),))
-
-    def _remove_queue_row(self, run_id: RunId) -> None:
-        if self._rows.get("attributes", (run_id, QUEUE_ROW)) is not None:
-            self._rows.put("attributes", (run_id, QUEUE_ROW), None)
 
     def closed(self, run: RunState, clock_ns: int, queue: str | None = None) -> None:
         """Begin the retention of a run that has just ended. For ``queue`` see ``index_queue``."""
@@ -134,13 +131,14 @@ class Archive:
         self.expiries.add(run.slot, expires_ns, run.run_id, b"")
         self.added += 1
 
-    def remove(self, slot: Slot, run_id: RunId) -> None:
+    def remove(self, slot: Slot, run_id: RunId, level: int) -> None:
         """Delete the filing of a closed run."""
         if filing := self.filing_of(run_id):
             self._filings.delete(run_id, "")
             for name, _ in filing.attributes:
                 self._rows.put("attributes", (run_id, name), None)
-            self._remove_queue_row(run_id)
+            if level >= QUEUE_APART:
+                self._rows.put("attributes", (run_id, QUEUE_ROW), None)
             if filing.expires_ns:
                 self.expiries.discard(slot, filing.expires_ns, run_id, b"")
 

@@ -91,7 +91,7 @@ class Deletion:
         assert values is not None, f"run {run_id} has no row"
         workflow_id = summary_from_values(run_id, values).workflow_id
         slot = slot_of(workflow_id)
-        self._archive.remove(slot, run_id)
+        self._archive.remove(slot, run_id, self._live.level)
         gone: list[tuple[str, tuple[Any, ...]]] = [(table, (run_id,)) for table in _SINGLE]
         if rows.get("workflows", (slot, workflow_id)) == (run_id,):
             gone.append(("workflows", (slot, workflow_id)))

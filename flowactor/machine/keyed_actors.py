@@ -197,7 +197,7 @@ class KeyedActors:
         run = self._live.load_run(run_id)
         run.reason = ""
         if run.closed_ns:
-            self._live.archive.remove(run.slot, run_id)
+            self._live.archive.remove(run.slot, run_id, self._live.level)
         self._live.set_owner(run, self._ownership.choose(run.workflow_type, ACTOR_VERSION))
         self._live.notices.append(ActorWoke(run_id, run.owner))
         return self._activated(run, self._states.get(run_id, ""))
