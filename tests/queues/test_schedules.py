@@ -186,7 +186,7 @@ def test_daylight_saving(cron, after, expected):
     ("change", "text"),
     [
         ({"cron": "61 * * * *"}, "bad minute"),
-        ({"cron": "0 0 30 2 *"}, "bad day"),
+        ({"cron": "0 0 30 2 *"}, "none of its months has that many days"),
         ({"every": 5}, "either"),
         ({"timezone": "Paris"}, "Europe/Paris"),
         ({"overlap": "queue"}, "buffer_one"),

@@ -99,8 +99,13 @@ class MessagesChecker:
                 self._asked[run_id, event.key].answers -= 1
 
     def _advanced(self, fact: notices.Advanced) -> None:
-        for item, event in zip(fact.advance.consumed, fact.events, strict=True):
-            if isinstance(item, InboxRef) and (fact.run_id, item.number) in self._redelivered:
+        redelivered = {
+            place
+            for place, item in enumerate(fact.advance.consumed)
+            if isinstance(item, InboxRef) and (fact.run_id, item.number) in self._redelivered
+        }
+        for place, event in enumerate(fact.events):
+            if place in redelivered:
                 continue  # an operator has asked for it again, see I73
             if isinstance(event, CancelRequested):
                 self._cancelled.add(fact.run_id)
