@@ -21,11 +21,10 @@ class Versioned(Generic[T]):
 
 
 def versioned(view: VariableView, value_type: Any) -> Versioned[Any]:
-    """The decoded value and version of a variable. Nodes do not know its type and store any value,
-    so each reader checks it like a caller's value.
+    """The decoded value and version of a variable. It is stored data, so ``payload_guard`` does
+    not apply: older versions wrote objects that only their constructor can rebuild.
     """
     if view.value is None:
         return Versioned(None, 0)
     where = f"variable {view.name!r}"
-    value = payloads.decode_payload(view.value, value_type, where, is_from_caller=True)
-    return Versioned(value, view.version)
+    return Versioned(payloads.decode_payload(view.value, value_type, where), view.version)

@@ -88,5 +88,5 @@ class ClusterVariable(Generic[T]):
     def _encode(self, value: T) -> bytes:
         where = f"variable {self.name!r}"
         data = payloads.for_request(payloads.encode_payload, value, self._type, where)
-        payloads.check_collections(data, where)  # no reader would accept it
+        payloads.check_collections(data, where)  # it would exhaust the memory of its readers
         return data

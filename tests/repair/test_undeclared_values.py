@@ -1,4 +1,4 @@
-"""Forks, imports and cluster variables run no code of undeclared classes either."""
+"""Objects of undeclared classes in forks, imports and cluster variables."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -61,12 +61,70 @@ def with_input(history, value: Any):
 @fa.workflow
 class Plain:
     async def run(self, value):
+        self.value = value
         await book()
         await book()
 
+    @fa.query
+    def attributes(self):
+        return [attributes_of(each) for each in self.value]
 
-async def test_a_changed_history_is_neither_forked_nor_imported(tmp_path, autojump_clock):
-    """Its replay, for the fork or for a query, would call the constructor."""
+
+def attributes_of(value: Any) -> tuple[str, int, int | None]:
+    [item] = value if isinstance(value, set) else [value]
+    return type(item).__name__, item.x, getattr(item, "double", None)
+
+
+def first_form(cls: type, x: int = 1) -> CBORTag:
+    return CBORTag(27, (name_of(cls), {"x": x}))
+
+
+RELEASED = [
+    # Both released versions write these forms.
+    (first_form(u.Validated), ("Validated", 1, None)),
+    (first_form(u.Sets), ("Sets", 1, None)),
+    (first_form(u.New), ("New", 1, None)),
+    (CBORTag(27, ("set", [first_form(u.Hashed)])), ("Hashed", 1, None)),
+    # 9954ed2
+    (first_form(u.PostInit), ("PostInit", 1, None)),
+    (first_form(u.Computes, 21), ("Computes", 21, 42)),
+    # 2c508785
+    (
+        CBORTag(27, (name_of(u.Computes), first_form(u.Computes, 21), [{}, True])),
+        ("Computes", 21, 42),
+    ),
+]
+"""Objects that were stored without a type hint, each with its class name and attributes."""
+STORED, EXPECTED = map(list, zip(*RELEASED, strict=True))
+
+
+async def test_objects_of_released_versions_are_imported(tmp_path, autojump_clock):
+    """The import runs none of their code, and a query then finds all their attributes."""
+    async with cluster(tmp_path, fa.App([Plain]), 1) as c:
+        client = c.client(1)
+        run = await client.start(Plain.run, 0)
+        await run.result()
+        history = with_input(await run.export(), STORED)
+        await run.delete()
+        imported = await client.import_run(history)
+        assert not RAN
+        assert await imported.query(Plain.attributes) == EXPECTED
+
+
+async def test_variables_of_released_versions_are_read(tmp_path, autojump_clock):
+    """Reading and watching need no declaration, even if only the constructor can rebuild them."""
+    async with cluster(tmp_path, APP, 1) as c:
+        client = c.client(1)
+        await client._sender.change(WriteVariable("old", cbor2.dumps(STORED)))
+        variable = client.variable("old", list)
+        assert list(map(attributes_of, await variable.get())) == EXPECTED
+        async for seen in variable.watch():
+            assert list(map(attributes_of, seen.value)) == EXPECTED
+            break
+
+
+async def test_a_changed_history_is_not_forked(tmp_path, autojump_clock):
+    """Its replay would call the constructor."""
     async with cluster(tmp_path, fa.App([Plain]), 1) as c:
         client = c.client(1)
         run = await client.start(Plain.run, 0)
@@ -74,9 +132,6 @@ async def test_a_changed_history_is_neither_forked_nor_imported(tmp_path, autoju
         history = with_input(await run.export(), NAMED)
         with pytest.raises(fa.InvalidInput, match=r"origin lacks.*does not declare"):
             await client._sender.change(fork_request(history, "book", "fork", "f" * 32, 0))
-        await run.delete()
-        with pytest.raises(fa.InvalidInput, match=r"cannot be imported.*does not declare"):
-            await client.import_run(history)
     assert not RAN
 
 
@@ -108,7 +163,7 @@ def test_an_object_is_found_where_only_a_type_hint_leads(plain: Any):
 
 
 def test_objects_that_a_replay_rebuilds_without_their_code_pass():
-    """A run of a program without type hints can be imported as before."""
+    """A fork may have them even if its origin does not."""
     value = [u.PostInit(1), u.Holder(u.PostInit(1)), u.Model(x=1), {u.Plain(1)}, u.Color.RED]
     assert not refusals_in(RunStarted(payloads.encode_payload(value, None, "input")))
 
@@ -121,7 +176,7 @@ class Settings:
         self.allows = lambda amount: amount <= self.limit
 
 
-async def test_the_reader_of_a_variable_runs_only_declared_code(tmp_path, autojump_clock):
+async def test_a_new_variable_needs_no_undeclared_code(tmp_path, autojump_clock):
     """Its type declares a class, and objects of other classes are rebuilt without their code."""
     async with cluster(tmp_path, APP, 1) as c:
         client = c.client(1)
@@ -132,7 +187,4 @@ async def test_the_reader_of_a_variable_runs_only_declared_code(tmp_path, autoju
         RAN.clear()
         assert (await client.variable("settings", Settings).get()).allows(5)
         assert (await untyped.get())["best"].double == 42
-        await client._sender.change(WriteVariable("offers", cbor2.dumps({"best": NAMED})))
-        with pytest.raises(fa.InvalidInput, match="does not declare"):
-            await untyped.get()
     assert not RAN

@@ -1,7 +1,10 @@
-"""Checks the values in the history that a client sends for a fork or an import.
+"""Checks the values in the history that a client sends for a fork.
 
 A replay decodes them, so they must not run code of undeclared classes either. Their types are not
 known before that replay. Therefore each object is checked by the class that it names.
+
+Imports are not checked. A genuine export may have objects that need their constructor, and there is
+no origin to compare it with.
 """
 
 from collections import Counter, OrderedDict, deque

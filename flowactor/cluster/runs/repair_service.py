@@ -16,7 +16,7 @@ from flowactor.cluster.runs.listing import check_selection
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import UserCode
 from flowactor.codec import records
-from flowactor.errors import DeterminismViolation, InvalidInput
+from flowactor.errors import DeterminismViolation
 from flowactor.identity import NodeId
 from flowactor.limits import BULK_KEPT_SECONDS, NANOSECONDS
 from flowactor.machine.commands import Send
@@ -55,8 +55,6 @@ class RepairService:
             return await self._parts.change(request, self._start_of(body))
         if isinstance(body, ImportRun):
             check_piece(body, self._group.machine.level)
-            for reason in (await self._code.call(refusals_in, body)).values():
-                raise InvalidInput(f"run {body.workflow_id!r} cannot be imported: {reason}")
             return await self._parts.change(request, body)
         return body.malformed() or await self._fork(request, body)
 
