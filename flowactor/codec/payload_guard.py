@@ -21,6 +21,7 @@ from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 import attrs
 
 from flowactor.codec.declared_classes import classes_in, is_declared, was_sent
+from flowactor.codec.key_methods import only_reads_fields
 from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_fields import layout_of
 from flowactor.codec.payload_types import BUILTIN, TypeMismatch, is_fielded, is_model, type_name
@@ -152,7 +153,7 @@ def check_hashing(value: T, *also: str) -> T:
     cls: Any = type(value)
     if cls in BUILTIN or not CALL.source:
         return value
-    check_methods(cls, "__hash__", "__eq__", *also)
+    _permit(cls, _key_code(cls) or _own_method(cls, also))
     parts: Iterable[Any] = ()
     if is_fielded(cls):
         if attrs.has(cls) and any(field.eq_key for field in attrs.fields(cls)):
@@ -165,6 +166,29 @@ def check_hashing(value: T, *also: str) -> T:
     for part in parts:
         check_hashing(part, *also)
     return value
+
+
+@functools.cache
+def _key_code(cls: Any) -> str | None:
+    """The method of its own that runs for a key, unless it only hashes or compares fields."""
+    for name in ("__hash__", "__eq__"):
+        if not _own_method(cls, (name,)):
+            continue
+        owner = next(base for base in cls.__mro__ if name in vars(base))
+        fields = _field_names(owner) & _field_names(cls)
+        if (
+            _own_descriptor(cls, fields)
+            or _own_method(type(cls), ("__instancecheck__", "__subclasscheck__", "__eq__"))
+            or not (fields and only_reads_fields(vars(owner)[name], owner, fields))
+        ):
+            return name
+    return None
+
+
+def _field_names(cls: Any) -> frozenset[str]:
+    if is_fielded(cls):
+        return layout_of(cls).names
+    return frozenset(cls.model_fields if is_model(cls) else ())
 
 
 @functools.cache
