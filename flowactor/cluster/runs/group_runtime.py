@@ -127,11 +127,11 @@ class GroupRuntime:
             code=code,
             serve=others.request,
         )
-        self._courier: Final = Courier(group, incarnation, others.watch, others)
-        self._begin(replica.callbacks)
+        self._begin(replica.callbacks, others)
 
-    def _begin(self, callbacks: GroupCallbacks) -> None:
-        """Receive what happens in the group from now on, and adopt the runs that are open."""
+    def _begin(self, callbacks: GroupCallbacks, others: RoutedGroups) -> None:
+        """Follow the group from now on, deliver its messages, and adopt the runs that are open."""
+        self._courier = Courier(self.group, self.incarnation, others.watch, others)
         callbacks.notices = self._notify
         callbacks.tick = self._tick
         callbacks.is_busy = lambda: (

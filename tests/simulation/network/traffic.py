@@ -22,9 +22,9 @@ from flowactor.simulation.faults import (
     Reset,
     SlowLink,
 )
-from flowactor.simulation.network import FrameTransport, Host, Network, address_of, host_of
+from flowactor.simulation.network import Host, Network, address_of, host_of
+from flowactor.simulation.nodes.cluster import transport_of
 from flowactor.simulation.runtime import Runtime, simulate
-from flowactor.transport import WebSocketTransport
 
 NODES = (1, 2, 3)
 CLIENT = 100
@@ -108,8 +108,7 @@ class Day:
             with trio.CancelScope() as self.lives[machine]:
                 async with trio.open_nursery() as process:
                     process.start_soon(self.serve_streams, host)
-                    kind = FrameTransport if self.frames else WebSocketTransport
-                    transport = kind(host)
+                    transport = transport_of(host, sockets=not self.frames)
                     process.start_soon(transport.serve, address_of(machine, PORT), self.echo)
                     for other in (*NODES, CLIENT):
                         if other != machine:
