@@ -13,8 +13,10 @@ from threading import current_thread, main_thread
 from types import FrameType
 from typing import Final
 
+from flowactor.limits import LOOP_TURNS_MAX
 from flowactor.simulation.failure import Endless
 from flowactor.simulation.runtime.stack_frames import place_of, user_frames
+from flowactor.workflow.context import ACTIVE
 
 __all__ = ["LoopGuard"]
 
@@ -45,7 +47,7 @@ class LoopGuard:
         self._seconds: Final = seconds
         self._steps: Final = steps
         self._fail: Final = fail
-        self._seen = -1
+        self._seen = (-1, 0)
         self._looks = 0
 
     @contextmanager
@@ -93,9 +95,13 @@ class LoopGuard:
         raise KeyboardInterrupt
 
     def _look(self, _signal: int, frame: FrameType | None) -> None:
-        steps = self._steps()
-        if steps != self._seen:
-            self._seen, self._looks = steps, 0
+        # Workflow code that awaits in a loop takes no task step, but its scheduler ends the loop
+        # after a fixed number of turns. On a slow machine that takes longer than the limit here.
+        scheduler = ACTIVE.scheduler
+        turns = 0 if scheduler is None else min(scheduler.loop_turns, LOOP_TURNS_MAX)
+        progress = (self._steps(), turns)
+        if progress != self._seen:
+            self._seen, self._looks = progress, 0
             return
         self._looks += 1
         if self._looks <= LOOKS:

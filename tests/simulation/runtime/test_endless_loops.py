@@ -8,9 +8,11 @@ from contextlib import suppress
 import pytest
 import trio
 
+import flowactor as fa
 from flowactor.simulation.failure import Endless
 from flowactor.simulation.outcome import Failure
 from flowactor.simulation.runtime import Limits, simulate
+from tests.workflow.driver import Driver
 
 SHORT = Limits(turn_seconds=0.1)
 
@@ -113,3 +115,22 @@ def test_the_timer_changes_no_run():
         return simulate(main, seed=1)
 
     assert steps(1) == steps(0)
+
+
+@fa.workflow
+class Polls:
+    async def run(self) -> None:
+        for _ in range(50_000):
+            sum(range(500))
+            await fa.sleep(0)
+
+
+@pytest.mark.long
+def test_workflow_code_that_awaits_is_left_to_its_scheduler():
+    """The guard does not end a loop that awaits, so the result is the same on a slow machine."""
+
+    async def main(_):
+        await trio.sleep(1)
+        return Driver(Polls, replays=False).ended
+
+    assert type(simulate(main, seed=1, limits=SHORT)).__name__ == "CompleteRun"
