@@ -154,8 +154,9 @@ async def test_crash_during_a_transfer(tmp_path, autojump_clock, who):
         await c.settle()
         await c.converge()
         if who == "receiver":
-            offsets = [event.offset for event in c.seen(SnapshotReceived, away)]
-            assert offsets[-1] > 0
+            first, resumed, *_ = c.seen(SnapshotReceived, away)
+            assert resumed.index == first.index
+            assert resumed.offset > 0
 
 
 @pytest.mark.long

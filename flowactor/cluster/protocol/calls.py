@@ -235,7 +235,8 @@ class FailedMessage:
     @property
     def arguments(self) -> list[Any]:
         """Its arguments as JSON values, so reading them needs none of the app's classes."""
-        return list(payload_to_json(self.payload)) if self.payload else []
+        values = payload_to_json(self.payload) if self.payload else []
+        return values if isinstance(values, list) else [values]
 
     def __repr__(self) -> str:
         error = f"{self.failure.error_type.removeprefix('builtins.')}: {self.failure.message}"
