@@ -74,6 +74,7 @@ def node_for(tmp_path):
     return make
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
 def test_steps_share_the_program(node_for, loop):
     """Its event loop, with events in it, and its context variables. Events of the node come there,

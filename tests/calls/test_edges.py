@@ -24,6 +24,7 @@ def server_of(c):
     return c.node(1)._router.request
 
 
+@pytest.mark.long
 async def test_a_refused_update_cannot_take_effect_later(tmp_path, autojump_clock):
     """The first attempt is delayed until the validator would accept it. The second is refused."""
     async with cluster(tmp_path, app, 1) as c:
@@ -64,6 +65,7 @@ async def test_a_repeated_request_finds_the_run_that_answered(tmp_path, autojump
         assert await unlucky.update(Account.deposit, 0) == 0
 
 
+@pytest.mark.long
 async def test_roles_and_old_clients(tmp_path, autojump_clock):
     """A token is not enough. A client of an older version gets views that it can read."""
     async with cluster(tmp_path, app, 1) as c:
@@ -87,6 +89,7 @@ async def test_roles_and_old_clients(tmp_path, autojump_clock):
         assert await buyer.resolve(token, Decision(True))
 
 
+@pytest.mark.long
 async def test_nothing_new_enters_the_log_of_old_nodes(tmp_path, autojump_clock):
     """Requests are refused and runs are parked. After the upgrade the same runs go on."""
     async with cluster(tmp_path, app, 1, level=3) as c:
@@ -106,6 +109,7 @@ async def test_nothing_new_enters_the_log_of_old_nodes(tmp_path, autojump_clock)
         assert await purchase.result() == "approved by Ada"
 
 
+@pytest.mark.long
 async def test_a_parked_run_keeps_the_answer_of_its_promise(tmp_path, autojump_clock):
     """No node has its code when the answer comes."""
     async with cluster(tmp_path, app, 1) as c:

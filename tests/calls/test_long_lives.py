@@ -38,6 +38,7 @@ def flowactor_app():
     return fa.App([Rounds, Account, Parrot])
 
 
+@pytest.mark.long
 async def test_a_new_history_has_new_promises_and_the_same_stream(simulated_cluster):
     """A handler of the old history is cancelled, and its caller is told."""
     client = simulated_cluster.client

@@ -76,6 +76,7 @@ def test_a_validator_that_blocks_after_the_log_holds_up_only_its_run(node):
             careless.result(30)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", ["in_thread", pytest.param("in_process", marks=pytest.mark.long)])
 def test_plain_steps_report(node, step):
     """The silent attempt is replaced. A thread learns of it at its next heartbeat."""

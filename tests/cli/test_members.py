@@ -61,6 +61,7 @@ def test_members_are_listed(run, two_nodes):
     assert " up " in lines[3]
 
 
+@pytest.mark.long
 def test_status_says_what_is_not_fault_tolerant(run):
     """A group of fewer than three voters is named, to people and to machines; the lag of followers
     is there whoever is asked.
@@ -80,6 +81,7 @@ def test_a_node_joins_by_itself(run):
     assert "node --join HOST:PORT" in result.stderr
 
 
+@pytest.mark.long
 def test_roles_in_the_management_group(run):
     """A node can become a voter, a learner, or be left to the engine. The last voter cannot be
     demoted.
@@ -95,6 +97,7 @@ def test_roles_in_the_management_group(run):
     assert run.json("members", "list")["nodes"][1]["pin"] == ""
 
 
+@pytest.mark.long
 def test_the_lead_is_handed_over(run):
     """The leadership moves to the other node and back. Nothing changes if the node already
     leads.
@@ -137,6 +140,7 @@ def test_impossible_changes_are_code_4(run, arguments, error, text):
 # -- groups -------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_group_is_split_moved_to_and_drained(run):
     """A second group is created and gets slots, one of them by hand with its run. It is then
     drained, and the run is still there.
@@ -159,6 +163,7 @@ def test_a_group_is_split_moved_to_and_drained(run):
     assert run("result", "moved", "--timeout", "20").stdout == '"paid 5 at last"\n'
 
 
+@pytest.mark.long
 def test_a_group_is_created_and_settings_are_changed(run):
     """A group is created on given nodes. Settings can be shown, changed and reset."""
     before = run.json("groups", "settings")
@@ -178,6 +183,7 @@ def test_a_group_is_created_and_settings_are_changed(run):
     assert ended.exit_code == 0
 
 
+@pytest.mark.long
 def test_members_of_a_group(run):
     """A node is removed from a group and added again. Repeating either changes nothing or is
     refused.
@@ -235,6 +241,7 @@ def test_a_node_leaves_when_it_is_stopped(start_node, make_commands):
     assert "node 1 is the last one: stop it instead" in staying.log_text()
 
 
+@pytest.mark.long
 def test_a_second_signal_ends_a_node_that_leaves(start_node):
     """A node that cannot hand over its data, because the other one is frozen, can be stopped at
     once.

@@ -161,6 +161,7 @@ def test_printed_lines_become_objects(line):
     assert document == {"a": 1} or document["message"] == line.decode(errors="replace")
 
 
+@pytest.mark.long
 def test_every_line_of_a_node_is_json(start_node, app_folder, make_commands):
     """Records at info appear, with run, step and attempt. So do warnings, prints and errors in
     threads.

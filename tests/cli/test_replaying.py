@@ -179,6 +179,7 @@ def run(node, make_commands):
     return commands
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_export_and_replay(run, node, app_folder, tmp_path, monkeypatch, fixed_hash_seed):
     """An exported history replays with the app of the node. Both output forms have the same
@@ -199,6 +200,7 @@ def test_export_and_replay(run, node, app_folder, tmp_path, monkeypatch, fixed_h
     assert replayed.stdout.endswith("6 of 6 histories agree with the code\n")
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_export_to_stdout(run):
     """Without a file, the histories are written to stdout in the given order."""
@@ -209,6 +211,7 @@ def test_export_to_stdout(run):
     assert run("export", "b", "--run", run_id, "--json").stdout_bytes == found[0].to_bytes()
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("options", "ids"),
@@ -227,6 +230,7 @@ def test_export_chooses_among_all(run, options, ids):
     assert {history.info.workflow_id for history in found} == ids
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_all_runs_are_more_than_a_page(run, monkeypatch):
     """With several pages, each run is still exported once."""
@@ -235,6 +239,7 @@ def test_all_runs_are_more_than_a_page(run, monkeypatch):
     assert sorted(history.info.workflow_id for history in found) == ["a/1", "b", "open"]
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_export_reports_errors(run, tmp_path):
     """An unknown run or an invalid path gives one line and code 4, and an earlier file is not

@@ -235,6 +235,7 @@ def test_the_only_workflow_need_not_be_named(command, simulator):
     }
 
 
+@pytest.mark.long
 def test_a_campaign_that_tested_nothing_does_not_pass(command, simulator):
     """If no run of the workflow got anywhere with any seed, the command fails and says so."""
     simulator.points = 0

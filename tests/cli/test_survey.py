@@ -54,12 +54,14 @@ def ask(monkeypatch, autojump_clock):
     return run
 
 
+@pytest.mark.long
 async def test_the_first_address_is_preferred(ask):
     """So that the same command gives the same answer, although another node is faster."""
     first = view(1)
     assert await ask((1.0, first), (0.0, view(2))) == (first, 1.0)
 
 
+@pytest.mark.long
 async def test_a_node_that_is_cut_off_is_not_believed(ask):
     """It sees no majority. Another node does."""
     second = view(2, 1)

@@ -340,6 +340,7 @@ async def test_a_deadline_around_a_client_is_the_callers(
     assert trio.current_time() - began == pytest.approx(seconds, abs=0.01)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("option", ["connect_timeout", "request_timeout"])
 async def test_infinite_time_outs_are_none(network, make_node, nursery, autojump_clock, option):
     """The client waits for a node, or for its answer, as long as it takes."""

@@ -162,6 +162,7 @@ async def test_the_body_can_report_progress(tmp_path, autojump_clock):
         assert [value async for value in run.stream(PROGRESS)] == ["sent"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_paused", [False, True])
 async def test_a_crash_makes_the_outcome_unknown(tmp_path, autojump_clock, is_paused):
     """The restarted node does not run the body again, even if the run was paused meanwhile."""
@@ -231,6 +232,7 @@ async def test_a_pause_does_not_interrupt_the_body(tmp_path, autojump_clock):
     assert OUTSIDE.attempts("wire") == [1]
 
 
+@pytest.mark.long
 async def test_a_step_that_waited_for_a_slot_runs_after_a_crash(tmp_path, autojump_clock):
     """Its body had not started, so nothing is unknown."""
     async with cluster(tmp_path, APP, 1) as nodes:
@@ -274,6 +276,7 @@ async def test_a_step_that_is_started_as_a_run_fails(tmp_path, autojump_clock):
     assert OUTSIDE.attempts("wire") == [1]
 
 
+@pytest.mark.long
 async def test_a_handler_of_an_actor_gets_the_error(tmp_path, autojump_clock):
     """The handler is replayed after the crash, and the step is not run again."""
     async with cluster(tmp_path, APP, 1) as nodes:
@@ -285,6 +288,7 @@ async def test_a_handler_of_an_actor_gets_the_error(tmp_path, autojump_clock):
     assert OUTSIDE.attempts("wire") == [1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("how", "outcome"), [("slow", "unknown"), ("refused", "refused")])
 async def test_a_saga_does_not_repeat_the_compensation(tmp_path, autojump_clock, how, outcome):
     """It runs the other compensations, and then raises the error."""
@@ -317,6 +321,7 @@ async def test_a_deploy_can_make_a_running_step_at_most_once(tmp_path, autojump_
     assert OUTSIDE.attempts("wire") == [1]
 
 
+@pytest.mark.long
 async def test_the_run_waits_until_the_cluster_is_upgraded(tmp_path, autojump_clock):
     """Nodes of the level before would run the body again, so it does not start among them."""
     async with cluster(tmp_path, APP, 1, level=AT_MOST_ONCE - 1) as nodes:
@@ -346,6 +351,7 @@ def test_contradictory_settings_are_refused(settings, message):
         fa.step(**settings)(wire.function)
 
 
+@pytest.mark.long
 async def test_a_fork_repeats_the_step_only_on_request(tmp_path, autojump_clock):
     """The default fork of a failed run would start the body again, so it is refused."""
     async with cluster(tmp_path, APP, 1) as nodes:

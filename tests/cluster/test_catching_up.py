@@ -61,6 +61,7 @@ def votes(c, number):
     return group is not None and number in group.status.configuration.voters
 
 
+@pytest.mark.long
 async def test_node_joins_during_a_run(tmp_path, autojump_clock):
     """A-R8: node 4 joins during ten iterations. It has the same result and state as the others."""
     OUTSIDE.reset()

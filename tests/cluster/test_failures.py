@@ -146,6 +146,7 @@ async def test_a_step_that_hangs_shows_its_line(tmp_path, autojump_clock):
     assert [frame.name for frame in frames] == ["run", "hangs", "hang"]
 
 
+@pytest.mark.long
 async def test_runs_with_failing_steps_are_listed(tmp_path, autojump_clock):
     """Only open runs are listed, and each with the steps that fail."""
     async with cluster(tmp_path, APP) as c:

@@ -25,6 +25,7 @@ async def run_node(data, level: int, *, forever: bool) -> None:
                 return
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lost", ["nothing", "state-0.db*", "state-1.db*", "state-*.db*"])
 async def test_a_level_that_only_the_log_knows(tmp_path, lost):
     """If the process dies right after the level has risen, the files of the state do not tell it.

@@ -268,6 +268,7 @@ async def test_run_with_much_state_can_be_read(tmp_path, autojump_clock):
         assert (await client.status()).runs_open == 1
 
 
+@pytest.mark.long
 async def test_oversized_answer_is_refused(tmp_path, autojump_clock, monkeypatch):
     """An answer larger than a message is an error for its caller only."""
     async with cluster(tmp_path, APP) as c, remote(c) as client:

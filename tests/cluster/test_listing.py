@@ -176,6 +176,7 @@ def instructions(folder, count):
                 yield len(executed)
 
 
+@pytest.mark.long
 def test_a_page_costs_the_same_with_ten_times_the_runs(tmp_path, monkeypatch):
     """The cost is counted in instructions of SQLite."""
     monkeypatch.setattr(listing, "_SORTED_MAX", 50)

@@ -77,6 +77,7 @@ async def test_five_thousand_steps(tmp_path, autojump_clock, rounds):
         await c.converge()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [300, pytest.param(3000, marks=pytest.mark.long)])
 async def test_three_thousand_signals_at_once(tmp_path, autojump_clock, count):
     """Thousands of concurrent signals (hundreds by default), through all nodes, are handled once

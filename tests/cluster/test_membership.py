@@ -22,6 +22,7 @@ from flowactor.transport import message_batches as frames
 from tests.cluster.harness import cluster
 
 
+@pytest.mark.long
 async def test_voter_without_its_data_is_refused(tmp_path, autojump_clock):
     """A node with an empty directory has forgotten its votes. Its peers refuse it at its old
     address, and no acknowledged write is lost.
@@ -161,6 +162,7 @@ def test_invalid_lease_is_refused(tmp_path, lease_seconds):
         fa.Node(fa.App([]), fa.NodeConfig(data=tmp_path, owner_lease_seconds=lease_seconds))
 
 
+@pytest.mark.long
 async def test_error_in_on_event_does_not_stop_the_node(tmp_path, caplog):
     """An exception from the user's ``on_event`` is logged."""
 

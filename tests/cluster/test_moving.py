@@ -181,6 +181,7 @@ async def test_slot_can_be_moved_by_hand(tmp_path, autojump_clock):
         assert await run.result() == 16
 
 
+@pytest.mark.long
 async def test_removed_node_loses_no_runs(tmp_path, autojump_clock):
     """A node is removed while its runs are active. Other nodes own them at once, the removed node
     stops with the reason, and the other two continue.

@@ -159,6 +159,7 @@ async def test_restarted_owner_without_a_quorum_starts_no_step(tmp_path, autojum
         assert await c.client(2).get_handle(run.id).result() == "step"
 
 
+@pytest.mark.long
 async def test_start_is_durable(tmp_path, autojump_clock):
     """A4: all nodes are killed at the moment a start was acknowledged. The run exists and ends,
     once.

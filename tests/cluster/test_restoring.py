@@ -195,6 +195,7 @@ def cluster_of(c, number):
         return read_identity(disk).cluster
 
 
+@pytest.mark.long
 async def test_invalid_sets_of_directories_are_refused(tmp_path, autojump_clock):
     """Two directories of one node, directories of two clusters, a directory in use, and an unused
     one.

@@ -236,6 +236,7 @@ async def test_effect_happens_once_without_failures(tmp_path, autojump_clock):
             assert await again.result() == Charged("pay_order_123", 99.99)
 
 
+@pytest.mark.long
 async def test_idempotency_keys_are_unique(tmp_path, autojump_clock):
     """Steps with similar names have different keys."""
     async with cluster(tmp_path, APP, 1) as c:
@@ -381,6 +382,7 @@ async def test_fan_out_survives_its_owner(tmp_path, autojump_clock):
         assert len(ended) == len(set(ended)) == 200
 
 
+@pytest.mark.long
 async def test_operator_can_retry_a_step_at_once(tmp_path, autojump_clock):
     """The cause of its failure is fixed, so the step need not wait for its next attempt."""
     OUTSIDE.reset()

@@ -228,6 +228,7 @@ async def test_damaged_log_is_refused(tmp_path, autojump_clock):
         await assert_recorded_once(c, 3, run)
 
 
+@pytest.mark.long
 async def test_state_is_deleted_only_after_its_log(tmp_path, autojump_clock, monkeypatch):
     """A full disk prevents a closed replica from deleting its log. Until then its state stays too:
     otherwise a crash would leave a log that begins above an empty state.

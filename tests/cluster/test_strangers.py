@@ -54,6 +54,7 @@ async def test_node_removed_while_down_stops(tmp_path, autojump_clock, gone):
             assert "taken out of the cluster for good" in str(c.members[number].failure)
 
 
+@pytest.mark.long
 async def test_founder_without_its_directory_is_reported(tmp_path, autojump_clock):
     """With an empty directory the founder creates another cluster. Both sides report this once: the
     nodes that had joined it, and the founder, which knows no other node.

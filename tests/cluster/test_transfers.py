@@ -178,6 +178,7 @@ def test_bytes_per_tick_are_limited(tmp_path, follower):
     assert size_of(exchange(leader, follower)) == 6000
 
 
+@pytest.mark.long
 def test_waiting_receiver_is_not_given_up(tmp_path):
     """The first receiver may use the full rate. The second one is neither given up meanwhile nor
     offered the copy again, and is served afterwards.

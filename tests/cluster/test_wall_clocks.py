@@ -1,5 +1,6 @@
 """How nodes learn each other's wall clocks, and which time a majority confirms."""
 
+import pytest
 from attrs import frozen
 from hypothesis import given
 from hypothesis import strategies as st
@@ -194,6 +195,7 @@ def test_minority_of_wrong_clocks_fires_no_timer_early(size, errors, heard, own_
 # -- log time -----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.integers(0, 10 * HOUR), st.integers(-DAY, DAY)), max_size=20))
 def test_log_time_always_advances(moves):
     """Between two stamps log time advances at least as far as the monotonic clock, and further only

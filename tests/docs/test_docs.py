@@ -43,6 +43,7 @@ def test_code_of_the_page_runs(page, tmp_path, monkeypatch):
     runpy.run_path(str(script), run_name="__main__")
 
 
+@pytest.mark.long
 def test_readme_prints_its_receipt(tmp_path, monkeypatch, capsys):
     """The README's program prints what the README says, also a second time on the same data."""
     script = tmp_path / "orders.py"

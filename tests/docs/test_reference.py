@@ -97,6 +97,7 @@ async def printed(data: Path) -> dict[str, object]:
         }
 
 
+@pytest.mark.long
 def test_json_of_the_reference_has_the_shapes_of_the_commands(tmp_path, capsys):
     """Every JSON block of ``docs/cli.md`` names exactly the fields that its command prints."""
     error, ready, *documented = [json.loads(block) for block in JSON.findall(CLI)]

@@ -44,6 +44,7 @@ async def deploy(c, new):
     return c.client(1).get_actor("Cart", "ann")
 
 
+@pytest.mark.long
 async def test_attributes_come_and_go(autojump_clock, tmp_path):
     """New ones get their default. Those that the code lacks are there again after a roll-back."""
     async with cluster(tmp_path, app, 1) as c:
@@ -60,6 +61,7 @@ async def test_attributes_come_and_go(autojump_clock, tmp_path):
         assert await cart.update("buy") == "paid 3"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("repair", ["resume", "skip", "skip without parking"])
 async def test_a_change_within_a_message_parks(autojump_clock, tmp_path, repair):
     """The old code can end the message, or an operator skips it."""
@@ -88,6 +90,7 @@ async def test_a_change_within_a_message_parks(autojump_clock, tmp_path, repair)
             assert await cart.update("buy") == ("billed 2" if repair == "skip" else "paid 3")
 
 
+@pytest.mark.long
 async def test_state_that_does_not_fit_parks(autojump_clock, tmp_path):
     """No message is lost to a faulty deployment, unless it is skipped."""
     async with cluster(tmp_path, app, 1) as c:
@@ -143,6 +146,7 @@ def meter(fault):
     return fa.App([Meter])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("fault", "first", "cause"),
     [
@@ -175,6 +179,7 @@ async def test_an_object_that_cannot_be_constructed_parks(
         assert await actor.update("read", id="waits") == (1 if first == "update" else 2)
 
 
+@pytest.mark.long
 async def test_a_new_actor_waits_for_working_code(autojump_clock, tmp_path):
     """Its very first signal is not lost either."""
     async with cluster(tmp_path, meter("init"), 1) as c:
@@ -197,6 +202,7 @@ class UnfitOrders:
         self.notes.append(text or self.orders[0])
 
 
+@pytest.mark.long
 async def test_an_actor_is_parked_at_the_message_that_cannot_read(autojump_clock, tmp_path):
     """The messages before it in the same activation count, so a skip does not hit one of them."""
     async with cluster(tmp_path, app, 1) as c:

@@ -159,6 +159,7 @@ def test_keys_have_the_declared_type():
     assert store.end() == {}
 
 
+@pytest.mark.long
 @given(
     st.lists(
         st.tuples(

@@ -88,6 +88,7 @@ async def texts_of(cart, **options):
     return [each.arguments[0] for each in await cart.failed_messages(**options)]
 
 
+@pytest.mark.long
 async def test_every_kind_of_message_is_kept_and_redelivered(autojump_clock, tmp_path):
     """Over a crash and idle days, in their order and once. A failed update has told its caller."""
     async with cluster(tmp_path, BROKEN, 1, seconds=4 * DAY) as c:
@@ -119,6 +120,7 @@ async def test_every_kind_of_message_is_kept_and_redelivered(autojump_clock, tmp
         assert (await cart.failed_messages(), (await cart.describe()).failed_messages) == ([], 0)
 
 
+@pytest.mark.long
 async def test_single_messages_are_redelivered_or_discarded(autojump_clock, tmp_path):
     """A message that fails again stays under a new number, so a repeated request has no effect."""
     async with cluster(tmp_path, BROKEN, 1) as c:
@@ -150,6 +152,7 @@ async def test_a_skipped_message_is_not_kept(autojump_clock, tmp_path):
         assert await cart.failed_messages() == []
 
 
+@pytest.mark.long
 async def test_a_deleted_actor_keeps_its_failed_messages(autojump_clock, tmp_path):
     """It is found as failing and does not expire until they are gone."""
     async with cluster(tmp_path, BROKEN, 1, seconds=5 * DAY) as c:
@@ -164,6 +167,7 @@ async def test_a_deleted_actor_keeps_its_failed_messages(autojump_clock, tmp_pat
         assert (await cart.describe()).expires_ns
 
 
+@pytest.mark.long
 async def test_many_actors_are_repaired_at_once(autojump_clock, tmp_path):
     """The bulk operation reaches only the actors that have failed messages."""
     async with cluster(tmp_path, BROKEN, 1) as c:

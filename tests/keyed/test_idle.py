@@ -86,6 +86,7 @@ async def test_a_reminder_in_the_inbox_can_be_removed(autojump_clock, tmp_path):
         assert await cart.query(Cart.noted) == []
 
 
+@pytest.mark.long
 async def test_delete_removes_entries_and_reminders(autojump_clock, tmp_path):
     """The next message finds a new actor."""
     async with cluster(tmp_path, app, 1) as c:

@@ -55,6 +55,7 @@ async def test_queries_go_beside_a_long_update(autojump_clock, tmp_path, size):
         assert await cart.query(Cart.noted) == ["waits", "seen"]
 
 
+@pytest.mark.long
 async def test_a_message_outlives_its_owner(autojump_clock, tmp_path):
     """Its step is repeated with the same key; that of the next message has another."""
     async with cluster(tmp_path, app) as c:

@@ -50,6 +50,7 @@ class NoActor:
 APP = fa.App([Session, NoActor])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["by function", "by reference", "in a reminder"])
 async def test_an_actor_deletes_itself(autojump_clock, tmp_path, how):
     """What the handler sets afterwards is deleted too, and its caller still gets the result."""

@@ -10,6 +10,7 @@ def flowactor_app():
     return app
 
 
+@pytest.mark.long
 async def test_the_owner_of_an_actor_can_be_crashed(simulated_cluster):
     """Its handle names it, like that of a run. Nodes list its type without a version."""
     client = simulated_cluster.client

@@ -33,6 +33,7 @@ def node(tmp_path_factory):
         yield running
 
 
+@pytest.mark.long
 def test_the_commands_of_runs_take_actors(node, tmp_path):
     """They are named TYPE/KEY."""
     command = Commands(node.address)
@@ -68,6 +69,7 @@ def failing(node):
     cart.discard()
 
 
+@pytest.mark.long
 def test_a_failed_message_prints_its_arguments_and_error(failing):
     """The encoded payload and the traceback would make a printed list unreadable."""
     (message,) = failing.failed_messages(limit=1)
@@ -215,6 +217,7 @@ class Chat:
         self.lines.extend(lines)
 
 
+@pytest.mark.long
 def test_an_actor_has_streams(tmp_path):
     """Here with what its log had before each clearing."""
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)

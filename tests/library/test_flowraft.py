@@ -72,6 +72,7 @@ def test_a_f1_wrong_graphs():
         fa.Graph("empty", int).returns()
 
 
+@pytest.mark.long
 def test_a_f2_a_run_never_goes_back():
     """A-F2: cancelling a run that has ended changes nothing, however it ended."""
 

@@ -105,6 +105,7 @@ def test_a_node_sees_all_updates_before_it():
     assert seen == [("B", ["b"], 1), ("A", ["a", "b"], 2)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [300])
 def test_many_branches_in_any_order(count):
     """The order of the log does not matter, also after early updates were settled."""

@@ -385,6 +385,7 @@ def test_a_x15_contexts_are_merged():
 updates = st.fixed_dictionaries({"count": st.integers(), "log": st.lists(st.text())})
 
 
+@pytest.mark.long
 @given(updates, updates, updates)
 def test_a_x15_merging_has_an_identity_and_is_associative(one, two, three):
     """A-X15: an empty update changes nothing, and the grouping of updates does not matter."""

@@ -133,6 +133,7 @@ def test_the_owner_at_the_source_is_fenced(groups, make_step):
     assert other.run().position == before
 
 
+@pytest.mark.long
 def test_closed_runs_and_variables_are_moved(groups):
     """Closed runs and variables can be found, read and compared in the new group as before. The old
     group has no data of them left.
@@ -171,6 +172,7 @@ def test_only_rows_of_the_moved_slots_are_deleted(groups):
     assert all(group.machine.variable(name).version for name in outside)
 
 
+@pytest.mark.long
 def test_parked_runs_stay_parked_or_find_their_code(groups, make_group):
     """A run parked by its owner still waits for an operator. A run without a node for its code
     continues if the new group has one. A run whose code the new group lacks is parked.
@@ -194,6 +196,7 @@ def test_parked_runs_stay_parked_or_find_their_code(groups, make_group):
 # -- time ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_timers_due_during_the_move_fire_once_and_not_early(groups, make_step):
     """Timers and retries due by the time of activation fire then, in order; later ones wait for
     their time. The source fires none of them.
@@ -247,6 +250,7 @@ def test_time_never_goes_back_in_a_run(groups):
     assert other.machine.find("w", "").closed_ns >= other.machine.find("w", "").started_ns
 
 
+@pytest.mark.long
 def test_a_run_never_ends_before_its_start(groups):
     """A run that is terminated in a group whose clock is behind does not end before it started."""
     group, other = groups
@@ -301,6 +305,7 @@ def test_a_session_known_to_both_groups_is_merged(groups):
     assert group.machine.variable("v") == VariableState(b"2", 2)
 
 
+@pytest.mark.long
 def test_a_session_keeps_its_age(groups):
     """It expires after the same idle time as at the source, whatever the clocks of the groups
     show.

@@ -42,6 +42,7 @@ from tests.machine.migrating import (
 # -- repetition, loss, staleness -------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_repeated_operations_have_no_effect(groups, make_step):
     """Every operation of a move can be repeated at any later time without effect."""
     group, other = groups
@@ -70,6 +71,7 @@ def test_repeated_operations_have_no_effect(groups, make_step):
     assert group.machine.runs == {}
 
 
+@pytest.mark.long
 def test_pages_are_accepted_only_in_order(groups):
     """A page that is damaged, or does not follow the previous one, changes nothing."""
     group, other = groups
@@ -159,6 +161,7 @@ def test_imported_data_is_invisible_until_activated(groups):
 # -- giving up -------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_giving_up_a_move_restores_the_source(groups, make_step):
     """The target deletes what it imported. The source serves the slots again, with higher
     epochs.
@@ -206,6 +209,7 @@ def test_a_page_after_the_end_is_refused(groups):
     migration.release(group)
 
 
+@pytest.mark.long
 def test_imported_history_has_no_position_in_this_log(groups):
     """Followers of the new group's events do not see the events of the old group again."""
     group, other = groups
@@ -233,6 +237,7 @@ def test_a_move_that_was_given_up_never_begins(groups):
     assert group.machine.placement(0) == SlotPlacement(SlotState.SERVED, 1)
 
 
+@pytest.mark.long
 def test_the_source_never_serves_moved_slots_again(groups):
     """A late release or freeze changes nothing until a later move brings the slot back."""
     group, other = groups
@@ -308,6 +313,7 @@ def test_deleting_is_done_in_portions(groups):
     assert len(other.history()) > 2 * MOVE_PAGE_ROWS_MAX
 
 
+@pytest.mark.long
 def test_rejections_move_too(groups):
     """A recorded rejection is also the reply in the new group."""
     group, other = groups

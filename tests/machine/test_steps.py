@@ -62,6 +62,7 @@ def test_backoff_tables(rule, waits_ms):
     assert {attempt: backoff_ns(rule, attempt) / MS for attempt in waits_ms} == waits_ms
 
 
+@pytest.mark.long
 def test_retries_exhausted_of_scenario_b5(group, make_step):
     """After three attempts the last error is in the inbox, and no retry is due."""
     group.start(at=0)

@@ -141,6 +141,7 @@ ENTRIES = st.tuples(
 )
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.sampled_from(["add", "discard", "pop"]), ENTRIES)))
 def test_the_queue_is_a_sorted_set(steps):
     """For any sequence of operations the queue behaves like a sorted set."""

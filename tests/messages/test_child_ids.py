@@ -106,6 +106,7 @@ async def test_the_handle_names_the_run_that_was_attached(node, autojump_clock, 
         assert found == ["1 1", "1 1", "1 1", "4 4", "4 4"]
 
 
+@pytest.mark.long
 async def test_open_runs_and_other_types_are_never_replaced(node, autojump_clock):
     """A step that runs as a workflow has its own type. A wrong choice is explained."""
     async with node() as client:
@@ -119,6 +120,7 @@ async def test_open_runs_and_other_types_are_never_replaced(node, autojump_clock
         assert "if_closed is 'again', it must be one of 'attach'" in wrong
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("level", [CHILD_IDS_REUSED - 1, CHILD_IDS_REUSED])
 async def test_the_refusal_suggests_the_option(tmp_path, autojump_clock, level):
     """Only where it would help, and not while older nodes must compute the same reply."""
@@ -132,6 +134,7 @@ async def test_the_refusal_suggests_the_option(tmp_path, autojump_clock, level):
         assert ("if_closed=" in refusal) == (level >= CHILD_IDS_REUSED)
 
 
+@pytest.mark.long
 async def test_on_end_gets_the_outcome_of_an_attached_run(node, autojump_clock):
     """Actors start children with the same option."""
     async with node() as client:
@@ -142,6 +145,7 @@ async def test_on_end_gets_the_outcome_of_an_attached_run(node, autojump_clock):
         assert await keeper.query(Keeper.read) == [1, 1, 3]
 
 
+@pytest.mark.long
 async def test_the_option_waits_for_the_upgrade(tmp_path, autojump_clock):
     """The error about an unknown option keeps its text in old runs, as replays compare it."""
     async with cluster(tmp_path, APP, 1, level=CHILD_IDS_REUSED - 1) as c:

@@ -134,6 +134,7 @@ async def test_results_of_children_make_a_history_long(nodes, autojump_clock, mo
         assert await c.client(1).execute(Collects.run)
 
 
+@pytest.mark.long
 async def test_waits_for_other_runs_are_named(nodes, autojump_clock, capsys):
     """Also after a restart, but not those that have a reply or were refused."""
     async with nodes(app=APP) as c:

@@ -161,6 +161,7 @@ class Walk:
         self.checker.check_idle(self.run_ids)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_any_schedule_handles_each_message_once_and_in_order(seed):
     """Afterwards no row is left, and all operations can arrive once more."""

@@ -98,6 +98,7 @@ class Delegates:
         return notes
 
 
+@pytest.mark.long
 async def test_undos_with_nothing_to_wait_for_are_not_repeated(nodes, autojump_clock):
     """The child has ended before it is cancelled, and the lambda returns nothing to await."""
     async with nodes(app=fa.App([Books, Delegates])) as c:

@@ -26,6 +26,7 @@ async def drained(c):
     await c.until(is_empty, "all messages are acknowledged")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scenario", scenarios.ALL)
 async def test_each_scenario_holds_on_one_node(nodes, autojump_clock, scenario):
     """Every message is handled in the entry that sends it."""

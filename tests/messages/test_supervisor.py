@@ -54,6 +54,7 @@ def stops():
     return "".join(name[1] for name, *_ in OUTSIDE.done if name[0] == "-")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("strategy", "started", "stopped"),
     [
@@ -103,6 +104,7 @@ async def test_the_count_survives_the_owner(nodes, autojump_clock):
         assert (lives(), stops()) == ([3, 3, 0], "aaa")
 
 
+@pytest.mark.long
 async def test_a_cancellation_leaves_no_child(nodes, autojump_clock):
     """It comes during a restart. A child that outlasts its grace is terminated."""
     async with nodes(app=APP) as c:

@@ -45,6 +45,7 @@ def test_show_draws_the_tree_of_a_closed_run(node):
     assert command.json("status")["groups"][1]["undelivered_messages"] == 0
 
 
+@pytest.mark.long
 def test_the_dashboard_links_parents_and_children(node):
     """Children are also rows of the timeline."""
     page = httpx.get(f"http://{node.web_address}/run?id=race", timeout=30).text
@@ -53,6 +54,7 @@ def test_the_dashboard_links_parents_and_children(node):
     assert 'id="row-child-race-3"' in page
 
 
+@pytest.mark.long
 def test_the_metrics_count_each_kind_of_message(node):
     """All 65 children were started by one."""
     page = httpx.get(f"http://{node.web_address}/metrics", timeout=30).text

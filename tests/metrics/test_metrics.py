@@ -171,6 +171,7 @@ def assert_replicates(nodes: Scrapes, leader: int) -> None:
     assert all(each("flowactor_log_write_duration_seconds_count") for each in nodes.seen.values())
 
 
+@pytest.mark.long
 async def test_a_restart_does_not_count_the_log_again(tmp_path, autojump_clock):
     """The runs in it were counted before, but those that are open are shown."""
     async with cluster(tmp_path, fa.App([Order, Patient]), 1) as group:

@@ -140,6 +140,7 @@ def test_notices_name_what_changed(settled):
 # -- moves ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_move_goes_through_its_phases(moving):
     """The table changes once, when everything is copied. A report counts only in its own phase."""
     topology = moving.topology
@@ -328,6 +329,7 @@ def test_a_group_whose_founders_are_gone_ends(settled):
 # -- roles ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_voters_are_odd_few_and_stable():
     """There are up to five voters, an odd number. New nodes and short silences do not change them;
     pins do.

@@ -193,6 +193,7 @@ def test_silent_nodes_are_replaced_in_time():
     cluster.check()
 
 
+@pytest.mark.long
 def test_a_blocked_group_does_not_stop_rebalancing(cluster):
     """A group that lost its majority during a move keeps its slots. The others are soon balanced
     among themselves.

@@ -143,6 +143,7 @@ def test_the_plan_is_reached_from_any_point(seed):
     assert all(node.liveness is Liveness.ALIVE for node in alive)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [*range(4), 137, 154])
 def test_no_node_is_removed_while_a_group_needs_it(seed):
     """Nodes crash and are removed at any moment, more of them than a group tolerates. Once all are

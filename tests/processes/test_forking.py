@@ -166,6 +166,7 @@ def test_the_port_is_hidden_after_a_worker_has_ended():
     assert (done.stdout, done.stderr) == ("False\n", "")
 
 
+@pytest.mark.long
 async def test_a_connection_that_was_opened_during_a_fork_is_replaced(monkeypatch):
     """The child may have inherited the first connection, so that one is shut down."""
     connect, opened = trio.open_tcp_stream, []

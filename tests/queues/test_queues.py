@@ -128,6 +128,7 @@ async def test_runs_that_park_before_they_begin_make_no_burst(autojump_clock, no
         assert all(late - early > 1 for early, late in zip(began, began[2:], strict=False))
 
 
+@pytest.mark.long
 async def test_starts_slow_down_while_the_queue_is_behind(autojump_clock, nodes):
     """Each waits for a bounded time, and no longer than the queue's actor needs."""
     async with nodes() as c:
@@ -175,6 +176,7 @@ async def test_every_end_frees_the_slot(autojump_clock, nodes):
             await fork.result()
 
 
+@pytest.mark.long
 async def test_delayed_and_paused_runs_take_no_slot(autojump_clock, nodes):
     """They get in line when nothing else holds them."""
     async with nodes(concurrency=1) as c:
@@ -304,6 +306,7 @@ async def test_a_full_inbox_loses_no_news(autojump_clock, nodes, monkeypatch):
         assert most_at_once(await results(runs)) == 1
 
 
+@pytest.mark.long
 async def test_a_run_keeps_its_slot_when_it_continues_as_new(autojump_clock, nodes):
     """One that waits has no state to query."""
     async with nodes(concurrency=1) as c:

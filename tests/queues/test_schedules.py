@@ -205,6 +205,7 @@ async def outcomes(client, name="s"):
     return [(event.time, event.what) for event in (await client.schedules.describe(name)).recent]
 
 
+@pytest.mark.long
 async def test_a_change_keeps_a_time_that_waits_for_its_jitter(autojump_clock, nodes):
     """Whatever changes, and also across a pause, the time gets exactly one run."""
     changes = {

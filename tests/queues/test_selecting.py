@@ -41,6 +41,7 @@ async def ids(selection):
     return [run.workflow_id async for run in selection]
 
 
+@pytest.mark.long
 async def test_the_queue_and_the_attribute_are_selected_separately(autojump_clock, tmp_path):
     """That holds for open, closed and forked runs, for pages and counts, and for actions."""
     async with cluster(tmp_path, APP, 1) as c:

@@ -49,6 +49,7 @@ def test_commands(node):
     assert "30s, 5m" in command("schedules", "put", "s", "Report", "--every", "often").output
 
 
+@pytest.mark.long
 def test_the_actors_behind_them_lose_nothing(node):
     """Without its actor, a queue would leave its runs waiting for ever."""
     client, command = node.client, Commands(node.address)
@@ -65,6 +66,7 @@ def test_the_actors_behind_them_lose_nothing(node):
     assert not client.schedules.describe("s").paused
 
 
+@pytest.mark.long
 def test_wrong_durations_and_callbacks_change_nothing(node):
     """They are refused before the request."""
     client, now = node.client, datetime.now(UTC)

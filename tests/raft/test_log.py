@@ -2,10 +2,13 @@
 
 from random import Random
 
+import pytest
+
 from flowactor.raft import Entry, EntryKind
 from flowactor.raft.log import RaftLog, size_bytes
 
 
+@pytest.mark.long
 def test_window_agrees_with_a_list():
     """Appending, truncating, shrinking, batching and searching agree with a list of all entries."""
     for seed in range(40):

@@ -76,6 +76,7 @@ def test_idle_group_goes_quiet(cluster):
         assert cluster.status(node) == before
 
 
+@pytest.mark.long
 def test_quiescence_is_off_by_default():
     """Without ``quiet_ticks`` heartbeats never stop."""
     cluster = Cluster(3)

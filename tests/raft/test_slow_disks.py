@@ -23,6 +23,7 @@ def test_elections_end_while_votes_take_long_to_become_durable(nodes, seconds, l
         assert latency is up_to or cluster.cores[1].status().term == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("latency", [exactly, up_to])
 @pytest.mark.parametrize("seconds", SLOW)
 def test_leader_stays_if_all_disks_are_slow(seconds, latency):

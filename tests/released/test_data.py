@@ -329,6 +329,7 @@ def test_histories_replay(folder):
     assert {result.status for result in report.results} == ends
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("folder", [*FORMATS, "4/", "5/"])
 def test_exports_are_written_as_they_were(folder):
     """Exported rows that are read and written again are the same rows."""

@@ -64,6 +64,7 @@ async def test_signals_arrive_once_though_client_and_owner_die(nodes, autojump_c
             assert await c.client(2).get_handle(run.workflow_id).query(Line.seen) == ["a", "n"]
 
 
+@pytest.mark.long
 async def test_refusals_are_reported_while_all_slots_are_taken(nodes, autojump_clock, caplog):
     """Mistakes that concern every run are refused at once."""
     async with nodes() as c:
@@ -117,6 +118,7 @@ async def test_a_selected_child_is_forked_before_its_parent(nodes, autojump_cloc
             assert counts([f"{name}0", name]) == [1, 2]
 
 
+@pytest.mark.long
 async def test_a_parent_is_refused_if_the_fork_of_its_child_has_failed(nodes, autojump_clock):
     """A child outside the selection begins again, as in a single fork."""
     async with nodes() as c:

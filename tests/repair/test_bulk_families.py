@@ -40,6 +40,7 @@ async def test_the_parent_takes_the_result_of_the_forked_child(simulated_client)
     assert await simulated_client.get_handle("parent").result() == origin.run_id
 
 
+@pytest.mark.long
 async def test_a_run_that_gave_a_child_its_own_id_is_forked_once(simulated_client):
     """It is not its own child."""
     await (await simulated_client.start(Above.run, "parent", id="parent")).wait()

@@ -44,6 +44,7 @@ async def test_a_fork_goes_on_from_the_step_that_failed(nodes, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_mended_code_may_call_something_else(nodes, autojump_clock):
     """But only from the fork's point on. A fork that is refused changes nothing."""
     async with nodes() as c:
@@ -67,6 +68,7 @@ async def test_forks_in_any_group_keep_seed_and_start(nodes, autojump_clock):
         assert counts([result[0], "a", "b"]) == [1, 5, 9]
 
 
+@pytest.mark.long
 async def test_branches_keep_their_results(nodes, autojump_clock):
     """The one that failed runs again, and so does the one that was cancelled for it."""
     async with nodes() as c:
@@ -78,6 +80,7 @@ async def test_branches_keep_their_results(nodes, autojump_clock):
         assert counts("abc") == [1, 2, 3]
 
 
+@pytest.mark.long
 async def test_the_failure_is_the_one_that_ended_the_run(nodes, autojump_clock):
     """Not one that was handled, nor the clean-up. Deadlines begin again."""
     async with nodes() as c:
@@ -88,6 +91,7 @@ async def test_the_failure_is_the_one_that_ended_the_run(nodes, autojump_clock):
         assert counts(["optional", "a", "b", "clean"]) == [1, 1, 2, 2]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["cancel", "terminate"])
 async def test_a_run_that_was_stopped_goes_on(nodes, autojump_clock, end):
     """While it is open, a fork needs another id."""
@@ -102,6 +106,7 @@ async def test_a_run_that_was_stopped_goes_on(nodes, autojump_clock, end):
         assert counts("ab") == [1, 1]
 
 
+@pytest.mark.long
 async def test_acknowledged_signals_and_updates_reach_the_fork(nodes, autojump_clock):
     """Those before its point and those after it, each once."""
     async with nodes() as c:
@@ -167,6 +172,7 @@ async def test_wrong_forks_are_explained(nodes, autojump_clock):
                 await c.client(1)._sender.change(evolve(fork, plan=plan))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("broken", ["b", "b0"])
 async def test_a_run_that_has_continued_as_new_is_forked(nodes, autojump_clock, broken):
     """The fork continues as new in its turn."""

@@ -98,6 +98,7 @@ def node(tmp_path):
     return start
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("depth", "named", "groups"),
     [(0, True, 1), (1, False, 1), pytest.param(2, True, 2, marks=pytest.mark.long)],
@@ -115,6 +116,7 @@ async def test_named_descendants_run_again(node, autojump_clock, depth, named, g
         assert counts(["100", "80"]) == [2, 2]
 
 
+@pytest.mark.long
 async def test_a_fork_in_between_need_not_have_reached_the_child(node, autojump_clock):
     """The child of any earlier fork of the same run is replaced."""
     async with node() as client:
@@ -129,6 +131,7 @@ async def test_a_fork_in_between_need_not_have_reached_the_child(node, autojump_
         assert counts(["100"]) == [3]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("whose", ["another parent", "before the point", "an earlier history"])
 async def test_other_runs_keep_their_ids(node, autojump_clock, whose):
     """The fork gets ``AlreadyExists`` where its origin did, so nothing is done twice."""
@@ -144,6 +147,7 @@ async def test_other_runs_keep_their_ids(node, autojump_clock, whose):
         assert counts(["mail"]) == sent
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("policy", "times"), [("cancel", 2), ("abandon", 1)])
 async def test_an_open_child_ends_first_unless_abandoned(node, autojump_clock, policy, times):
     """An abandoned child keeps running, so the fork takes its outcome."""
@@ -155,6 +159,7 @@ async def test_an_open_child_ends_first_unless_abandoned(node, autojump_clock, p
         assert counts(["slow"]) == [times]
 
 
+@pytest.mark.long
 async def test_a_restarted_child_keeps_its_remaining_delay(node, autojump_clock):
     """It begins when the child of the origin would have begun."""
     async with node() as client:
@@ -167,6 +172,7 @@ async def test_a_restarted_child_keeps_its_remaining_delay(node, autojump_clock)
         assert await fork.result(14) == ["slow"]
 
 
+@pytest.mark.long
 async def test_a_child_that_was_forked_or_imported_runs_again_too(node, autojump_clock):
     """Neither has a parent, but both are known as children of the origin."""
     async with node() as client:
@@ -184,6 +190,7 @@ async def test_a_child_that_was_forked_or_imported_runs_again_too(node, autojump
         assert counts(["100", "80"]) == [3, 1]
 
 
+@pytest.mark.long
 async def test_a_retry_after_the_point_runs_the_child_again(node, autojump_clock):
     """The completed run belongs to the part that the fork repeats."""
     async with node() as client:

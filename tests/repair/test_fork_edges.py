@@ -86,6 +86,7 @@ async def test_a_run_id_from_outside_stays_binding(node, autojump_clock):
         assert await new.result(5) == ["a"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("broken", "call"),
     [("b", (Careful.run,)), ("b", (Parent.run, ["b"])), ("last", (Rounds.run, 2))],
@@ -102,6 +103,7 @@ async def test_a_fork_does_nothing_before_its_turn(node, autojump_clock, broken,
         await fork.result(10)
 
 
+@pytest.mark.long
 async def test_no_end_keeps_a_slot(node, autojump_clock):
     """Runs are replaced, deleted and forked while they wait, and while they run."""
     async with node() as client:
@@ -118,6 +120,7 @@ async def test_no_end_keeps_a_slot(node, autojump_clock):
         assert await (await client.start(Line.run, ["z"], queue="q")).result(2) == ["z"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", [{"delay": 2}, {"delay": 2, "queue": "q"}])
 async def test_a_time_out_is_named_without_the_wait(node, autojump_clock, options):
     """The reason has the seconds that the start has given."""
@@ -168,6 +171,7 @@ async def test_options_that_no_replay_compares_are_checked(node, autojump_clock,
             await client._sender.change(evolve(fork, plan=evolve(fork.plan, kept=kept)))
 
 
+@pytest.mark.long
 async def test_an_update_from_before_a_new_history_is_not_repeated(node, autojump_clock):
     """Not in a fork, nor in its fork under any id. A new run starts afresh."""
     async with node() as client:

@@ -102,6 +102,7 @@ async def scheduled(client, *arguments):
     return run, dt.datetime.fromisoformat(run.id[2:].partition("~")[0])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("end", "queue"), [("cancel", None), ("terminate", "q")])
 async def test_a_fork_begins_when_its_origin_would_have(nodes, autojump_clock, end, queue):
     """So does the fork of that fork. The time-out starts after the delay."""
@@ -118,6 +119,7 @@ async def test_a_fork_begins_when_its_origin_would_have(nodes, autojump_clock, e
         assert await run.result(5) == ["a"]
 
 
+@pytest.mark.long
 async def test_a_delay_that_is_over_stays_over(nodes, autojump_clock):
     """It has passed, or ``retry_now`` has ended it."""
     async with nodes() as c:
@@ -130,6 +132,7 @@ async def test_a_delay_that_is_over_stays_over(nodes, autojump_clock):
         assert await (await hurried.fork("work#0")).result(1) == ["b"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rounds", [2, pytest.param(1, marks=pytest.mark.long)])
 async def test_the_scheduled_time_is_recorded_with_the_start(nodes, autojump_clock, rounds):
     """Forks under any id keep it. An id that only looks like that of a schedule has none."""
@@ -181,6 +184,7 @@ async def test_an_old_client_can_export(nodes, autojump_clock, monkeypatch, page
             assert new not in repr(old.rows)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", [None, pytest.param("copy", marks=pytest.mark.long)])
 async def test_the_fork_of_an_old_client_has_the_scheduled_time(nodes, autojump_clock, name):
     """The node needs the time to replay a kept step that has it as an argument."""
@@ -243,6 +247,7 @@ async def paid(client, count, padding=0):
     return run
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "how", ["same id", *(pytest.param(how, marks=pytest.mark.long) for how in ("bulk", "copies"))]
 )
@@ -302,6 +307,7 @@ async def test_before_the_upgrade_only_a_delayed_fork_is_refused(nodes, autojump
             await delayed.fork(id="copy")
 
 
+@pytest.mark.long
 async def test_before_the_upgrade_a_delay_that_has_passed_is_no_obstacle(nodes, autojump_clock):
     """The fork starts at once, as it did at the earlier level."""
     async with nodes(level=FAITHFUL_FORKS - 1) as c:

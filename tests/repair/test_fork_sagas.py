@@ -241,6 +241,7 @@ def assert_everything_once():
     assert {"look", "charge", "reserve", "ship"} <= set(EFFECTS)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "way",
     [
@@ -269,6 +270,7 @@ async def test_the_fork_repeats_exactly_what_was_compensated(node, autojump_cloc
         assert ("hold" in EFFECTS) == (way in ("nested", "after_another", "side_by_side"))
 
 
+@pytest.mark.long
 async def test_a_saga_that_was_handled_is_not_repeated(node, autojump_clock):
     """The code knows that it was compensated, and has continued without it."""
     async with node() as client:
@@ -286,6 +288,7 @@ async def test_a_compensation_that_failed_once_is_not_the_cause(node, autojump_c
         assert_everything_once()
 
 
+@pytest.mark.long
 async def test_a_cancelled_saga_starts_before_its_first_step(node, autojump_clock):
     """The cancellation has made it compensate."""
     async with node() as client:
@@ -302,6 +305,7 @@ def warnings_of_forks(caplog):
     return [text for text in caplog.messages if text.startswith("a fork of")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("level", [FAITHFUL_FORKS, OLD])
 @pytest.mark.parametrize(
     ("before", "effects", "is_warned"),
@@ -386,6 +390,7 @@ async def test_the_point_of_the_failure_can_be_chosen(node, autojump_clock):
         assert EFFECTS == ["look", "ship"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("way", "reason"),
     [
@@ -405,6 +410,7 @@ async def test_no_point_is_guessed(node, autojump_clock, way, reason):
         assert before == EFFECTS
 
 
+@pytest.mark.long
 async def test_a_bulk_fork_leaves_restarted_children_to_their_parent(node, autojump_clock):
     """Otherwise the fork of the child would ship, and so would the fork of the parent."""
     async with node() as client:

@@ -111,6 +111,7 @@ async def test_fifty_messages_start_one_run_whenever_none_is_open(nodes, autojum
             assert await c.client(1).select().count() == rounds
 
 
+@pytest.mark.long
 async def test_a_delayed_run_begins_on_time_after_a_restart(nodes, autojump_clock):
     """Its time-out begins then, too. Another one is cancelled, and a third is hurried."""
     async with nodes() as c:

@@ -185,6 +185,7 @@ async def test_the_slot_moves_away_during_an_import_and_returns(nodes, autojump_
         assert await run.export() == history
 
 
+@pytest.mark.long
 async def test_an_import_changes_no_other_run(nodes, autojump_clock):
     """Its retention begins again. Its run id is unique over all groups."""
     async with nodes(groups=2) as c:
@@ -280,6 +281,7 @@ async def test_exports_of_earlier_versions(nodes, autojump_clock, folder):
         assert await c.client(1).select().count() == len(closed) > 4
 
 
+@pytest.mark.long
 async def test_an_older_client_exports_what_it_can_read(nodes, autojump_clock):
     """Such a run can be imported and forked as well."""
     async with nodes() as c:

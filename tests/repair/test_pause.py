@@ -76,6 +76,7 @@ async def test_steps_that_wait_for_a_slot_do_not_begin(nodes, autojump_clock):
         assert [OUTSIDE.attempts(name) for name in "abcd"] == [[1]] * 4
 
 
+@pytest.mark.long
 async def test_restarts_in_a_pause_cost_one_attempt(nodes, autojump_clock):
     """The step that was cut off begins again only after the pause."""
     async with nodes() as c:

@@ -58,6 +58,7 @@ def test_commands_count_ask_and_report(node):
     assert "empty" in command("terminate", "--where", "", "--yes").stderr
 
 
+@pytest.mark.long
 def test_signal_all_and_retry_now_reach_their_runs(node):
     """Delayed runs get the signal once each, and begin at once: one by its id, two by a search."""
     command = Commands(node.address)

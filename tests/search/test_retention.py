@@ -164,6 +164,7 @@ async def test_a_backlog_is_worked_off_in_pieces(tmp_path, autojump_clock):
         assert max(before - after for before, after in pairwise(left)) == SWEEP_RUNS
 
 
+@pytest.mark.long
 async def test_a_deletion_takes_five_statements(tmp_path, autojump_clock):
     """They run on the event loop, so starts wait for them. SQLite compiles each only once."""
     async with cluster(tmp_path, forgetful, size=1) as c:

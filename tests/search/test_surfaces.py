@@ -27,6 +27,7 @@ def command(node, monkeypatch):
     return Commands(node.address)
 
 
+@pytest.mark.long
 def test_pages_of_a_search_are_stable(command):
     """Although runs start and are deleted between them."""
     start = (
@@ -76,6 +77,7 @@ def test_mistakes_are_explained(command, line, said):
     assert said in result.output
 
 
+@pytest.mark.long
 def test_check_names_what_would_park(command):
     """Only the run that has passed the changed line, and the actor without code."""
     same = command("check", "tests.search.workflows:app")

@@ -11,6 +11,7 @@ from tests.cluster.harness import cluster
 from tests.search.workflows import Pallet, Parcel, app, changed
 
 
+@pytest.mark.long
 async def test_the_check_foretells_the_deployment(tmp_path, autojump_clock):
     """Exactly the runs that it names are parked. Then it tells that the old code would help."""
     async with cluster(tmp_path, app, size=1) as c:
@@ -93,6 +94,7 @@ def nightly(version, release):
     return fa.App([Report], schedules=[schedule], release=release)
 
 
+@pytest.mark.long
 async def test_the_check_names_a_schedule_that_would_stop(tmp_path, autojump_clock):
     """The version was raised, and the release forgotten."""
     async with cluster(tmp_path, nightly(1, 3), size=1) as c:

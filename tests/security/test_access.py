@@ -102,6 +102,7 @@ async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock
         assert seen == {"a", "b", "c"}
 
 
+@pytest.mark.long
 async def test_a_bulk_operation_belongs_to_the_types_that_it_selects(tmp_path, autojump_clock):
     """Its id gives no right: not to its run, and not to the session in which it acts."""
     async with cluster(tmp_path, APP, 1) as group:
@@ -123,6 +124,7 @@ async def test_a_bulk_operation_belongs_to_the_types_that_it_selects(tmp_path, a
             assert (await clerk.get_bulk((await selection.begin("resume")).id).wait()).total == 1
 
 
+@pytest.mark.long
 async def test_log_lines_stay_with_the_type_that_wrote_them(tmp_path):
     """They outlast their run, and clients choose ids: a later run may have the same two."""
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
@@ -174,6 +176,7 @@ async def test_the_run_id_of_a_run_in_another_group_cannot_be_taken(tmp_path, au
             assert answer.code == "AlreadyExists", body
 
 
+@pytest.mark.long
 async def test_the_first_message_to_an_actor_needs_its_type(tmp_path, autojump_clock):
     """There is no run yet whose type could be checked."""
     async with cluster(tmp_path, fa.App([Cart]), 1) as group:

@@ -32,6 +32,7 @@ def cert(tmp_path, monkeypatch):
     return run
 
 
+@pytest.mark.long
 def test_certificates_are_made_renewed_and_revoked(cert):
     """The command line makes all that TLS needs. Renewing keeps the rights, and nobody else can
     read a private key.
@@ -108,6 +109,7 @@ def test_a_revocation_counts_whatever_else_is_damaged(cert):
         node.refresh()
 
 
+@pytest.mark.long
 def test_a_certificate_is_exported_for_browsers(cert):
     """The printed password opens the file."""
     cert("authority", "ca")
@@ -167,6 +169,7 @@ def test_an_end_is_announced(tmp_path):
     assert "has expired" in made.expiry_warning(now + 366 * DAY)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 def test_tokens_and_revocations_may_be_edited_on_windows(cert, encoding):
     """With a byte-order mark and CRLF, old lines still count, and commands can add new ones."""
@@ -186,6 +189,7 @@ def test_tokens_and_revocations_may_be_edited_on_windows(cert, encoding):
         assert Credentials(Path("n1")).is_revoked(Credentials(Path(name)).own)
 
 
+@pytest.mark.long
 async def test_settings_may_be_texts_as_they_come_from_files(cert):
     """Paths are strings, and the token has its line end."""
     cert("authority", "ca")

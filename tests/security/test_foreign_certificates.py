@@ -53,6 +53,7 @@ ROOT = Issued("root")
 TEAM, OTHER_TEAM = Issued("team", ROOT), Issued("other team", ROOT)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("chain", [(), (TEAM,), (TEAM, ROOT)])
 async def test_an_intermediate_authority_can_be_the_trusted_one(tmp_path, chain, autojump_clock):
     """It admits its own certificates, but none of its root or of another intermediate."""

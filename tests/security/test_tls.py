@@ -113,6 +113,7 @@ def get(node, tls: ssl.SSLContext | None) -> bytes:
         return stream.recv(1000)
 
 
+@pytest.mark.long
 def test_a_browser_without_a_valid_certificate_gets_nothing(node, certs, expired):
     """Neither plain HTTP, nor TLS with no, an expired or a stranger's certificate, gets a byte of
     an answer. A valid one gets HTTP.
@@ -128,6 +129,7 @@ def test_a_browser_without_a_valid_certificate_gets_nothing(node, certs, expired
     assert get(node, context(certs / "reader")).startswith(b"HTTP/1.1 4")
 
 
+@pytest.mark.long
 def test_a_client_without_a_valid_certificate_learns_why(node, certs, expired):
     """The message names the certificate, or the setting that is missing."""
     with (
@@ -186,6 +188,7 @@ def test_roles_and_types_are_enforced(node, certs):
     assert {event.account for event in refusals} == {"clerk", "reader"}
 
 
+@pytest.mark.long
 def test_a_token_replaces_the_rights_of_a_certificate(node, certs):
     """An unknown token is refused, and a token that is taken back loses its rights at once."""
     with client(node, certs, "admin", token=TOKEN) as reader:
@@ -291,6 +294,7 @@ def test_a_node_without_a_valid_certificate_cannot_join(node, certs, expired, tm
     assert len(node.client.status().nodes) == 1
 
 
+@pytest.mark.long
 async def test_an_admin_cannot_relay_or_admit(node, certs):
     """Relayed requests are not checked again, so only nodes may open such a connection."""
     transport = WebSocketTransport(tls=open_tls(certs / "admin"))
@@ -301,6 +305,7 @@ async def test_an_admin_cannot_relay_or_admit(node, certs):
             await admin.manage(AdmitNode("disk", node.address, 1))
 
 
+@pytest.mark.long
 async def test_encrypted_frames_leave_without_a_task(certs, tmp_path):
     """In order, also if the socket takes only a part of a record; and none after a revocation."""
     server, peer = open_tls(shutil.copytree(certs / "n1", tmp_path / "n1")), open_tls(certs / "n2")

@@ -46,6 +46,7 @@ def when_admitted(monkeypatch, request_name, action):
     monkeypatch.setattr(Access, "request", watched)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("tokens", "error"),
     [("", fa.Refused), (line(Role.OPERATOR, ("Order",)), fa.Forbidden), (line(Role.READER), None)],

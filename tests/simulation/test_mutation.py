@@ -51,6 +51,7 @@ def test_every_rule_has_a_mutant():
     assert {mutant.rule for mutant in MUTANTS} == set(RULES)
 
 
+@pytest.mark.long
 def test_a_mutant_is_applied_everywhere_and_undone():
     """Modules that imported the function use the wrong one, until the context ends."""
     user, before = election.__dict__, quorum.majority

@@ -35,6 +35,7 @@ def drawn(seed, faults=CRASHES, seconds=6.0):
     return lineup, draw_changes(chance, lineup, faults[: lineup.machines], seconds)
 
 
+@pytest.mark.long
 def test_changes_can_be_played():
     """Drawn changes fit the faults, begin in time, and include every joining machine."""
     for seed in range(300):

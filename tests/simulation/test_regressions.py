@@ -51,6 +51,7 @@ FAILING = Scenario(
 )
 
 
+@pytest.mark.long
 def test_a_script_is_a_regression(tmp_path, monkeypatch):
     """A failed run is written as a script, which is found like any other regression. An existing
     file is never overwritten.

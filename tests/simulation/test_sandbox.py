@@ -112,6 +112,7 @@ def test_at_node_depth_too(workflow):
     assert failure.checker == "escape"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("workflow", [InStep, InWorkflow])
 @pytest.mark.parametrize("name", ALLOWED)
 def test_what_is_the_same_in_every_run_is_allowed(name, workflow):
@@ -128,6 +129,7 @@ def test_the_advice_fits_the_place():
     assert "ledger" in played(InStep, "os.listdir").failure.message
 
 
+@pytest.mark.long
 def test_a_library_that_leaves_names_the_line_that_called_it(reserved_address):
     """If a library escapes in a task of its own, the error names the user's line that waits for
     it.

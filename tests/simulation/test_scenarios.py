@@ -283,6 +283,7 @@ def test_an_invalid_scenario_is_refused(wrong, text):
         Scenario(app=app, **wrong)
 
 
+@pytest.mark.long
 def test_an_invariant_that_returns_an_awaitable_fails_the_run():
     """An invariant that returns an awaitable fails the run, because it has checked nothing."""
     failure = simulate(
@@ -296,6 +297,7 @@ def crashes(world):
     raise TypeError("a bug of its own")
 
 
+@pytest.mark.long
 def test_an_invariant_that_crashes_names_its_line():
     """An exception in an invariant is reported with its line."""
     failure = simulate(Scenario(app=app, seconds=1.0, invariants=(crashes,))).failure

@@ -137,6 +137,7 @@ def brittle_day():
     )
 
 
+@pytest.mark.long
 def test_a_lone_node_that_dies_after_an_effect_is_tried_first(brittle_day):
     """If a scenario cannot be reduced, the first guess still finds one crash and the runs."""
     planted = Brittle(brittle_day, "ledger payments")
@@ -160,6 +161,7 @@ def test_that_guess_is_for_promises_of_users(brittle_day):
     assert not [f for one in planted.ran for f in one.faults if isinstance(f, Crash)]
 
 
+@pytest.mark.long
 def test_the_result_fails_and_is_minimal():
     """The result still fails, and no element of it can be removed."""
 
@@ -361,6 +363,7 @@ def test_a_fault_has_this_simpler_one(fault, simpler):
     assert simpler in list(simpler_faults(fault))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kinds", [tuple(KINDS), ("partition",), ("power-cut",)])
 def test_simpler_never_leads_back(kinds):
     """Repeated simplification of any drawn fault terminates without repetitions."""

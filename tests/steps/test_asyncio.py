@@ -145,6 +145,7 @@ ANSWERS = {
 }
 
 
+@pytest.mark.long
 async def test_async_steps_run_in_asyncio(node_of, embedded):
     """The App names the library, and a step may name another. ``sys.exit`` ends only its step."""
     async with node_of(APP, embedded=embedded) as node:
@@ -152,6 +153,7 @@ async def test_async_steps_run_in_asyncio(node_of, embedded):
             assert await node.client.execute(Calls.run, name) == answer
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("step", "loop"), [(library, "asyncio"), (plain_library, "asyncio"), (trio_library, "trio")]
 )
@@ -173,6 +175,7 @@ async def test_a_step_whose_task_other_code_cancels_is_tried_again(node_of):
         assert await run.result(timeout=20) == 2
 
 
+@pytest.mark.long
 async def test_time_limits_hold_in_asyncio(node_of, events):
     """A body is cancelled when its time is up, and abandoned if it does not end."""
     async with node_of(APP, embedded=True) as node:
@@ -205,6 +208,7 @@ async def test_a_blocking_step_delays_only_asyncio_steps(node_of, events):
     assert blocked.place == f"{__file__}:{blocks.function.__code__.co_firstlineno + 2}"
 
 
+@pytest.mark.long
 async def test_the_loop_survives_a_step_that_cancels_all_tasks(node_of):
     """The lifespan is entered again in the same loop, before the next step begins."""
     LOOPS.clear()
@@ -215,6 +219,7 @@ async def test_the_loop_survives_a_step_that_cancels_all_tasks(node_of):
     assert [LOOPS[0]] * 3 == LOOPS
 
 
+@pytest.mark.long
 async def test_steps_run_in_the_loop_that_was_current_at_import(node_of):
     """A client that keeps the result of ``get_event_loop()`` at module level works in steps."""
     LOOPS.clear()
@@ -239,6 +244,7 @@ async def test_an_asyncio_lifespan_that_fails_ends_the_start(node_of):
             pass
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ANSWERS)
 async def test_steps_of_asyncio_run_in_virtual_time(tmp_path, autojump_clock, name):
     """Under a mock clock they run in the loop of the node, and no real time passes."""

@@ -76,6 +76,7 @@ def outcomes(events) -> list[str]:
     return [event.outcome for event in events if isinstance(event, StepFinished)]
 
 
+@pytest.mark.long
 async def test_the_end_of_a_run_cancels_its_body(node_of, events, embedded):
     """The body cleans up, and returns its slot."""
     async with node_of(APP, embedded=embedded) as node:
@@ -87,6 +88,7 @@ async def test_the_end_of_a_run_cancels_its_body(node_of, events, embedded):
     assert outcomes(events) == ["cancelled"]
 
 
+@pytest.mark.long
 async def test_the_end_of_a_node_cancels_its_bodies(node_of, events, embedded):
     """Also in the event loop of the program, which goes on."""
     async with node_of(APP, embedded=embedded) as node:
@@ -95,6 +97,7 @@ async def test_the_end_of_a_node_cancels_its_bodies(node_of, events, embedded):
     await until(lambda: "cleaned up" in SEEN and outcomes(events) == ["cancelled"])
 
 
+@pytest.mark.long
 async def test_a_late_outcome_does_not_count(node_of, events):
     """An abandoned body keeps its slot until it ends."""
     async with node_of(APP, embedded=True) as node:
@@ -130,6 +133,7 @@ async def test_a_body_without_a_thread_fails(node_of, monkeypatch):
         assert node.steps.slots.taken == 0
 
 
+@pytest.mark.long
 async def test_a_bug_at_the_end_of_a_body_restarts_only_its_run(node_of, events, monkeypatch):
     """The callback is supervised like a task."""
     ended = RunActor._step_ended
@@ -145,6 +149,7 @@ async def test_a_bug_at_the_end_of_a_body_restarts_only_its_run(node_of, events,
     assert list(map(type, events)).count(ActorFailed) == 1
 
 
+@pytest.mark.long
 async def test_an_ended_run_needs_no_garbage_collector(node_of, monkeypatch):
     """No reference cycle keeps its actor."""
     close, actors = RunActor.close, []

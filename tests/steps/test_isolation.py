@@ -145,6 +145,7 @@ def naps() -> None:
 APP = fa.App([Blocks, Calls, Sleeps])
 
 
+@pytest.mark.long
 async def test_plain_functions_run_in_threads(node_of, embedded):
     """A plain body never runs in the thread of the node, and knows which step it is."""
     async with node_of(APP, embedded=embedded) as node:
@@ -153,6 +154,7 @@ async def test_plain_functions_run_in_threads(node_of, embedded):
         assert await node.client.execute(Calls.run, "plain_info") == "plain_info 1"
 
 
+@pytest.mark.long
 async def test_async_functions_share_the_loop_of_an_embedded_node(node_of, embedded):
     """Only there: otherwise they have a loop in a thread of their own."""
     async with node_of(APP, embedded=embedded) as node:
@@ -161,6 +163,7 @@ async def test_async_functions_share_the_loop_of_an_embedded_node(node_of, embed
         assert (thread == threading.current_thread().name) is embedded
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "told"),
     [
@@ -179,6 +182,7 @@ async def test_a_body_that_ends_the_program_fails_its_step(node_of, embedded, na
         assert await node.client.execute(Calls.run, "plain_info") == "plain_info 1"
 
 
+@pytest.mark.long
 async def test_an_interrupt_apart_from_the_main_thread_fails_its_step(node_of):
     """Ctrl-C only reaches the main thread, so what a body raises elsewhere is its own error."""
     async with node_of(APP, embedded=False) as node:
@@ -207,6 +211,7 @@ async def test_a_time_limit_holds_whatever_the_body_does(node_of, events, embedd
     assert time.monotonic() - begun < LONG_SECONDS
 
 
+@pytest.mark.long
 async def test_a_cancelled_body_may_clean_up(node_of, events, embedded):
     """What it returns in time counts, and it is not abandoned."""
     async with node_of(APP, embedded=embedded) as node:
@@ -261,6 +266,7 @@ async def test_a_step_that_blocks_its_loop_is_named(node_of, events, embedded):
     assert 0.5 * LONG_SECONDS < blocked.seconds < 2 * LONG_SECONDS
 
 
+@pytest.mark.long
 async def test_slots_bound_what_runs_at_once(node_of):
     """With five slots, two steps run at once that take two each."""
     async with node_of(APP, embedded=True, slots=5) as node, trio.open_nursery() as nursery:

@@ -73,6 +73,7 @@ def pools():
     return POOLS
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
 async def test_steps_share_resources(node_of, embedded, loop, pools):
     """Async ones and plain ones get the same. They are closed when the node has ended."""
@@ -123,6 +124,7 @@ async def test_missing_resources_are_named(node_of):
         fa.App([Shares], lifespan=lifespan())
 
 
+@pytest.mark.long
 async def test_a_step_is_a_run_by_itself(node_of, embedded):
     """It has the name, the arguments and the result of the step, if the App lists it."""
     async with node_of(fa.App([double]), embedded=embedded) as node:

@@ -73,6 +73,7 @@ def test_a_node_of_the_first_release_keeps_this_one_out(tmp_path):
     DirectoryDisk(tmp_path).close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_copied", [False, True])
 def test_state_survives_other_readers(tmp_path, is_copied):
     """A tool that has read a state does not delete its WAL or truncate its index, even if the

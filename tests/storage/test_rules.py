@@ -189,6 +189,7 @@ def test_damaged_wal_header_is_corruption(killed, offset):
         restored_from(path)
 
 
+@pytest.mark.long
 def test_every_byte_of_the_log_is_checked(killed):
     """Whichever byte of the main file is damaged, recovery reports it or returns the right log."""
     sound = killed(checkpointed=True)

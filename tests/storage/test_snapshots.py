@@ -80,6 +80,7 @@ def copy(disk):
 # -- making a copy --------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_copy_is_the_state_at_its_index(disk):
     """Rows that are flushed between the steps of a copy are part of it, with their index, wherever
     they are in the file. Rows that are not flushed at its end are not.
@@ -128,6 +129,7 @@ def whole(copy, worker=None):
     return b"".join(chunk.data for chunk in chunks)
 
 
+@pytest.mark.long
 def test_chunks_match_the_image(disk, copy):
     """Each chunk has its checksum, and all together have the size and digest of the image."""
     assert copy.image.index == 600
@@ -139,6 +141,7 @@ def test_chunks_match_the_image(disk, copy):
     assert outcome_of(copy.read_chunk, len(content), 500) == Chunk(len(content), b"", 0)
 
 
+@pytest.mark.long
 async def test_copy_is_made_in_a_thread(directory_disk):
     """With a real thread, flushes run between the steps, and the event loop is not blocked."""
     worker, copies, flushes = ThreadWorker("state"), [], []
@@ -206,6 +209,7 @@ def test_cancelled_copy_is_deleted(disk):
 # -- applied_index_atomic -------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_install_replaces_log_and_state(disk, copy):
     """I31: after an install, and after a restart, log and state are those of the sender: the same
     rows and index, its configuration, and only later entries.
@@ -247,6 +251,7 @@ def test_install_without_its_state_is_refused(disk, copy):
         assert log.recover(ONE, 0, 1000).entries == entries(1, 40)
 
 
+@pytest.mark.long
 def test_replaced_state_is_deleted_while_the_node_runs(disk, copy):
     """The old state is deleted while the new one is in use, even during a flush or a copy."""
     worker, outcomes = StallingWorker(), []
@@ -275,6 +280,7 @@ def test_replaced_state_is_deleted_while_the_node_runs(disk, copy):
 # -- snapshot_resumes -----------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_snapshot_resumes(disk, copy):
     """A restarted receiver continues where it was. A complete transfer stays complete."""
     with incoming_snapshot(disk) as incoming:
@@ -293,6 +299,7 @@ def test_snapshot_resumes(disk, copy):
         assert new.scan("runs") == rows_at(600)
 
 
+@pytest.mark.long
 def test_transfer_of_another_copy_begins_at_0(disk, copy):
     """Data of two copies is never mixed, even if they have the same index."""
     with incoming_snapshot(disk) as incoming:
@@ -308,6 +315,7 @@ def test_transfer_of_another_copy_begins_at_0(disk, copy):
         assert received(incoming, copy) is None
 
 
+@pytest.mark.long
 def test_damaged_chunk_is_requested_again(disk, copy):
     """A damaged, misplaced or empty chunk has no effect, and the next offset stays the same."""
     with incoming_snapshot(disk) as incoming:
@@ -327,6 +335,7 @@ def test_damaged_chunk_is_requested_again(disk, copy):
         assert received(incoming, copy) is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rotten", ["state-1-1.db", "incoming-1-1"])
 def test_damaged_data_is_received_again(disk, copy, rotten):
     """Damage to received data or to the receipt costs the chunks from there on. It is not reported
@@ -342,6 +351,7 @@ def test_damaged_data_is_received_again(disk, copy, rotten):
         assert received(incoming, copy) is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lie", ["digest", "index", "no database"])
 def test_wrong_copy_is_deleted(disk, copy, lie):
     """If the digest, index or format is not the announced one, the data is refused and deleted, and
@@ -385,6 +395,7 @@ def faulty_copy(faulty):
         yield device, disk, outcome_of(store.snapshot), store
 
 
+@pytest.mark.long
 def test_failed_sync_ends_a_transfer(faulty_copy, monkeypatch):
     """After a failed sync no more chunks are accepted, even if the device works again. The next
     process reads the data back, writes it again, and continues.
@@ -406,6 +417,7 @@ def test_failed_sync_ends_a_transfer(faulty_copy, monkeypatch):
         assert received(incoming, copy) is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("full", ["state-1-1.db", "incoming-1-1"])
 def test_full_disk_interrupts_a_transfer(faulty_copy, full):
     """A chunk that found no space is requested again."""
@@ -424,6 +436,7 @@ def test_full_disk_interrupts_a_transfer(faulty_copy, full):
         assert new.scan("runs") == rows_at(600)
 
 
+@pytest.mark.long
 def test_full_disk_ends_a_copy(faulty_copy):
     """The copy is deleted and the error is reported. The state is not affected, and the next copy
     succeeds.
@@ -438,6 +451,7 @@ def test_full_disk_ends_a_copy(faulty_copy):
     assert outcome_of(store.snapshot).image.index == 601
 
 
+@pytest.mark.long
 def test_flush_without_space_restarts_a_copy(faulty):
     """The copy has no rows of a flush that was rolled back."""
     device, disk = faulty

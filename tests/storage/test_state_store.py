@@ -203,6 +203,7 @@ def test_flush_without_changes_needs_no_transaction(store):
     assert done == [1]
 
 
+@pytest.mark.long
 def test_large_flush_is_checkpointed(disk):
     """When the WAL is large enough, its rows are synced automatically and survive a power cut."""
     store = opened(disk)

@@ -210,6 +210,7 @@ def test_invalid_write_stops_the_log(disk, worker):
 # -- housekeeping ---------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_writes_run_between_the_slices_of_a_compaction(writer, worker):
     """A write waits for one slice at most. A further compaction joins the current one. In the end
     all doomed rows are deleted.

@@ -75,6 +75,7 @@ def test_the_client_is_generated():
     assert [path.name for path, _ in outdated()] == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_remote", [True, False])
 def test_every_kind_of_call_waits(node, flows, is_remote):
     """Methods return what their async twins do, iterators are plain ones, and errors are raised."""

@@ -215,6 +215,7 @@ def test_skipping_and_failing_work_inside(play):
     play(source).assert_outcomes(skipped=1, failed=1, xfailed=1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("source", "told"),
     [

@@ -21,6 +21,8 @@ from tests.testing.recorded import EACH, ORDERS, exported
 from tests.workflow.driver import Driver
 from tests.workflow.flows import echo
 
+pytestmark = pytest.mark.long  # the histories that these tests share take seconds to record
+
 
 @pytest.fixture(scope="module")
 def histories(tmp_path_factory):
@@ -36,7 +38,6 @@ def verdicts(report) -> dict[str, Verdict]:
 # -- code ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
 def test_f6_unchanged_code_replays_every_history(histories):
     """F6: a hundred histories of open runs, and of runs with every kind of end, all agree."""
     report = replay_histories(recorded.UNCHANGED, histories.values())
@@ -48,7 +49,6 @@ def test_f6_unchanged_code_replays_every_history(histories):
     assert max(result.activations for result in report.results) > 5
 
 
-@pytest.mark.long
 def test_f6_a_broken_version_reports_every_affected_history(histories):
     """F6: exactly the histories that the change breaks are reported, each with both sides and
     their lines.
@@ -74,7 +74,6 @@ def line_of(cls: type, text: str) -> int:
     return start + next(number for number, line in enumerate(lines) if text in line)
 
 
-@pytest.mark.long
 def test_f3_safe_changes_are_no_mismatch(histories):
     """F3: another body of a step, retry policy and limit, other lines and a new handler cause no
     mismatch.
@@ -190,7 +189,6 @@ def test_f7_a_clock_of_the_process_is_reported_with_its_line(deep):
 # -- files ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
 def test_histories_come_back_from_files_as_they_were(histories):
     """Writing and reading a history does not change its bytes, and its name is a valid file
     name.

@@ -231,6 +231,7 @@ def test_only_the_tracer_of_hypothesis_is_kept_out():
         assert ("line" in seen) is is_seen
 
 
+@pytest.mark.long
 def test_nothing_is_drawn_while_a_run_goes_on():
     """A scenario is a value: it can be filtered, stored and run later."""
     kept = []

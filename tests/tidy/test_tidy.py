@@ -284,6 +284,7 @@ def test_the_tree_keeps_the_rule(rule):
     assert [violation for source in sources() for violation in rule(source)] == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("rule", "path", "bad", "good"), RULES)
 def test_the_rule_can_fail(rule, path, bad, good):
     """The rule finds its sample violation, and lets pass what only resembles it."""

@@ -47,6 +47,7 @@ class Wallet:
     def pick(self, number: int) -> None: ...
 
 
+@pytest.mark.long
 async def test_no_error_brings_an_argument_into_a_span(spans, tmp_path, autojump_clock):
     """Not through messages, notes, causes, groups, reasons or the source code of the call."""
     async with cluster(tmp_path, fa.App([Pay, Wallet]), 1) as group:

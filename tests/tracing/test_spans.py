@@ -152,6 +152,7 @@ async def test_a_trace_outlives_owners_restarts_and_moves(spans, tmp_path, autoj
     assert (last.context.trace_id, last.context.trace_state["vendor"]) == (int("ab" * 16, 16), "x")
 
 
+@pytest.mark.long
 async def test_a_log_that_is_applied_again_makes_no_spans(spans, tmp_path, autojump_clock):
     """Here the node rebuilds its whole state from it."""
     async with cluster(tmp_path, APP, 1) as group:
@@ -164,6 +165,7 @@ async def test_a_log_that_is_applied_again_makes_no_spans(spans, tmp_path, autoj
     assert spans.paths() == ORDER
 
 
+@pytest.mark.long
 async def test_steps_of_an_actor_are_in_the_trace_of_their_message(spans, tmp_path, autojump_clock):
     """Whether a client sent it, or a run."""
     async with cluster(tmp_path, APP, 1) as group:
@@ -199,6 +201,7 @@ async def test_a_message_between_runs_has_one_span(spans, tmp_path, autojump_clo
         assert span.parent.span_id == spans.named("run Recall")[0].context.span_id
 
 
+@pytest.mark.long
 async def test_an_attempt_counts_its_heartbeats_and_values(spans, tmp_path, autojump_clock):
     """Also one that fails."""
     async with cluster(tmp_path, APP, 1) as group:
@@ -208,6 +211,7 @@ async def test_an_attempt_counts_its_heartbeats_and_values(spans, tmp_path, auto
     assert totals == [(2, 2, None), (3, 3, True)]
 
 
+@pytest.mark.long
 async def test_failures_are_marked(spans, tmp_path, autojump_clock):
     """A step that is out of time, its run, a terminated run and a refused request."""
     async with cluster(tmp_path, APP, 1) as group:
@@ -269,6 +273,7 @@ async def test_a_trace_is_sent_only_to_nodes_that_know_it(
     assert received == [(0, True), (1, level == 4), (0, level == 4)]
 
 
+@pytest.mark.long
 async def test_a_broken_processor_harms_no_run(provider, tmp_path, autojump_clock, caplog):
     """Its errors are logged, and the engine's thread never calls it for a run."""
     threads = {}
@@ -286,6 +291,7 @@ async def test_a_broken_processor_harms_no_run(provider, tmp_path, autojump_cloc
     assert threads["run Order"] is not threading.current_thread()
 
 
+@pytest.mark.long
 async def test_a_seeded_cluster_makes_no_spans(spans, tmp_path, autojump_clock):
     """Their random ids would make a simulation differ from run to run."""
     async with harness.cluster(tmp_path, APP, 1) as group:

@@ -43,6 +43,7 @@ class Echo:
         return text
 
 
+@pytest.mark.long
 async def test_a_proxy_does_not_see_the_bytes_that_a_caller_chose(tmp_path):
     """The arguments of ``fa.connect``'s client arrive intact, but are masked on their way."""
     text, seen = "GET /chosen HTTP/1.1 " * 100, bytearray()

@@ -238,6 +238,7 @@ async def test_a_trio_websocket_client_is_served(tcp_world) -> None:
     assert "only binary" in tcp_world.observed[0].reason
 
 
+@pytest.mark.long
 async def test_a_too_large_message_is_refused_while_it_is_sent(tcp_world) -> None:
     """A client of another implementation that sends too much gets the status code and the
     reason.
@@ -277,6 +278,7 @@ async def test_a_trio_websocket_server_is_understood(tcp_world) -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_a_send_cut_short_ends_the_connection(tcp_world) -> None:
     """After a partial frame nothing more may be sent: the other side could not parse it."""
     got: list[bytes] = []

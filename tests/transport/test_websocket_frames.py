@@ -22,6 +22,7 @@ def read_all(reader: FrameReader) -> list[bytes | Ping | Close]:
     return items
 
 
+@pytest.mark.long
 @given(messages=st.lists(payloads, max_size=6), masked=st.booleans(), data=st.data())
 def test_messages_do_not_depend_on_how_the_stream_is_split(messages, masked, data) -> None:
     """However the stream is split, messages are complete, in order, and of type ``bytes``."""
@@ -36,6 +37,7 @@ def test_messages_do_not_depend_on_how_the_stream_is_split(messages, masked, dat
     assert all(type(item) is bytes for item in got)
 
 
+@pytest.mark.long
 @given(message=payloads, pieces=st.integers(1, 4), masked=st.booleans())
 def test_frames_of_another_implementation_are_understood(message, pieces, masked) -> None:
     """Reads wsproto's frames: masked or not, fragmented, with pings in between."""
@@ -53,6 +55,7 @@ def test_frames_of_another_implementation_are_understood(message, pieces, masked
     assert read_all(reader) == [*pings[:-1], message, pings[-1], Close(1000, "bye")]
 
 
+@pytest.mark.long
 @given(message=payloads, masked=st.booleans())
 def test_another_implementation_understands_our_frames(message, masked) -> None:
     """wsproto reads messages, pongs and close frames correctly."""

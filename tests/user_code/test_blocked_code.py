@@ -96,6 +96,7 @@ async def test_many_loops_hold_up_nobody(node_of, events):
     assert not [event for event in events if isinstance(event, ActorFailed)]
 
 
+@pytest.mark.long
 async def test_looping_run_can_be_terminated(node_of):
     """Signals, cancellation and termination are accepted while the code loops."""
     async with node_of(app, embedded=False) as node:

@@ -34,6 +34,7 @@ def test_runs_end_while_the_observer_blocks(tmp_path):
     assert [kind for kind in heard if kind in expected] == expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("embedded", [True, False])
 async def test_an_observer_that_exits_is_logged(tmp_path, caplog, embedded):
     """``sys.exit`` ends neither the node nor the event loop of the program."""

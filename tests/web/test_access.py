@@ -76,6 +76,7 @@ def audited(site, kind, account, request):
     return any(type(e) is kind and (e.account, e.request) == (account, request) for e in events)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["", "wrong", "expired"])
 def test_no_valid_certificate_gets_no_answer(site, name):
     """Neither does a request without TLS."""
@@ -160,6 +161,7 @@ def test_a_token_counts_until_it_is_taken_back(site):
     assert audited(site, AccountActed, "ada", "log in")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["log out", "time", "others"])
 def test_a_copied_cookie_ends_with_its_login(site, monkeypatch, end):
     """It never has the token, which clients could use, too."""

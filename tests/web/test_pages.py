@@ -46,6 +46,7 @@ def test_a_run_shows_what_it_waits_for(node, visitor):
     assert "thanks" in order.result(timeout=30)
 
 
+@pytest.mark.long
 def test_actions_that_cannot_work_say_why(node, visitor):
     """The answer of the cluster is shown: for a wrong signal, and for a run that has ended."""
     node.client.start(Order.run, "good", id="steady")
@@ -57,6 +58,7 @@ def test_actions_that_cannot_work_say_why(node, visitor):
     assert visitor.get("/run?id=nobody").status_code == 404
 
 
+@pytest.mark.long
 def test_forms_of_other_sites_are_refused(node, visitor):
     """Neither a form without the random text nor one from another origin changes a run."""
     run = node.client.start(Order.run, "good", id="guarded")
@@ -106,6 +108,7 @@ def test_an_action_on_all_runs_of_a_filter(node, visitor):
     assert not any(order.describe().status.is_open for order in orders)
 
 
+@pytest.mark.long
 def test_an_action_on_all_runs_says_which_refused_it(node, visitor):
     """A misspelt signal is an error, and not a run that has gone."""
     node.client.start(Order.run, "good", id="deaf")
@@ -129,6 +132,7 @@ def test_a_long_history_has_pages(node, visitor):
     assert 'rel="next"' not in last
 
 
+@pytest.mark.long
 def test_a_graph_is_drawn(node, visitor):
     """Its nodes are there with their state; the page of another run has no drawing."""
     node.client.start(Sum.run, 4, id="sum").wait(30)
@@ -137,6 +141,7 @@ def test_a_graph_is_drawn(node, visitor):
     assert "<g class=" not in visitor.get("/run?id=no-graph").text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("page", "status"),
     [

@@ -58,6 +58,7 @@ def connect(site):
     return socket.create_connection((host, int(port)), timeout=30)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("headers", "is_secure"),
     [
@@ -77,12 +78,14 @@ def test_the_login_cookie_is_secure_if_the_browser_uses_https(visitor, headers, 
     assert ("Secure" in log_in(visitor).headers["set-cookie"]) == is_secure
 
 
+@pytest.mark.long
 def test_a_forwarded_host_grants_no_access(node):
     """A dashboard without a login still answers only to the names of this machine."""
     headers = {"host": "rebound.example", "x-forwarded-host": "localhost"}
     assert httpx.get(f"http://{node.web_address}/", headers=headers).status_code == 421
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("prefix", ["/ops/flows", "/cluster"])
 @pytest.mark.parametrize("is_stripped", [True, False])
 def test_everything_stays_below_the_prefix(visitor, prefix, is_stripped):
@@ -174,11 +177,13 @@ def test_a_large_login_is_refused_before_it_ends(site, headers, body_bytes, stat
         assert wire.recv(100).split()[1] == status
 
 
+@pytest.mark.long
 def test_a_long_address_does_not_prevent_the_login(visitor):
     """The login form would be too large with it, so the browser is not sent back there."""
     assert visitor.get("/?q=" + "/" * 6000).headers["location"] == "/login"
 
 
+@pytest.mark.long
 def test_a_token_that_is_revoked_during_a_page_gets_no_page(site, visitor, monkeypatch):
     """The visitor is sent to the login instead."""
     request = Access.request
@@ -192,6 +197,7 @@ def test_a_token_that_is_revoked_during_a_page_gets_no_page(site, visitor, monke
     assert visitor.get("/cluster").headers["location"].startswith("/login")
 
 
+@pytest.mark.long
 def test_a_token_that_is_revoked_during_a_form_changes_nothing(site, visitor):
     """The form began to arrive while the token was valid."""
     log_in(visitor)

@@ -40,6 +40,7 @@ async def test_a_node_serves_the_dashboard(tmp_path):
             assert "greeting" not in refused.text
 
 
+@pytest.mark.long
 async def test_addresses_that_cannot_be_used_are_refused(tmp_path):
     """The error names the address before the node serves."""
     with pytest.raises(fa.ConfigurationError, match=r"has no login.*0\.0\.0\.0:7480"):
@@ -98,6 +99,7 @@ async def test_a_malformed_request_ends_only_its_connection(tmp_path):
             assert (await http.get(f"http://{address}/health")).status_code == 200
 
 
+@pytest.mark.long
 async def test_a_visitor_who_does_not_read_cannot_keep_the_server():
     """Hypercorn shields its writes from cancellation."""
     page = PlainTextResponse(bytes(20_000_000))
@@ -109,6 +111,7 @@ async def test_a_visitor_who_does_not_read_cannot_keep_the_server():
         assert sum([len(part) async for part in stream]) < len(page.body)
 
 
+@pytest.mark.long
 async def test_too_many_connections_end_the_oldest(monkeypatch):
     """They would use up the file descriptors of the node. A probe still gets in."""
     monkeypatch.setattr("flowactor.web.connections.WEB_CONNECTIONS_MAX", 2)

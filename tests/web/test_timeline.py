@@ -65,6 +65,7 @@ def test_idle_time_is_squeezed():
     assert all(row.bars[0].width > 40 for row in timeline.rows)
 
 
+@pytest.mark.long
 @given(
     st.lists(
         st.tuples(st.integers(0, 10**18), st.integers(0, 10**18)).map(
@@ -84,6 +85,7 @@ def test_the_axis_keeps_the_order_of_times(work, times):
     assert all(b.left - a.left >= 9 for a, b in pairwise(axis.ticks()))
 
 
+@pytest.mark.long
 def test_an_empty_history_has_no_timeline():
     """A run that a node does not know yet has nothing to draw."""
     assert build_timeline([], 5) is None

@@ -147,6 +147,7 @@ class ManyUpdates:
         return counter.value
 
 
+@pytest.mark.long
 def test_an_activation_is_cut_at_its_limit():
     """Thousands of updates are recorded in bounded activations; the code continues after each."""
     driver = Driver(ManyUpdates, 2500, replays=False)

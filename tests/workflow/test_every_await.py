@@ -681,6 +681,7 @@ def test_a_skipped_cleanup_step_is_logged_once(name, caplog):
     assert_names_its_line(record.message)
 
 
+@pytest.mark.long
 def test_shielded_cleanup_and_plain_cancellation_log_nothing(caplog):
     """Only skipped cleanup code deserves the warning."""
 

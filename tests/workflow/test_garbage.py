@@ -2,6 +2,8 @@
 
 import gc
 
+import pytest
+
 import flowactor as fa
 from tests.workflow.driver import Driver
 from tests.workflow.flows import echo
@@ -26,6 +28,7 @@ class WaitsEverywhere:
                 await fa.sleep(5)
 
 
+@pytest.mark.long
 def test_closed_run_leaves_no_garbage():
     """The memory of a run is free as soon as the run is closed. The garbage collector would have to
     stop the node for it.

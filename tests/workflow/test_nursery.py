@@ -36,6 +36,7 @@ class FanOut:
             return [repr(error) for error in group.exceptions]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
 def test_fan_out_collect(seed: int):
     """D4: 500 branches of which 10 fail give 490 results and 10 errors in input order, for any

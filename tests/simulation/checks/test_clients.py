@@ -30,6 +30,7 @@ from tests.simulation.checks.test_linearizability import (
 CHECKS = (check_fresh_reads, check_session_order, check_no_phantoms)
 
 
+@pytest.mark.long
 @given(plans=PLANS)
 def test_what_was_executed_passes_every_check(plans):
     """Histories that are linearizable by construction, with deletes and unknown outcomes, pass

@@ -446,6 +446,7 @@ def test_a_long_report_is_cut():
     assert lines[1] == "  ... 77 earlier ones"
 
 
+@pytest.mark.long
 def test_too_much_to_decide_is_said():
     """A search that exceeds its limit raises ``Undecided``."""
     rows = [write(1, 0, None, number) for number in range(30)]

@@ -78,6 +78,7 @@ def test_misfortunes_are_met():
     assert met["syncs_failed"] > 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(30))
 def test_recovery_is_idempotent(seed):
     """I29: crashes during recovery do not change the recovered log, and it lacks no acknowledged

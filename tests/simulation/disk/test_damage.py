@@ -130,6 +130,7 @@ def test_sector_of_the_main_file():
             content[at : at + 512] = before
 
 
+@pytest.mark.long
 def test_bit_of_identity_and_state():
     """A wrong bit of the other files raises nothing but ``StorageCorrupt``, or acts like the
     changed value: another node id, other columns. Their values have no checksums.

@@ -77,6 +77,7 @@ def test_sqlite_chance_is_the_device_seed():
     assert apsw.randomness(8) != drawn[0]
 
 
+@pytest.mark.long
 def test_nothing_is_left_behind():
     """After 100 processes no VFS is left registered, and the default one is unchanged."""
     before = apsw.vfs_names()

@@ -184,6 +184,7 @@ async def test_nobody_listens(lab, autojump_clock) -> None:
     assert lab.now > 0.0001
 
 
+@pytest.mark.long
 async def test_connecting_can_be_given_up(lab, autojump_clock) -> None:
     """A cancelled connection attempt leaves nothing behind. If the server accepts it anyway, it
     sees the end.

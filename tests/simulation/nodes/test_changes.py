@@ -148,6 +148,7 @@ def test_who_dies_as_the_others_are_healed_ends():
     assert outcome.marks["only a core healed"] == 1
 
 
+@pytest.mark.long
 def test_a_cluster_that_is_not_founded_needs_all_founders():
     """A cluster is not founded while one founder is cut off, and that is not a failure."""
     alone = Partition(((3,), (1, 2)), 0.0)

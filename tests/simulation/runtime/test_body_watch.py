@@ -29,6 +29,7 @@ def make_code():
 OWNERS, OTHER = make_code(), make_code()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("code", "is_live", "is_watched"),
     [(OWNERS, True, True), (OTHER, False, True), (OWNERS, False, False)],

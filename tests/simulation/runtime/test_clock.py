@@ -81,6 +81,7 @@ def test_the_monotonic_clock_never_goes_back(history):
         before = now
 
 
+@pytest.mark.long
 def test_a_sleep_ends_at_its_moment():
     """Repeated sleeps end exactly on time, without real waiting."""
 
@@ -94,6 +95,7 @@ def test_a_sleep_ends_at_its_moment():
     assert simulate(main, seed=1) == [0.25, 0.5, 0.75]
 
 
+@pytest.mark.long
 def test_a_sleep_can_be_cancelled():
     """A cancelled sleep ends at once, and its event wakes nobody later."""
 
@@ -107,6 +109,7 @@ def test_a_sleep_can_be_cancelled():
     assert simulate(main, seed=1) == (True, 4.0)
 
 
+@pytest.mark.long
 def test_a_stopped_process_oversleeps():
     """A sleep in a paused process ends when the process resumes."""
 

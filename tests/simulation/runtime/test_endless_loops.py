@@ -68,6 +68,7 @@ def test_an_action_of_the_agenda_that_never_ends_is_ended():
         simulate(main, seed=1, limits=SHORT)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("where", ["task", "agenda"])
 def test_ctrl_c_comes_through_at_once(where):
     """Ctrl-C in code that never awaits raises KeyboardInterrupt and is not a failure."""
@@ -86,6 +87,7 @@ def test_ctrl_c_comes_through_at_once(where):
         simulate(main, seed=1)
 
 
+@pytest.mark.long
 def test_signals_are_as_they_were():
     """After a run its timer and signal handlers are gone."""
     kinds = (signal.SIGINT, signal.SIGPROF)
@@ -101,6 +103,7 @@ def test_signals_are_as_they_were():
     assert signal.getitimer(signal.ITIMER_PROF) == (0, 0)
 
 
+@pytest.mark.long
 def test_the_timer_changes_no_run():
     """Signals handled during a run do not add task steps."""
 

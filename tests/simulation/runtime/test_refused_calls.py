@@ -188,6 +188,7 @@ def test_the_shared_chance_of_numpy_is_repeatable_and_put_back(numpy_random):
     assert numpy_random.rand() == expected
 
 
+@pytest.mark.long
 def test_other_threads_are_left_alone():
     """Threads outside of the simulation are not restricted."""
     entered, leave, found = threading.Event(), threading.Event(), []

@@ -47,6 +47,7 @@ def test_the_same_seed_is_the_same_order():
     assert len({tuple(turns) for turns in orders}) > 1
 
 
+@pytest.mark.long
 def test_without_deviations_the_oldest_task_comes_first():
     """Without deviations, tasks run first come, first served, for every seed."""
     turns = [number for _ in range(3) for number in range(4)]

@@ -104,6 +104,7 @@ def test_idleness_comes_before_a_leap():
     assert simulate(main, seed=1) == 0.0
 
 
+@pytest.mark.long
 def test_awkward_fractions_do_not_stick():
     """Deadlines that are no whole number of nanoseconds are reached."""
 

@@ -44,6 +44,7 @@ def test_a_deadlock_ends_with_the_tree_of_tasks():
     assert "philosopher 2" in texts[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shielded", [False, True])
 def test_a_deadlock_ends_although_a_task_does_not_let_go(shielded):
     """Clean-up that waits for ever, even shielded, does not keep the run from ending."""
@@ -56,6 +57,7 @@ def test_a_deadlock_ends_although_a_task_does_not_let_go(shielded):
         simulate(main, seed=1)
 
 
+@pytest.mark.long
 def test_a_busy_loop_ends():
     """Tasks that keep running while virtual time stands still are ended."""
 
@@ -93,6 +95,7 @@ def test_a_run_without_end_ends():
         simulate(main, seed=1, limits=FEW)
 
 
+@pytest.mark.long
 def test_the_first_failure_is_the_reason():
     """The first failure is reported, whatever fails while the run ends."""
 

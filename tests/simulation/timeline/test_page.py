@@ -10,6 +10,7 @@ from tests.simulation.timeline import sample
 from tests.simulation.timeline.browser import Browser, find_browser
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.processes,
     pytest.mark.timeout(30),
     pytest.mark.skipif(
@@ -97,7 +98,6 @@ def toggle(page, name):
     page.settle()
 
 
-@pytest.mark.long
 def test_the_page_shows_the_run(page):
     """The page shows lanes, roles, faults, messages, and the failure with its message."""
     assert texts(page, "h1") == ["An order, a crash and a partition"]
@@ -114,7 +114,6 @@ def test_the_page_shows_the_run(page):
     assert count(page, "#still") == 0
 
 
-@pytest.mark.long
 def test_no_two_labels_lie_on_each_other(page):
     """Labels do not overlap at any zoom level."""
     x, y = middle(page, "#lanes .absence.down")
@@ -338,7 +337,6 @@ def test_fifty_thousand_lines_stay_quick(browser, files):
     assert browser.errors == []
 
 
-@pytest.mark.long
 def test_page_and_picture_agree_on_time(page):
     """The rulers of page and picture have the same ticks and labels."""
     for span in (1_000, 37_000_000, 3_820_000_000, 4 * 10**12, 40 * 86_400 * 10**9):

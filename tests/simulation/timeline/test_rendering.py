@@ -76,6 +76,7 @@ def test_the_text_can_be_cut_to_its_last_rows():
     assert "node 1 starts" not in text
 
 
+@pytest.mark.long
 def test_the_text_folds_what_repeats():
     """A hundred times as many messages do not add rows."""
     rows = [len(render_text(_heartbeats(count)).splitlines()) for count in (50, 5_000)]
