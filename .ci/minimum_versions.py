@@ -13,3 +13,5 @@ for requirements in (project["dependencies"], *extras):
         if minimum is None:
             sys.exit(f"pyproject.toml: {requirement!r} needs a minimum version, as in 'name>=1.2'")
         sys.stdout.write(f"{minimum[1]}=={minimum[2]}\n")
+# Tests need FastAPI. Without this bound, pip tries dozens of releases to fit the old Starlette.
+sys.stdout.write("fastapi<0.117\n")

@@ -1,6 +1,7 @@
 """What all tests share: how much chance Hypothesis explores, and that failures can be repeated."""
 
 import gc
+import logging
 import os
 import signal
 import socket
@@ -65,6 +66,17 @@ def task_order(request):
     simulated time passes or fails every time. pytest-trio has made the shuffle repeatable.
     """
     _run._r.seed(f"{request.config.getoption('task_order')} {request.node.nodeid}")
+
+
+@pytest.fixture(autouse=True)
+def engine_logger():
+    """The ``node`` command configures this logger for good, also when a test calls it directly."""
+    logger = logging.getLogger("flowactor")
+    handlers, level, propagate = logger.handlers[:], logger.level, logger.propagate
+    yield
+    logger.handlers[:], logger.propagate = handlers, propagate
+    if logger.level != level:
+        logger.setLevel(level)
 
 
 def pytest_collection_modifyitems(items):
