@@ -136,7 +136,7 @@ async def fork(
     new_id: str | None,
     version: int,
 ) -> Exit:
-    """Go on from the step that failed, in a new run that keeps the results before it.
+    """Retry from the step that failed, in a new run that keeps the results before it.
 
     If a saga has compensated, the new run starts before the first compensated step.
     """

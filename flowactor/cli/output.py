@@ -46,7 +46,7 @@ class Output:
         print_line(escaped(line))
 
     def message(self, text: str) -> None:
-        """Print a message that may have several lines, such as that of an exception."""
+        """Print a message that may have several lines, such as an error message."""
         print_line(escaped_message(text))
 
     def block(self, text: str, *, to_stderr: bool = False) -> None:

@@ -41,7 +41,7 @@ class ForkPlan:
         deadlines: timers that begin again, each with its span in nanoseconds.
         again: the keys of kept messages that are sent again; for an update, with its id.
         until_ns: when the delay of the origin ends, if it has not begun.
-        answers: those of the updates that the origin received before it last continued as new.
+        answers: answers to the updates that the origin received before it last continued as new.
     """
 
     origin: ForkedFrom

@@ -72,7 +72,7 @@ class BelowPrefix:
 
     Args:
         prefix: from ``checked_prefix``. If it is empty, ``X-Forwarded-Prefix`` is used.
-        paths: those of the site's routes. They are never mistaken for the prefix.
+        paths: the paths of the site's routes. They are never mistaken for the prefix.
     """
 
     def __init__(self, app: ASGIApp, prefix: str, paths: Container[str]) -> None:

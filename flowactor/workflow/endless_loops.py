@@ -34,7 +34,7 @@ def turns_allowed(level: int, recorded: int | None) -> int:
 
 def describe_loop(task: Task, turns: int, level: int) -> tuple[EndlessLoop, str]:
     """The error for ``task``, which was stopped at an ``await`` after so many turns, and the site
-    of that ``await``. ``level`` is that of the run.
+    of that ``await``. ``level`` is the run's level.
     """
     frame = foreign_awaits.frame_of(task.coroutine, level)
     file, line = (frame.f_code.co_filename, frame.f_lineno) if frame is not None else ("?", 0)

@@ -73,7 +73,7 @@ _STEP: Final = "put the call into an async function marked @fa.step and await th
 
 def refusal(body: Any, awaited: object, level: int) -> ForeignAwait:
     """The error for ``awaited``, which the innermost await of the coroutine ``body`` yielded.
-    ``level`` is that of the run.
+    ``level`` is the run's level.
     """
     chain = chain_of(body)
     at = _innermost(chain, level)
@@ -98,14 +98,14 @@ def waits_at(body: Any) -> str:
 
 
 def frame_of(body: Any, level: int) -> FrameType | None:
-    """The frame of this await. ``level`` is that of the run."""
+    """The frame of this await. ``level`` is the run's level."""
     chain = chain_of(body)
     return _frame(chain[_innermost(chain, level)])
 
 
 def translated(error: BaseException, level: int) -> BaseException:
     """``error``, or an explanatory ``ForeignAwait`` if a library raised it because its event loop
-    is not running. ``level`` is that of the run.
+    is not running. ``level`` is the run's level.
     """
     explains_all = level >= MISUSE_IS_EXPLAINED
     if not isinstance(error, (RuntimeError, AttributeError) if explains_all else RuntimeError):

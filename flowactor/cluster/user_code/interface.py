@@ -95,7 +95,7 @@ class Activate:
     Attributes:
         consumed: ``events`` as the ``Advance`` refers to them.
         last_turn: see ``Interpreter.activate``.
-        level: that of the group, for the messages that a keyed actor begins.
+        level: the group's level, for the messages that a keyed actor begins.
     """
 
     now_ns: int

@@ -53,7 +53,7 @@ class StepsChecker:
 
     def started(self, run_id: RunId, step: str, attempt: int) -> None:
         """I23: a body begins only after its request was committed, and only once per attempt.
-        That of an at-most-once step begins only once at all.
+        The body of an at-most-once step begins only once in all.
         """
         book = self._book(run_id, step)
         if book.rule is None:

@@ -69,7 +69,7 @@ class ActorInterpreter:
     ) -> Generator[None, None, tuple[tuple[Consumed, ...], tuple[Command, ...]]]:
         """Go on with the current message. Then handle the messages among ``events``, until one
         waits or the activation is full. Returns the consumed part of ``offered``, and the commands.
-        ``level`` is that of the group.
+        ``level`` is the group's level.
 
         Raises:
             UnreadableState: the object cannot be constructed, or a stored value does not fit.
