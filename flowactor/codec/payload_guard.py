@@ -171,6 +171,7 @@ def check_hashing(value: T, *also: str) -> T:
 @functools.cache
 def _key_code(cls: Any) -> str | None:
     """The method of its own that runs for a key, unless it only hashes or compares fields."""
+    metaclass: type = type(cls)
     for name in ("__hash__", "__eq__"):
         if not _own_method(cls, (name,)):
             continue
@@ -178,7 +179,7 @@ def _key_code(cls: Any) -> str | None:
         fields = _field_names(owner) & _field_names(cls)
         if (
             _own_descriptor(cls, fields)
-            or _own_method(type(cls), ("__instancecheck__", "__subclasscheck__", "__eq__"))
+            or _own_method(metaclass, ("__instancecheck__", "__subclasscheck__", "__eq__"))
             or not (fields and only_reads_fields(vars(owner)[name], owner, fields))
         ):
             return name
