@@ -88,7 +88,7 @@ def fork_request(
     filing: Filing | None = None,
     answers: Sequence[commands.AnswerUpdate] = (),
 ) -> ForkRun:
-    """The request for a fork with these ids. ``version`` 0 is that of the origin. ``answers``
+    """The request for a fork with these ids. ``version`` 0 is the origin's version. ``answers``
     are the stored answers of the origin's updates.
 
     Raises:

@@ -86,7 +86,7 @@ class OldCompensations:
         return next((each.key for each in likely if point.keeps(each)), None)
 
     def _in_blocks(self, calls: Iterable[Effect]) -> list[Effect]:
-        """The calls below a suspect, whose line would be that of the ``async with``."""
+        """The calls below a suspect, which would report the line of the ``async with``."""
         starts = {_place((), each.command.site) for each in self._suspects}
         return [each for each in calls if any(at.is_above(_place_of(each)) for at in starts)]
 

@@ -167,7 +167,7 @@ def decode_arguments(
 ) -> tuple[Any, ...]:
     """Decode arguments that ``encode_arguments`` encoded. ``strict`` is for arguments from a
     caller. It adds the checks of ``payload_guard``, and refuses fields that their class does not
-    have; those of recorded values are dropped.
+    have. Recorded values drop such fields.
 
     Raises:
         InvalidInput: there are too few or too many, or one does not match its type; names the path,
@@ -325,7 +325,7 @@ def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> A
 def _decode_value(
     plain: Any, hint: Any, root: str, where: str, source: str, *, strict: bool = False
 ) -> Any:
-    """Decode a wire form. ``source`` is that of ``from_caller``, or empty for a recorded value."""
+    """Decode a wire form. ``source`` is as in ``from_caller``, or empty for a recorded value."""
     try:
         if not source:
             return from_wire(plain, hint)

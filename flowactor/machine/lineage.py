@@ -30,7 +30,7 @@ class NamedChild:
 class Starter:
     """The run that started a child, and the key of that start. Since level 6.
 
-    ``original`` is that of the run's ``Rerun``, or else the same as ``run_id``.
+    ``original`` comes from the run's ``Rerun``, or is the same as ``run_id``.
     """
 
     run_id: RunId
