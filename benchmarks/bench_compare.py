@@ -1,10 +1,10 @@
-"""The working tree beside an earlier commit: commits, steps, counts, idle nodes, the simulator.
+"""The engine's internals beside an earlier commit: variable writes, idle nodes, the work that a run
+causes, and the simulator. ``bench_steps.py --against COMMIT`` compares the speed of steps.
 
-Both run at the same time and take turns, round by round, so that what else the machine does hits
-both. Figures are medians of the rounds, and so are the ratios. About five minutes.
+The two versions take turns, round by round, so that other load on the machine affects both. Figures
+and ratios are medians of the rounds. It takes about three minutes.
 
     python benchmarks/bench_compare.py COMMIT [--only PART ...] [--rounds N] [--apart] [--json]
-                                       [--without LEVER]
 """
 
 import argparse
@@ -12,23 +12,31 @@ import json
 import logging
 import os
 import statistics
-import subprocess
 import sys
 import sysconfig
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import attrs
 from bench_group import write
-from bench_workflow import Chain, drive, run_chains
-from common import Member, bare_limits, leader_of, machine, members, progress, spawn, versions
+from chains import Chain, drive, run_chains
+from common import (
+    Member,
+    bare_limits,
+    checkout,
+    leader_of,
+    machine,
+    members,
+    progress,
+    spawn,
+    versions,
+)
 from counts import count
 from member import member_main
 from rich.console import Console
@@ -43,7 +51,6 @@ LOADED_SECONDS = 2.0
 """A round under load: longer than the pause between two writes of the state."""
 QUIET_SECONDS = 5.0
 APART = "--apart"
-LEVERS = ("warm-standbys", "generated-codec")
 
 Cluster = list[Member]
 Figures = dict[str, float]
@@ -92,12 +99,7 @@ def timed(cluster: Cluster, what: str, each: int, work: Callable[[], Any]) -> Fi
 
 def commits(load: int, cluster: Cluster) -> Figures:
     work = partial(leader_of(cluster).ask, order="write", load=load, seconds=seconds_of(load))
-    return timed(cluster, f"commits, {load} outstanding", 1, work)
-
-
-def steps(load: int, cluster: Cluster) -> Figures:
-    work = partial(drive, cluster, leader_of(cluster), STEPS, load, seconds_of(load))
-    return timed(cluster, f"steps, {load} at once, cluster of {len(cluster)}", STEPS, work)
+    return timed(cluster, f"variable writes, {load} outstanding", 1, work)
 
 
 def idle(cluster: Cluster) -> Figures:
@@ -141,12 +143,8 @@ def simulate_here() -> None:
 PARTS: dict[str, tuple[int, Callable[[Any], Figures]]] = {
     "commits": (3, partial(commits, 256)),
     "latency": (3, partial(commits, 1)),
-    "steps": (3, partial(steps, 32)),
-    "step": (3, partial(steps, 1)),
     "idle": (3, idle),
     "counts": (3, counts),
-    "steps-alone": (1, partial(steps, 32)),
-    "step-alone": (1, partial(steps, 1)),
     "simulator": (0, simulator),
 }
 """What can be measured, in this order, with the size of its cluster."""
@@ -168,18 +166,6 @@ def alternate(measure: Callable[[Any], Figures], pair: list[Any], rounds: int) -
         yield Line(name, *map(statistics.median, (before, now, ratios)))
 
 
-@contextmanager
-def checkout(commit: str) -> Iterator[Path]:
-    """A directory with the package as of that commit."""
-    with tempfile.TemporaryDirectory(prefix="flowactor-bench-") as folder:
-        command = ["git", "-C", str(ROOT), "archive", commit, "flowactor"]
-        archive = subprocess.run(command, stdout=subprocess.PIPE, check=False)
-        if archive.returncode:
-            raise SystemExit(f"{commit!r} is no commit of this repository")
-        subprocess.run(["tar", "-xC", folder], input=archive.stdout, check=True)  # noqa: S607
-        yield Path(folder)
-
-
 def compare(before: Path, chosen: argparse.Namespace) -> Iterator[Line]:
     pairs: dict[int, list[Any]] = {0: [before, ROOT]}
     with ExitStack() as stack:
@@ -189,7 +175,7 @@ def compare(before: Path, chosen: argparse.Namespace) -> Iterator[Line]:
             if size not in pairs:
                 extra = [APART] * chosen.apart
                 pairs[size] = [
-                    stack.enter_context(members(__file__, size, extra + chosen.without, before)),
+                    stack.enter_context(members(__file__, size, extra, before)),
                     stack.enter_context(members(__file__, size, extra, ROOT)),
                 ]
                 for cluster in pairs[size]:
@@ -201,11 +187,10 @@ def compare(before: Path, chosen: argparse.Namespace) -> Iterator[Line]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("commit", help="what the working tree is compared with")
+    parser.add_argument("commit", help="a commit, or the folder of another checkout")
     parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument(APART, action="store_true", help="nodes as under `flowactor node`")
-    parser.add_argument("--without", nargs=1, choices=LEVERS, default=[], help="in nodes of COMMIT")
     parser.add_argument("--json", action="store_true", help="one JSON object instead of a table")
     chosen = parser.parse_args()
     bare = {line.name: round(line.p50_ms * 1000, 1) for line in bare_limits(0.2)}
@@ -243,23 +228,12 @@ async def write_state(node: fa.Node, _order: dict[str, Any]) -> dict[str, Any]:
     return {}
 
 
-def member_app() -> fa.App:
-    """Also switches off the lever that the command line names."""
-    if "generated-codec" in sys.argv:
-        from flowactor.codec import record_layouts, records
-
-        records.to_plain, records.from_plain = record_layouts.to_plain, record_layouts.from_plain
-    if "warm-standbys" in sys.argv:
-        return fa.App([fa.workflow(standby="hot")(Chain)])
-    return fa.App([Chain])
-
-
 if __name__ == "__main__":
     if "--member" in sys.argv:
         logging.getLogger("flowactor").setLevel(logging.ERROR)  # links are down at start and end
         orders = {"write": write, "run": run_chains, "cpu": cpu, "count": count}
         orders["flush"] = write_state
-        member_main(member_app(), orders, **({"embedded": False} if APART in sys.argv else {}))
+        member_main(fa.App([Chain]), orders, **({"embedded": False} if APART in sys.argv else {}))
     elif "--simulate" in sys.argv:
         simulate_here()
     else:

@@ -1,6 +1,6 @@
 """Many execution groups on three nodes: what they do together, and what they cost idle.
 
-Commits and runs of five steps, as in ``bench_group.py`` and ``bench_workflow.py``, by clients
+Commits and runs of five steps, as in ``bench_group.py`` and ``chains.py``, by clients
 inside all three processes; variables and runs are spread over the groups by their names. Every
 group is on all three nodes, and each has the leader that it happened to elect. On a machine with
 fewer cores than nodes, groups share what one group had.
@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 import trio
 from bench_group import write
-from bench_workflow import Chain, run_chains
+from chains import Chain, run_chains
 from common import (
     Member,
     Row,

@@ -1,118 +1,89 @@
-"""What it costs that steps and the node run apart: CPU per step, in workflows of 5 steps.
+"""The main benchmark: an asyncio caller whose workflows pass real values through five steps.
 
-With ``--busy`` the program around each node keeps its event loop busy for half of the time. That is
-not counted.
+The node is embedded in the caller's process, or runs as one or three processes of its own. The
+defaults take about five minutes, and twice as long with --against. It needs Linux and Pydantic.
 
-One node for each variant. They take turns, round by round, so that what else the machine does hits
-all of them. ``--before CHECKOUT`` adds a node that runs the flowactor of another checkout.
-
-    python benchmarks/bench_steps.py [--before CHECKOUT] [--busy] [--quick] [--json]
+    python benchmarks/bench_steps.py
+    python benchmarks/bench_steps.py --against main --setups embedded --values integer model
 """
 
-import statistics
-import sys
-import time
+import argparse
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
-import attrs
-import trio
-from bench_workflow import Chain, run_chains
-from common import Member, Row, leader_of, members, options, progress, report, row
-from member import member_main
+from common import checkout, describe_machine
+from rounds import (
+    Case,
+    Results,
+    System,
+    alternate,
+    flowactor_system,
+    parser_with_rounds,
+    positive,
+    print_table,
+)
+from workload import VALUES
 
-import flowactor as fa
-
-STEPS = 5
-CONCURRENCY = (1, 32)
-APART = "--apart"
-BUSY = "--busy"
-BUSY_SECONDS = 0.002
-VARIANTS = {"embedded": (), "as flowactor node": (APART,)}
-
-
-async def run_measured(node: fa.Node, order: dict[str, Any]) -> dict[str, Any]:
-    """As ``run_chains``, with the CPU seconds of the process, finer than the system counts them."""
-    before, used = time.process_time(), 0.0
-
-    async def be_busy() -> None:
-        nonlocal used
-        while True:
-            begun = time.thread_time()
-            while (spent := time.thread_time() - begun) < BUSY_SECONDS:
-                pass
-            used += spent
-            await trio.sleep(BUSY_SECONDS)
-
-    async with trio.open_nursery() as nursery:
-        if BUSY in sys.argv:
-            nursery.start_soon(be_busy)
-        answer = await run_chains(node, order)
-        nursery.cancel_scope.cancel()
-    return answer | {"cpu": time.process_time() - before - used}
+FIGURES = {
+    "steps_per_second": "Steps per second",
+    "cpu_ms_per_step": "CPU time per step in ms, for the caller and all nodes",
+    "run_ms": "Median duration of a run in ms",
+    "peak_mb": "Peak memory in MB, for the caller and all nodes",
+}
 
 
-def one_round(member: Member, load: int, seconds: float) -> Row:
-    """A row of steps; its CPU is what counts."""
-    answer = member.ask(order="run", steps=STEPS, load=load, seconds=seconds)
-    line = row("", load, answer["latencies"], answer["elapsed"], answer["cpu"])
-    assert line.cpu_us_per_op is not None
-    return attrs.evolve(
-        line,
-        per_second=line.per_second * STEPS,
-        p50_ms=line.p50_ms / STEPS,
-        p99_ms=line.p99_ms / STEPS,
-        cpu_us_per_op=line.cpu_us_per_op / STEPS,
-    )
-
-
-def summary(name: str, load: int, rounds: list[Row], base: list[Row]) -> Row:
-    """Medians; the ratio is that of the CPU to the first variant's, of each round."""
-    ratios = [
-        one.cpu_us_per_op / other.cpu_us_per_op for one, other in zip(rounds, base, strict=True)
+def cases_of(chosen: argparse.Namespace) -> list[Case]:
+    return [
+        Case(name, style, load)
+        for name in chosen.values
+        for style in (("async", "plain") if name in chosen.plain else ("async",))
+        for load in ([chosen.large_load] if VALUES[name].is_large else chosen.loads)
     ]
-    middle = {
-        name: statistics.median(getattr(one, name) for one in rounds)
-        for name in ("per_second", "p50_ms", "p99_ms", "cpu_us_per_op")
-    }
-    return Row(name, load, **middle, ratio=statistics.median(ratios))
+
+
+def label(case: Case) -> list[str]:
+    return [VALUES[case.value].title + ", plain steps" * (case.style == "plain"), str(case.load)]
+
+
+def report(
+    results: Results, cases: list[Case], systems: list[System], earlier: dict[System, System]
+) -> None:
+    headings = ["value", "runs at once", *(system.title for system in systems)]
+    for figure, title in FIGURES.items():
+        rows = [
+            label(case) + [results.median(system, case, figure) for system in systems]
+            for case in cases
+        ]
+        print_table(title, headings, rows)
+        if earlier:
+            rows = [
+                label(case)
+                + [results.ratio((now, case), (old, case), figure) for now, old in earlier.items()]
+                for case in cases
+            ]
+            print_table("The same, as a multiple of the other version's figure", headings, rows)
 
 
 def main() -> None:
-    before = None
-    if "--before" in sys.argv:
-        at = sys.argv.index("--before")
-        before = Path(sys.argv[at + 1]).resolve()
-        del sys.argv[at : at + 2]
-    busy = (BUSY,) if BUSY in sys.argv else ()
-    if busy:
-        sys.argv.remove(BUSY)
-    chosen = options(__doc__ or "")
-    rounds, seconds = (3, 1.0) if chosen.quick else (12, 3.0)
+    parser = parser_with_rounds(__doc__, VALUES, seconds=1.2)
+    add = parser.add_argument
+    add("--plain", nargs="*", choices=VALUES, default=["model"], help="values to repeat with `def`")
+    add("--large-load", type=positive, default=2, help="runs at once for 100 KB and more")
+    add("--against", metavar="COMMIT", help="compare with a commit, or the checkout in a folder")
+    chosen = parser.parse_args()
+    cases, plan, earlier = cases_of(chosen), {}, {}
+    systems = [flowactor_system(setup) for setup in chosen.setups]
     with ExitStack() as stack:
-        clusters = {}
-        if before is not None:
-            clusters["before"] = stack.enter_context(members(__file__, 1, busy, code=before))
-        for name, extra in VARIANTS.items():
-            clusters[name] = stack.enter_context(members(__file__, 1, (*extra, *busy)))
-        for cluster in clusters.values():
-            one_round(leader_of(cluster), 8, 1.0)
-        rows = []
-        for load in CONCURRENCY:
-            measured: dict[str, list[Row]] = {name: [] for name in clusters}
-            for number in range(rounds):
-                progress(f"{load} runs at once, round {number + 1} of {rounds} ...")
-                for name, cluster in clusters.items():
-                    measured[name].append(one_round(cluster[0], load, seconds))
-            base = next(iter(measured.values()))
-            rows += [summary(name, load, found, base) for name, found in measured.items()]
-    report("bench_steps", "runs at once", rows, chosen, "x CPU of the first")
+        code: Path | None = chosen.against and stack.enter_context(checkout(chosen.against))
+        for system in systems:
+            plan[system] = cases
+            if code:
+                old = system._replace(title=f"{system.title}, {chosen.against}", code=code)
+                plan[old], earlier[system] = cases, old
+        results = alternate(plan, chosen)
+    print(f"{describe_machine()}. Medians of {chosen.rounds} rounds of {chosen.seconds} s.")
+    report(results, cases, systems, earlier)
 
 
 if __name__ == "__main__":
-    if "--member" in sys.argv:
-        apart = {"embedded": False} if APART in sys.argv else {}
-        member_main(fa.App([Chain]), {"run": run_measured}, **apart)
-    else:
-        main()
+    main()

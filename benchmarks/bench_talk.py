@@ -16,7 +16,7 @@ from typing import Any
 
 import attrs
 import trio
-from bench_workflow import Chain
+from chains import Chain
 from common import Member, Row, leader_of, measured_cpu, members, options, progress, report, row
 from member import member_main, timed_loop
 

@@ -83,6 +83,25 @@ def machine() -> dict[str, Any]:
     }
 
 
+def describe_machine() -> str:
+    return f"{os.cpu_count()} cores, {platform.platform()}, Python {platform.python_version()}"
+
+
+@contextmanager
+def checkout(commit: str) -> Iterator[Path]:
+    """A directory with the package as of a commit. The path of a checkout stands for itself."""
+    if (Path(commit) / "flowactor").is_dir():
+        yield Path(commit).resolve()
+        return
+    with tempfile.TemporaryDirectory(prefix="flowactor-bench-") as folder:
+        command = ["git", "-C", str(Path(__file__).parents[1]), "archive", commit, "flowactor"]
+        archive = subprocess.run(command, stdout=subprocess.PIPE, check=False)
+        if archive.returncode:
+            raise SystemExit(f"{commit!r} is neither a commit of this repository nor a checkout")
+        subprocess.run(["tar", "-xC", folder], input=archive.stdout, check=True)  # noqa: S607
+        yield Path(folder)
+
+
 def versions() -> dict[str, str]:
     names = ("flowactor", "trio", "trio-websocket", "apsw", "cbor2", "cattrs", "attrs")
     return {"python": platform.python_version()} | {name: version(name) for name in names}

@@ -1,0 +1,140 @@
+"""Measures the workload on several systems in alternating rounds, and prints Markdown tables.
+
+Each system starts on an empty folder in every round, and only one runs at a time. The order is
+reversed from round to round, so that a machine whose speed drifts favors no system.
+"""
+
+import argparse
+import json
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from workload import VALUES
+
+HERE = Path(__file__).resolve().parent
+SETUPS = {"embedded": 0, "one": 1, "three": 3}
+"""The number of node processes in each way of running flowactor."""
+
+
+class Case(NamedTuple):
+    value: str
+    style: str
+    load: int
+
+
+class System(NamedTuple):
+    """A ``system_*.py`` script. ``code`` is the checkout from which it imports flowactor."""
+
+    title: str
+    script: str
+    arguments: tuple[str, ...]
+    python: str = sys.executable
+    code: Path | None = None
+
+
+def flowactor_system(setup: str, code: Path = HERE.parent) -> System:
+    title = {"embedded": "embedded", "one": "one node", "three": "three nodes"}[setup]
+    return System(title, "system_flowactor.py", (str(SETUPS[setup]),), code=code)
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError("must be at least 1")
+    return int(text)
+
+
+def parser_with_rounds(
+    description: str | None, values: Iterable[str], seconds: float
+) -> argparse.ArgumentParser:
+    """A parser with the options that both benchmarks have."""
+    parser = argparse.ArgumentParser(
+        description=description, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add = parser.add_argument
+    add("--setups", nargs="+", choices=SETUPS, default=list(SETUPS), help="how flowactor runs")
+    add("--values", nargs="+", choices=VALUES, default=list(values), help="what the steps pass")
+    add("--loads", nargs="+", type=positive, default=[1, 32], help="runs at once")
+    add("--rounds", type=positive, default=3)
+    add("--seconds", type=float, default=seconds, help="for each case in each round")
+    add("--json", type=Path, metavar="FILE", help="also save the figures of every round")
+    return parser
+
+
+class Results:
+    """The figures of each system and case, round by round."""
+
+    def __init__(self) -> None:
+        self._rounds: dict[tuple[System, Case], list[dict[str, float]]] = defaultdict(list)
+
+    def add(self, system: System, case: Case, figures: dict[str, float]) -> None:
+        self._rounds[system, case].append(figures)
+
+    def median(self, system: System, case: Case, figure: str) -> str:
+        value = statistics.median(each[figure] for each in self._rounds[system, case])
+        return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
+
+    def ratio(self, one: tuple[System, Case], other: tuple[System, Case], figure: str) -> str:
+        """The median of the rounds' ratios, with the lowest and the highest."""
+        pairs = zip(self._rounds[one], self._rounds[other], strict=True)
+        ratios = [first[figure] / second[figure] for first, second in pairs]
+        return f"{statistics.median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
+
+    def save(self, path: Path) -> None:
+        rows = [
+            {"system": system.title, **case._asdict(), "rounds": rounds}
+            for (system, case), rounds in self._rounds.items()
+        ]
+        path.write_text(json.dumps(rows, indent=1))
+
+
+def alternate(plan: dict[System, list[Case]], chosen: argparse.Namespace) -> Results:
+    results = Results()
+    for number in range(chosen.rounds):
+        for system in reversed(plan) if number % 2 else plan:
+            print(f"round {number + 1} of {chosen.rounds}: {system.title}", file=sys.stderr)
+            for case, figures in measure(system, plan[system], chosen.seconds):
+                results.add(system, case, figures)
+    if chosen.json:
+        results.save(chosen.json)
+    return results
+
+
+def measure(
+    system: System, cases: Sequence[Case], seconds: float
+) -> Iterator[tuple[Case, dict[str, float]]]:
+    environment = os.environ | {"PYTHONPATH": str(system.code or "")}
+    with (
+        tempfile.TemporaryDirectory(prefix="flowactor-bench-") as folder,
+        subprocess.Popen(
+            [system.python, HERE / system.script, folder, *system.arguments],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            env=environment,
+        ) as process,
+    ):
+
+        def answer() -> dict[str, float]:
+            for line in process.stdout:
+                with suppress(ValueError):  # an engine may print other lines
+                    return json.loads(line)
+            raise SystemExit(f"{system.title} failed with exit code {process.wait()}")
+
+        answer()
+        for case in cases:
+            print(json.dumps(case._asdict() | {"seconds": seconds}), file=process.stdin, flush=True)
+            yield case, answer()
+
+
+def print_table(title: str, headings: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
+    print(f"\n{title}\n")
+    for cells in (headings, ["---"] * len(headings), *rows):
+        print("|", " | ".join(cells), "|")

@@ -1,0 +1,89 @@
+"""The workload on flowactor, with default settings: ``system_flowactor.py FOLDER NODES``.
+
+With 0 nodes, a node is embedded in the caller's process. Otherwise the caller connects to that
+many ``flowactor node`` processes. Only the public API is used, so that earlier commits work too.
+"""
+
+import asyncio
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+from workload import (
+    START_SECONDS_MAX,
+    STEPS,
+    STYLES,
+    VALUES,
+    declared,
+    free_ports,
+    serve,
+    server,
+    step_function,
+    wait_for_port,
+)
+
+import flowactor as fa
+
+
+def workflow_of(name: str, style: str) -> Any:
+    step = fa.step(step_function(name, style))
+
+    async def run(value):
+        for _ in range(STEPS):
+            value = await step(value)
+        return value
+
+    return fa.workflow(declared(run, f"{name}_{style}", VALUES[name].hint))
+
+
+WORKFLOWS = {(name, style): workflow_of(name, style) for name in VALUES for style in STYLES}
+app = fa.App(list(WORKFLOWS.values()), loop="asyncio")
+
+
+async def serve_with(client: fa.Client) -> None:
+    await serve(lambda name, style, value: client.execute(WORKFLOWS[name, style], value))
+
+
+async def embedded(folder: Path) -> None:
+    config = fa.NodeConfig(data=folder / "node", listen="127.0.0.1:0", bootstrap=True)
+    async with fa.Node(app, config) as node:
+        await serve_with(node.client)
+
+
+async def connected(peers: str, nodes: int) -> None:
+    async with fa.connect(peers) as client:
+        async with asyncio.timeout(START_SECONDS_MAX):
+            while not await is_complete(client, nodes):  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+        await serve_with(client)
+
+
+async def is_complete(client: fa.Client, nodes: int) -> bool:
+    """Whether every node is a voter of every group."""
+    try:
+        groups = (await client.status()).groups
+    except fa.Unavailable:
+        return False
+    return len(groups) > 1 and all(len(group.voters) == nodes for group in groups)
+
+
+def main(folder: Path, nodes: int) -> None:
+    if not nodes:
+        asyncio.run(embedded(folder))
+        return
+    ports = free_ports(nodes)
+    peers = ",".join(f"127.0.0.1:{port}" for port in ports)
+    with ExitStack() as stack:
+        for port in ports:
+            command = [sys.executable, "-m", "flowactor", "node", "--app", "system_flowactor:app"]
+            command += ["--listen", f"127.0.0.1:{port}", "--data", str(folder / str(port))]
+            command += ["--bootstrap", "--peers", peers]
+            stack.enter_context(server(command, folder / f"{port}.log", cwd=Path(__file__).parent))
+        for port in ports:
+            wait_for_port(port)
+        asyncio.run(connected(peers, nodes))
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), int(sys.argv[2]))
