@@ -24,7 +24,7 @@ PIECE_BYTES: Final = 1 << 16
 """The most bytes for one call of a VFS. SQLite's own VFS accepts less than 128 KiB."""
 
 
-def _sync_data(descriptor: int) -> None:
+def sync_data(descriptor: int) -> None:
     """Write a file's data to the disk. On macOS ``fsync`` leaves them in the cache of the disk."""
     if FULL_SYNC is None:
         os.fdatasync(descriptor)
@@ -74,7 +74,7 @@ class SystemFile:
     def sync(self) -> None:
         """See ``ports.File``."""
         try:
-            _sync_data(self._descriptor)
+            sync_data(self._descriptor)
             if not self._directory_synced:
                 directory = os.open(self._path.parent, os.O_RDONLY | os.O_DIRECTORY)
                 try:

@@ -1,0 +1,150 @@
+"""Finds the backups in a store, and deletes old and abandoned ones. All functions block."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+from attrs import frozen
+
+from flowactor.backups.manifest import (
+    MANIFEST,
+    Backup,
+    backup_name,
+    cluster_in_name,
+    decode_manifest,
+)
+from flowactor.errors import ConfigurationError, NotFound, StorageCorrupt
+from flowactor.limits import NANOSECONDS
+from flowactor.stores import Store, StoredObject, read_object
+
+ABANDONED_SECONDS: Final = 3600
+"""A folder without a manifest is deleted once nothing has been written to it for this long. A
+backup in progress writes far more often, because leaders drop a copy that is not being read."""
+
+
+@frozen
+class Catalog:
+    """The content of a store.
+
+    Attributes:
+        backups: the complete backups, oldest first. Only their manifests have been checked.
+        unreadable: the errors of the backups whose manifests cannot be used, by name.
+        incomplete: the names of the backups that are in progress or were interrupted.
+    """
+
+    backups: tuple[Backup, ...]
+    unreadable: dict[str, StorageCorrupt | ConfigurationError]
+    incomplete: tuple[str, ...]
+
+
+def list_backups(store: Store) -> Catalog:
+    """Return the backups of all clusters in the store. Other objects are ignored."""
+    return _catalog(store, _folders(store))
+
+
+def find_backup(store: Store, name: str | None = None) -> Backup:
+    """Return the backup with this name, or the newest one.
+
+    Raises:
+        NotFound: there is no such backup.
+        StorageCorrupt, ConfigurationError: its manifest cannot be used. An older backup is never
+            chosen instead, because that would silently lose more data.
+    """
+    catalog = list_backups(store)
+    if name is None:
+        newest = catalog.backups[-1] if catalog.backups else None
+        known = backup_name(newest.cluster, newest.time_ns, "") if newest else ""
+        newer = [each for each in catalog.unreadable if cluster_in_name(each) and each > known]
+        name = max(newer, default=newest and newest.name)
+    if name is None:
+        raise NotFound(
+            f"there is no complete backup in {store.where}: give the location that was used to"
+            " create the backups, without the name of a backup"
+        )
+    name = name.rstrip("/")
+    if name in catalog.unreadable:
+        raise catalog.unreadable[name]
+    for backup in catalog.backups:
+        if backup.name == name:
+            return backup
+    # The name is not repeated unless it exists: it may be a misplaced URL with credentials.
+    if name in catalog.incomplete:
+        raise NotFound(f"the backup {name} is in progress or was interrupted: use another backup")
+    raise NotFound(f"{store.where} has no backup of this name: see `flowactor backup list`")
+
+
+def prune(store: Store, new: Backup, keep: int | None) -> Iterator[str]:
+    """Delete what the complete backup ``new`` makes obsolete, and yield the name of each complete
+    backup that is deleted.
+
+    Only folders whose generated name has the cluster of ``new`` are touched. A backup that is newer
+    than ``new`` always stays, so that two concurrent backups cannot delete each other.
+
+    Args:
+        store: the store.
+        new: the backup that has just been completed.
+        keep: how many backups of the cluster stay. With None, all complete backups stay.
+    """
+    folders = {
+        name: objects
+        for name, objects in _folders(store).items()
+        if cluster_in_name(name) == new.cluster
+    }
+    if new.name not in folders:
+        return  # a newer backup has replaced it already
+    # The store's own clock decides, because the clocks of the writers may differ.
+    now_ns = _modified_ns(folders[new.name])
+    for name, objects in folders.items():
+        is_idle = now_ns - _modified_ns(objects) > ABANDONED_SECONDS * NANOSECONDS
+        if is_idle and not _has_manifest(name, objects):
+            delete_backup(store, name)
+    if keep is not None:
+        for old in _catalog(store, folders).backups[:-keep]:
+            if _age_order(old) < _age_order(new):
+                delete_backup(store, old.name)
+                yield old.name
+
+
+def delete_backup(store: Store, name: str) -> None:
+    """Delete a backup. The manifest goes first, so an interruption leaves no damaged backup."""
+    store.delete(f"{name}/{MANIFEST}")
+    for found in store.list(name):
+        store.delete(found.key)
+
+
+def _folders(store: Store) -> dict[str, list[StoredObject]]:
+    folders: dict[str, list[StoredObject]] = {}
+    for found in store.list():
+        name, slash, _ = found.key.partition("/")
+        if slash:
+            folders.setdefault(name, []).append(found)
+    return folders
+
+
+def _catalog(store: Store, folders: dict[str, list[StoredObject]]) -> Catalog:
+    backups, incomplete = [], []
+    unreadable: dict[str, StorageCorrupt | ConfigurationError] = {}
+    for name, objects in folders.items():
+        key = f"{name}/{MANIFEST}"
+        if _has_manifest(name, objects):
+            with suppress(NotFound):  # it has just been pruned
+                data = read_object(store, key)
+                try:
+                    backups.append(decode_manifest(name, data, f"{store.where}/{key}"))
+                except (StorageCorrupt, ConfigurationError) as error:
+                    unreadable[name] = error
+        elif cluster_in_name(name):
+            incomplete.append(name)
+    return Catalog(tuple(sorted(backups, key=_age_order)), unreadable, tuple(incomplete))
+
+
+def _has_manifest(name: str, objects: Sequence[StoredObject]) -> bool:
+    return any(found.key == f"{name}/{MANIFEST}" for found in objects)
+
+
+def _modified_ns(objects: Sequence[StoredObject]) -> int:
+    return max(found.modified_ns for found in objects)
+
+
+def _age_order(backup: Backup) -> tuple[int, str]:
+    return backup.time_ns, backup.name

@@ -1,0 +1,199 @@
+"""Writes one backup to a store, under Trio or asyncio, without blocking the event loop."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from hashlib import blake2b
+from types import TracebackType
+from typing import Final, Self
+
+import anyio
+from attrs import evolve
+
+from flowactor.backups import parts
+from flowactor.backups.catalog import delete_backup, prune
+from flowactor.backups.manifest import (
+    MANIFEST,
+    Backup,
+    GroupCopy,
+    Part,
+    backup_name,
+    encode_manifest,
+    parts_of,
+)
+from flowactor.errors import FlowactorError, InvalidInput, Unavailable
+from flowactor.identity import ClusterId, GroupId
+from flowactor.placement import MANAGEMENT_GROUP
+from flowactor.raft import Entry, Snapshot
+from flowactor.storage import Image
+from flowactor.storage.snapshots import DIGEST_BYTES
+from flowactor.stores import Store, off_loop
+
+_PROBE: Final = "flowactor-write-test"
+
+
+def checked_keep(keep: int | None) -> int | None:
+    """Return ``keep``, or raise ``InvalidInput`` unless it is None or a positive integer."""
+    if keep is not None and (type(keep) is not int or keep < 1):
+        raise InvalidInput(
+            f"keep is {keep!r:.40}, but it must be the number of backups to keep, at least 1. Omit"
+            " it to keep all backups"
+        )
+    return keep
+
+
+async def check_writable(store: Store) -> None:
+    """Raise the store's error if it cannot be written to, before the cluster does any work."""
+
+    def probe() -> None:
+        store.put(_PROBE, b"")
+        with suppress(FlowactorError):  # a backup without ``keep`` needs no right to delete
+            store.delete(_PROBE)
+
+    await off_loop(store, probe)
+
+
+class BackupWriter:
+    """An async context manager that writes a backup. If the block ends without a successful
+    ``commit``, everything that was written is deleted.
+
+    Args:
+        store: where to write.
+        cluster, time_ns, level: see ``Backup``.
+        token: random hexadecimal digits, which make the name unique.
+    """
+
+    def __init__(
+        self, store: Store, *, cluster: ClusterId, time_ns: int, level: int, token: str
+    ) -> None:
+        self.name: Final = backup_name(cluster, time_ns, token)
+        self._store: Final = store
+        self._empty: Final = Backup(self.name, cluster, time_ns, level, ())
+        self._groups: Final[dict[GroupId, GroupWriter]] = {}
+        self._is_complete = False
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if not self._is_complete:
+            # If the store fails here too, a later backup deletes the folder.
+            with anyio.CancelScope(shield=True), suppress(FlowactorError):
+                await off_loop(self._store, partial(delete_backup, self._store, self.name))
+
+    def group(self, group: GroupId, start: Snapshot) -> "GroupWriter":
+        """Begin a group whose state was copied at the log position ``start``."""
+        assert group not in self._groups, f"group {group} is written twice"
+        self._groups[group] = GroupWriter(self._store, self.name, group, start)
+        return self._groups[group]
+
+    async def commit(self, *, keep: int | None = None) -> Backup:
+        """Write the manifest, and then delete the cluster's backups beyond the newest ``keep``.
+
+        A failure to delete does not fail the backup. It is reported in ``Backup.warning``.
+        """
+        assert MANAGEMENT_GROUP in self._groups, "a backup needs the management group"
+        copies = tuple(writer.copy for _, writer in sorted(self._groups.items()))
+        backup = evolve(self._empty, groups=copies)
+        return await off_loop(self._store, partial(self._commit, backup, checked_keep(keep)))
+
+    def _commit(self, backup: Backup, keep: int | None) -> Backup:
+        store = self._store
+        sizes = {found.key: found.size_bytes for found in store.list(self.name)}
+        for part in parts_of(backup):
+            if sizes.get(f"{self.name}/{part.key}") != part.size_bytes:
+                raise Unavailable(
+                    f"{store.where}/{self.name}/{part.key} was deleted or changed while the backup"
+                    " was being written: try again"
+                )
+        store.put(f"{self.name}/{MANIFEST}", encode_manifest(backup))
+        self._is_complete = True
+        deleted: list[str] = []
+        warning = ""
+        try:
+            deleted.extend(prune(store, backup, keep))
+        except FlowactorError as error:
+            warning = f"the backup is complete, but older backups could not be deleted: {error}"
+        return evolve(backup, deleted=tuple(deleted), warning=warning)
+
+
+class GroupWriter:
+    """Receives the state and the entries of one group. Await each call before the next."""
+
+    def __init__(self, store: Store, name: str, group: GroupId, start: Snapshot) -> None:
+        self._group: Final = group
+        self._start: Final = start
+        self._state: Final = _PartWriter(store, name, f"group-{group}/state")
+        self._entries: Final = _PartWriter(store, name, f"group-{group}/entries")
+        self._last_index = start.index
+        self._copy: GroupCopy | None = None
+
+    @property
+    def copy(self) -> GroupCopy:
+        """The group's record for the manifest, after ``finish``."""
+        assert self._copy is not None, f"group {self._group} is not finished"
+        return self._copy
+
+    async def add_state(self, data: bytes) -> None:
+        """Append the next bytes of the state file."""
+        await self._state.add(data)
+
+    async def add_entries(self, entries: Sequence[Entry]) -> None:
+        """Append the next log entries after the copy of the state."""
+        for entry in entries:
+            assert entry.index == self._last_index + 1, f"group {self._group}: a gap in the entries"
+            self._last_index = entry.index
+        await self._entries.add(b"".join(map(parts.encode_entry, entries)))
+
+    async def finish(self, image: Image, last_index: int) -> None:
+        """Write the rest, and check that the state is ``image`` and the entries end at the cut.
+
+        Raises:
+            Unavailable: the state was damaged on its way here.
+        """
+        assert image.index == self._start.index, f"group {self._group}: another copy"
+        assert last_index == self._last_index, f"group {self._group}: entries are missing"
+        state, entries = await self._state.finish(), await self._entries.finish()
+        if self._state.digest.digest() != image.digest:
+            raise Unavailable(
+                f"the state of group {self._group} was damaged on its way from the leader: try"
+                " again, and check the leader's disk if this happens again"
+            )
+        self._copy = GroupCopy(self._group, self._start, last_index, state, entries)
+
+
+class _PartWriter:
+    """Collects data into numbered parts. The data of one ``add`` is never split."""
+
+    def __init__(self, store: Store, name: str, stem: str) -> None:
+        self.digest: Final = blake2b(digest_size=DIGEST_BYTES)
+        self._store: Final = store
+        self._name: Final = name
+        self._stem: Final = stem
+        self._parts: Final[list[Part]] = []
+        self._waiting: Final[list[bytes]] = []
+        self._waiting_bytes = 0
+
+    async def add(self, data: bytes) -> None:
+        self._waiting.append(data)
+        self._waiting_bytes += len(data)
+        if self._waiting_bytes >= parts.PART_BYTES:
+            await off_loop(self._store, self._write)
+
+    async def finish(self) -> tuple[Part, ...]:
+        if self._waiting_bytes:
+            await off_loop(self._store, self._write)
+        return tuple(self._parts)
+
+    def _write(self) -> None:
+        data = b"".join(self._waiting)
+        self._waiting.clear()
+        self._waiting_bytes = 0
+        self.digest.update(data)
+        key = f"{self._stem}-{len(self._parts):06}"
+        self._parts.append(parts.write_part(self._store, self._name, key, data))

@@ -1,0 +1,71 @@
+"""A real S3-compatible server on loopback: ``rclone serve s3``, which checks signatures and has no
+telemetry. Clients get explicit credentials, so they never look for a metadata service.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import time
+from itertools import count
+
+import pytest
+
+KEY = "FLOWACTORTESTKEY"
+SECRET = "test/secret+4f9c1e7b"
+
+_buckets = count(1)
+
+
+class S3Server:
+    def __init__(self, folder, endpoint):
+        self.folder = folder
+        self.endpoint = endpoint
+        self.environment = {
+            "AWS_ACCESS_KEY_ID": KEY,
+            "AWS_SECRET_ACCESS_KEY": SECRET,
+            "AWS_ENDPOINT_URL": endpoint,
+            "AWS_REGION": "us-east-1",
+        }
+
+    def new_bucket(self):
+        name = f"bucket-{next(_buckets)}"
+        (self.folder / name).mkdir()
+        return name
+
+
+@pytest.fixture(scope="module")
+def s3_server(tmp_path_factory):
+    program = shutil.which("rclone")
+    if program is None:
+        reason = "the tests of S3 need rclone 1.65 or later on the PATH, for `rclone serve s3`"
+        if os.environ.get("CI") or os.environ.get("FLOWACTOR_CI"):
+            pytest.fail(reason)
+        pytest.skip(reason)
+    home = tmp_path_factory.mktemp("s3")
+    (home / "buckets").mkdir()
+    command = [program, "serve", "s3", home / "buckets", "--addr", "127.0.0.1:0"]
+    command += ["--auth-key", f"{KEY},{SECRET}", "--dir-cache-time", "0s"]
+    log = home / "log"
+    with subprocess.Popen([*command, "--log-file", log], env={"HOME": str(home)}) as server:
+        try:
+            said, deadline = "", time.monotonic() + 60
+            while not (endpoint := re.search(r"(http://127\.0\.0\.1:\d+)/", said)):
+                assert server.poll() is None, f"rclone has ended: {said}"
+                assert time.monotonic() < deadline, f"rclone does not start: {said}"
+                time.sleep(0.02)
+                said = log.read_text() if log.exists() else ""
+            yield S3Server(home / "buckets", endpoint[1])
+        finally:
+            server.kill()
+
+
+@pytest.fixture
+def s3(s3_server, monkeypatch):
+    """The server, with its credentials and nothing else of AWS in the environment."""
+    for name in list(os.environ):
+        if name.startswith("AWS_") or name.lower().endswith("_proxy"):
+            monkeypatch.delenv(name)
+    for name, value in s3_server.environment.items():
+        monkeypatch.setenv(name, value)
+    return s3_server
