@@ -33,10 +33,18 @@ class _Result(Generic[T]):
 
 class Slices(Generic[T]):
     """Like ``ask``, for a long job. It runs in slices, and other jobs of the worker run in between.
-    Call ``begin`` to start it.
+    Call ``begin`` to start it. If the job is cancelled too late to stop it, ``unwanted`` gets its
+    result instead of ``done``.
     """
 
-    def __init__(self, worker: Worker, work: Work[T], done: Callable[[T | Any], None]) -> None:
+    def __init__(
+        self,
+        worker: Worker,
+        work: Work[T],
+        done: Callable[[T | Any], None],
+        unwanted: Callable[[T], None] = lambda _: None,
+    ) -> None:
+        self._unwanted: Final = unwanted
         self._worker: Final = worker
         self._work: Final = work
         self._done: Final = done
@@ -69,3 +77,5 @@ class Slices(Generic[T]):
             self.begin()
         elif not self._cancelled:
             self._done(outcome.value if isinstance(outcome, _Result) else outcome)
+        elif isinstance(outcome, _Result) and outcome.value is not None:
+            self._unwanted(outcome.value)

@@ -42,6 +42,8 @@ class NextEntry:
 
     Attributes:
         is_holding: True while operations are being held back.
+        paused_until_ns: while a backup cuts the log, the time until which no entry is appended,
+            whatever its size. Otherwise 0.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -52,6 +54,34 @@ class NextEntry:
         self._awaited = 0.0  # while the leader lingers: operations for the next entry
         self._waiting: Final[dict[int, tuple[NodeId, ...]]] = {}  # by index of their entry
         self.is_holding = False
+        self.paused_until_ns = 0
+
+    def pause(self, seconds: float) -> None:
+        """Start a pause. A pause is never extended, so that overlapping cuts do not add up."""
+        if not self.paused_until_ns:
+            self.paused_until_ns = self._clock.monotonic_ns() + round(seconds * NANOSECONDS)
+
+    def resume(self) -> None:
+        """End the pause with the next batch."""
+        if self.paused_until_ns:
+            self.paused_until_ns = -1
+
+    def pauses(self, batch: BatchInput) -> bool:
+        """While the pause lasts, take the operations out of ``batch`` and return True."""
+        if self.paused_until_ns < 0 or self.paused_until_ns <= self._clock.monotonic_ns():
+            self.paused_until_ns = 0
+            return False
+        self._take(batch)
+        self.is_holding = bool(self._bytes)
+        return True
+
+    def _take(self, batch: BatchInput) -> None:
+        held = self._held
+        self._bytes += sum(map(len, batch.operations)) + sum(map(len, batch.forwarded))
+        held.operations += batch.operations
+        held.forwarded += batch.forwarded
+        held.senders |= batch.senders
+        batch.operations, batch.forwarded, batch.senders = [], [], {}
 
     def exchange(self, batch: BatchInput, applied: int) -> None:
         """Take the operations out of ``batch`` if they should wait. Otherwise insert all held
@@ -62,13 +92,8 @@ class NextEntry:
         must_wait = (lingers or applied < self._last_index) and self.left_ns() > 0
         if not must_wait and not self.is_holding:
             return
-        self._bytes += sum(map(len, batch.operations)) + sum(map(len, batch.forwarded))
-        held.operations += batch.operations
-        held.forwarded += batch.forwarded
-        held.senders |= batch.senders
-        if must_wait and self._bytes < HELD_BYTES_MAX:
-            batch.operations, batch.forwarded, batch.senders = [], [], {}
-        else:
+        self._take(batch)
+        if not must_wait or self._bytes >= HELD_BYTES_MAX:
             batch.operations, batch.forwarded = held.operations, held.forwarded
             batch.senders = held.senders
             self._held, self._bytes = BatchInput(), 0

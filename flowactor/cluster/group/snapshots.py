@@ -1,6 +1,6 @@
 """Compaction of a group's log, and the snapshots that replace deleted entries."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, assert_never
 
 from flowactor.cluster.group.compaction import Compaction
@@ -111,14 +111,16 @@ class Snapshots:
         """Stop sending: this node does not lead."""
         self._sender.stop()
 
-    def tick(self, status: Status, applied: int) -> bool:
+    def tick(self, status: Status, applied: int, kept: Iterable[int] = ()) -> bool:
         """Continue transfers, and compact the log if it is too large. Return True if that waits
-        for a flush of the state.
+        for a flush of the state. Backups need the entries above the indexes in ``kept``.
         """
         peers = dict(status.peers)
         if status.role is Role.LEADER:
             self._sender.tick(peers)
         size, held_index = self._log.size(self._group), self._sender.held_index
+        for index in kept:
+            held_index = index if held_index is None else min(index, held_index)
         target = self._compaction.target(size, applied, peers.values(), held_index)
         if target is None:
             return False
