@@ -5,143 +5,155 @@ Raft and store in SQLite; a workflow is an actor class, and a run of it survives
 minority of machines. ``README.md`` is where to begin.
 """
 
-import flowactor.startup  # noqa: F401
-from flowactor import flows, sync, web
-from flowactor.client import (
-    ActorHandle,
-    BulkOperation,
-    BulkReport,
-    Call,
-    Client,
-    Cluster,
-    ClusterVariable,
-    Selection,
-    StreamReader,
-    WorkflowHandle,
-    call,
-    connect,
-)
-from flowactor.client.in_steps import step_client
-from flowactor.client.version_uses import VersionUse
-from flowactor.cluster.protocol.calls import FailedMessage
-from flowactor.codec.converters import register_converter
-from flowactor.errors import (
-    AlreadyClosed,
-    AlreadyExists,
-    CallerError,
-    ConfigurationError,
-    DeadlineExceeded,
-    DeterminismViolation,
-    EndlessLoop,
-    FlowactorError,
-    FlowStalled,
-    Forbidden,
-    ForeignAwait,
-    InvalidInput,
-    NonRetryableError,
-    NotFound,
-    Overloaded,
-    PromiseRejected,
-    QueryFailed,
-    ReadOnlyViolation,
-    Refused,
-    RetryAfter,
-    RunError,
-    SessionExpired,
-    StepError,
-    StepFailed,
-    StepOutcomeUnknown,
-    StepTimedOut,
-    StorageError,
-    TooSlowError,
-    Unavailable,
-    UnencodableValue,
-    UnknownWorkflowType,
-    UpdateFailed,
-    VersionMismatch,
-    WorkflowCancelled,
-    WorkflowFailed,
-    WorkflowMisuse,
-    WorkflowTerminated,
-    WorkflowTimedOut,
-    WorldError,
-)
-from flowactor.library import Graph, GraphWorkflow, NodeProgress
-from flowactor.library.saga import Saga, saga
-from flowactor.library.supervisor import supervise
-from flowactor.local import local_cluster
-from flowactor.machine.replies import RunStatus
-from flowactor.node import Node
-from flowactor.node_config import NodeConfig, World
-from flowactor.script import run
-from flowactor.workflow import (
-    ActorRef,
-    App,
-    Cancelled,
-    CancelScope,
-    Lock,
-    Log,
-    Map,
-    Nursery,
-    PlainStep,
-    Promise,
-    Queue,
-    QueueView,
-    Rate,
-    Retention,
-    RetryPolicy,
-    RunHandle,
-    Schedule,
-    ScheduleView,
-    Semaphore,
-    Step,
-    StepInfo,
-    Stream,
-    Variable,
-    WorkflowFunction,
-    actor,
-    checkpoint,
-    compute,
-    continue_as_new,
-    deprecate_patch,
-    execute_child,
-    fail_after,
-    fail_at,
-    gather,
-    get_actor,
-    get_handle,
-    heartbeat,
-    last_heartbeat,
-    logger,
-    move_on_after,
-    move_on_at,
-    now,
-    open_nursery,
-    patched,
-    promise,
-    query,
-    race,
-    random,
-    remind,
-    resources,
-    set_attributes,
-    signal,
-    sleep,
-    sleep_forever,
-    sleep_until,
-    start_child,
-    step,
-    step_info,
-    time_ns,
-    update,
-    uuid4,
-    variable,
-    wait_condition,
-    workflow,
-    workflow_info,
-)
-from flowactor.workflow.reminders import delete_actor
-from flowactor.workflow.starting.scheduled_time import scheduled_time
+from typing import TYPE_CHECKING
+
+import flowactor.startup
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor import flows, sync, web
+    from flowactor.client import (
+        ActorHandle,
+        BulkOperation,
+        BulkReport,
+        Call,
+        Client,
+        Cluster,
+        ClusterVariable,
+        Selection,
+        StreamReader,
+        WorkflowHandle,
+        call,
+        connect,
+    )
+    from flowactor.client.in_steps import step_client
+    from flowactor.client.version_uses import VersionUse
+    from flowactor.cluster.protocol.calls import FailedMessage
+    from flowactor.codec.converters import register_converter
+    from flowactor.errors import (
+        AlreadyClosed,
+        AlreadyExists,
+        CallerError,
+        ConfigurationError,
+        DeadlineExceeded,
+        DeterminismViolation,
+        EndlessLoop,
+        FlowactorError,
+        FlowStalled,
+        Forbidden,
+        ForeignAwait,
+        InvalidInput,
+        NonRetryableError,
+        NotFound,
+        Overloaded,
+        PromiseRejected,
+        QueryFailed,
+        ReadOnlyViolation,
+        Refused,
+        RetryAfter,
+        RunError,
+        SessionExpired,
+        StepError,
+        StepFailed,
+        StepOutcomeUnknown,
+        StepTimedOut,
+        StorageError,
+        TooSlowError,
+        Unavailable,
+        UnencodableValue,
+        UnknownWorkflowType,
+        UpdateFailed,
+        VersionMismatch,
+        WorkflowCancelled,
+        WorkflowFailed,
+        WorkflowMisuse,
+        WorkflowTerminated,
+        WorkflowTimedOut,
+        WorldError,
+    )
+    from flowactor.library import Graph, GraphWorkflow, NodeProgress
+    from flowactor.library.saga import Saga, saga
+    from flowactor.library.supervisor import supervise
+    from flowactor.local import local_cluster
+    from flowactor.machine.replies import RunStatus
+    from flowactor.node import Node
+    from flowactor.node_config import NodeConfig, World
+    from flowactor.script import run
+    from flowactor.workflow import (
+        ActorRef,
+        App,
+        Cancelled,
+        CancelScope,
+        Lock,
+        Log,
+        Map,
+        Nursery,
+        PlainStep,
+        Promise,
+        Queue,
+        QueueView,
+        Rate,
+        Retention,
+        RetryPolicy,
+        RunHandle,
+        Schedule,
+        ScheduleView,
+        Semaphore,
+        Step,
+        StepInfo,
+        Stream,
+        Variable,
+        WorkflowFunction,
+        actor,
+        checkpoint,
+        compute,
+        continue_as_new,
+        deprecate_patch,
+        execute_child,
+        fail_after,
+        fail_at,
+        gather,
+        get_actor,
+        get_handle,
+        heartbeat,
+        last_heartbeat,
+        logger,
+        move_on_after,
+        move_on_at,
+        now,
+        open_nursery,
+        patched,
+        promise,
+        query,
+        race,
+        random,
+        remind,
+        resources,
+        set_attributes,
+        signal,
+        sleep,
+        sleep_forever,
+        sleep_until,
+        start_child,
+        step,
+        step_info,
+        time_ns,
+        update,
+        uuid4,
+        variable,
+        wait_condition,
+        workflow,
+        workflow_info,
+    )
+    from flowactor.workflow.reminders import delete_actor
+    from flowactor.workflow.starting.scheduled_time import scheduled_time
+else:
+    import_on_first_use(public=True)
+    # Importing a subpackage sets an attribute of its parent, which here would hide the decorator
+    # ``workflow``. Python does that only once, so get it over with.
+    import flowactor.workflow  # noqa: F401
+
+    globals().pop("workflow", None)
 
 __all__ = [
     "ActorHandle",

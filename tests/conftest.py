@@ -12,7 +12,11 @@ import pytest
 from hypothesis import HealthCheck, settings
 from trio._core import _run
 
+from flowactor.lazy_names import import_everything
 from tests.processes.warm import warm_starter
+
+# A module that is first imported during a monkey patch would keep the replacement.
+import_everything()
 
 settings.register_profile(
     "fast",

@@ -1,5 +1,6 @@
 """The top-level command group."""
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -10,6 +11,8 @@ from io import StringIO
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+
+from flowactor.cli.summaries import SUMMARIES
 
 if TYPE_CHECKING:
     from flowactor.machine.requests import RunControl
@@ -50,7 +53,7 @@ COMMAND_PATHS: Final = {
     "versions": "commands.search:versions",
 }
 """The module of each command. Commands that control a run are derived from their requests
-instead.
+instead. Each command of either kind also has a line in ``SUMMARIES``.
 """
 
 EPILOG = """\b
@@ -135,6 +138,8 @@ class Commands(click.Group):
         given = sys.argv[1:] if args is None else list(args)
         occupy_standard_files()
         try:
+            if args is None and given:
+                self._import_command(given[0])
             code: object = run(given, prog_name, complete_var)
         except click.ClickException as error:
             code = error.exit_code
@@ -149,8 +154,33 @@ class Commands(click.Group):
         discard_unread_output()
         sys.exit(code)
 
+    def _import_command(self, name: str) -> None:
+        """Import a command with the garbage collector off, and exempt the modules from later
+        collections. They live as long as the process, and scanning them again and again, also at
+        exit, takes a quarter of the time of a short command.
+        """
+        gc.disable()
+        try:
+            if not name.startswith("-"):
+                self.get_command(click.Context(self), name)
+        finally:
+            gc.freeze()
+            gc.enable()
+
     def list_commands(self, _: click.Context) -> list[str]:
-        return sorted({*COMMAND_PATHS, *_controls()})
+        return sorted({*COMMAND_PATHS, *SUMMARIES})
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands without importing them."""
+        listed = {
+            name: click.Command(name, help=SUMMARIES[name])
+            if name in SUMMARIES
+            else self.get_command(ctx, name)
+            for name in self.list_commands(ctx)
+        }
+        click.Group(commands={name: each for name, each in listed.items() if each}).format_commands(
+            ctx, formatter
+        )
 
     def get_command(self, _: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in COMMAND_PATHS:

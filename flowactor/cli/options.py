@@ -15,7 +15,7 @@ import trio
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.output import Output
 from flowactor.client import connect
-from flowactor.client.connection.connect import parse_addresses
+from flowactor.client.connection.options import parse_addresses
 from flowactor.codec.text import decode_text
 from flowactor.errors import ConfigurationError, FlowactorError, MalformedDataError
 

@@ -13,9 +13,6 @@ from math import isfinite, isnan
 from typing import Any, TextIO
 
 from attrs import field, frozen
-from rich.cells import cell_len
-from rich.console import Console
-from rich.table import Table
 
 from flowactor.codec.escaping import escaped, escaped_block, escaped_json, escaped_message
 from flowactor.errors import FlowactorError, Unavailable
@@ -145,6 +142,10 @@ def _finite(value: Any) -> Any:
 
 def _draw(title: str, columns: Sequence[str], cells: Sequence[Sequence[str]]) -> bool:
     """Draw a table with borders. False if the terminal is too narrow for it."""
+    from rich.cells import cell_len
+    from rich.console import Console
+    from rich.table import Table
+
     console = Console(highlight=False, markup=False, emoji=False, force_terminal=True)
     table = Table(title=title or None, title_justify="left")
     needed = 1

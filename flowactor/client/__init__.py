@@ -9,21 +9,28 @@ cluster, and ``views`` converts the answers to JSON. ``docs/internals/packages/c
 the design.
 """
 
-from flowactor.client.actor_handle import ActorHandle
-from flowactor.client.bulk import BulkOperation
-from flowactor.client.bulk_run import BulkReport
-from flowactor.client.client import Client
-from flowactor.client.cluster import Cluster
-from flowactor.client.cluster_variable import ClusterVariable
-from flowactor.client.connection.channel import Channel
-from flowactor.client.connection.connect import connect
-from flowactor.client.exports import ExportedHistory
-from flowactor.client.handle import WorkflowHandle
-from flowactor.client.selection import Selection
-from flowactor.client.streams import StreamReader
-from flowactor.client.typed_calls import call
-from flowactor.client.variable_values import Versioned
-from flowactor.workflow.starting.calls import Call
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.client.actor_handle import ActorHandle
+    from flowactor.client.bulk import BulkOperation
+    from flowactor.client.bulk_run import BulkReport
+    from flowactor.client.client import Client
+    from flowactor.client.cluster import Cluster
+    from flowactor.client.cluster_variable import ClusterVariable
+    from flowactor.client.connection.channel import Channel
+    from flowactor.client.connection.connect import connect
+    from flowactor.client.exports import ExportedHistory
+    from flowactor.client.handle import WorkflowHandle
+    from flowactor.client.selection import Selection
+    from flowactor.client.streams import StreamReader
+    from flowactor.client.typed_calls import call
+    from flowactor.client.variable_values import Versioned
+    from flowactor.workflow.starting.calls import Call
+else:
+    import_on_first_use()
 
 __all__ = [
     "ActorHandle",

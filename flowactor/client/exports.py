@@ -10,7 +10,6 @@ import json
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
-from importlib.metadata import version
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -103,6 +102,8 @@ class ExportedHistory:
 
     def lines(self) -> Iterator[bytes]:
         """The lines of the file format, each with its line end."""
+        from importlib.metadata import version  # slow to import, and rarely needed
+
         info = self.info
         header = {
             _FORMAT: FORMAT_VERSION,

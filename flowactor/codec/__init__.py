@@ -6,14 +6,21 @@ for different reasons: flowactor versions the layout of a record, and the user's
 the layout of a payload.
 """
 
-from flowactor.codec.payloads import (
-    decode_arguments,
-    decode_payload,
-    encode_arguments,
-    encode_payload,
-    payload_from_json,
-    payload_to_json,
-)
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.codec.payloads import (
+        decode_arguments,
+        decode_payload,
+        encode_arguments,
+        encode_payload,
+        payload_from_json,
+        payload_to_json,
+    )
+else:
+    import_on_first_use()
 
 __all__ = [
     "decode_arguments",

@@ -42,6 +42,7 @@ from flowactor.codec.moved_classes import CURRENT_NAMES, STORED_NAMES
 from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_forms import ARRAYS, OBJECT_TAG, is_annotated
 from flowactor.codec.truncation import shown
+from flowactor.lazy_names import import_everything
 
 
 class TypeMismatch(ValueError):
@@ -357,7 +358,8 @@ def class_named(name: str) -> type:
 
 
 def find_imported(name: str) -> object | None:
-    """The object named ``module.Qualified.Name``, or None. Never imports a module.
+    """The object named ``module.Qualified.Name``, or None. Imports no module, except those of
+    flowactor.
 
     A name that a caller has chosen is refused if looking it up would run code, such as a lazy
     import or a property.
@@ -365,6 +367,8 @@ def find_imported(name: str) -> object | None:
     if "<locals>" in name:
         return None
     parts = CURRENT_NAMES.get(name, name).split(".", _NAME_PARTS_MAX)
+    if parts[0] == "flowactor" and ".".join(parts[:-1]) not in sys.modules:
+        import_everything()
     is_from_caller = bool(CALL.source)
     for cut in range(len(parts) - 1, 0, -1):
         found: Any = sys.modules.get(".".join(parts[:cut]))

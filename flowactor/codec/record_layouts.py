@@ -15,6 +15,7 @@ import attrs
 
 from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, MalformedDataError
+from flowactor.lazy_names import import_everything
 
 T = TypeVar("T")
 Convert = Callable[[Any], Any]
@@ -273,6 +274,8 @@ def from_plain(plain: Sequence[Any]) -> Any:
     """See ``records.from_plain``."""
     if type(plain) is not tuple or not plain or type(plain[0]) is not int:
         raise MalformedDataError(f"not a record: {shown(plain)}")
+    if plain[0] not in BY_TAG:
+        import_everything()  # a record is registered when its module is imported
     layout = BY_TAG.get(plain[0])
     if layout is None:
         raise MalformedDataError(

@@ -15,15 +15,22 @@ Between threads:
 - ``gil``: pauses users' code that holds the GIL for too long.
 """
 
-from flowactor.concurrency.mailbox import Mailbox, MailboxClosed
-from flowactor.concurrency.promise import Promise
-from flowactor.concurrency.supervision import (
-    RestartLimitExceeded,
-    is_broken_invariant,
-    single_error,
-    supervise,
-)
-from flowactor.concurrency.turn import TURN
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.concurrency.mailbox import Mailbox, MailboxClosed
+    from flowactor.concurrency.promise import Promise
+    from flowactor.concurrency.supervision import (
+        RestartLimitExceeded,
+        is_broken_invariant,
+        single_error,
+        supervise,
+    )
+    from flowactor.concurrency.turn import TURN
+else:
+    import_on_first_use()
 
 __all__ = [
     "TURN",

@@ -33,43 +33,45 @@ How to use a machine:
    is activated or released.
 """
 
-from typing import Final
+from typing import TYPE_CHECKING
 
-from flowactor.machine.machine import Machine
-from flowactor.machine.migration.moves import MigrationPhase, SlotMigration
-from flowactor.machine.migration.slots import ALL_SLOTS, SlotPlacement, SlotState
-from flowactor.machine.notices import (
-    Advanced,
-    Applied,
-    InboxGrew,
-    MoveWentOn,
-    NodeAnnounced,
-    Notice,
-    OperationRefused,
-    OwnerChanged,
-    RunArrived,
-    RunClosed,
-    RunLeft,
-    RunOpened,
-    RunParked,
-    RunResumed,
-    SlotsLeft,
-    StepsDue,
-    VariableChanged,
-)
-from flowactor.machine.rows.schema import all_tables
-from flowactor.machine.state import (
-    Parking,
-    PendingStep,
-    RegisteredNode,
-    RunState,
-    RunSummary,
-    StepState,
-    VariableState,
-)
+from flowactor.lazy_names import import_on_first_use
 
-TABLES: Final = all_tables()
-"""The schema. ``machine`` has imported every module that declares a table."""
+if TYPE_CHECKING:
+    from flowactor.machine.all_tables import TABLES
+    from flowactor.machine.machine import Machine
+    from flowactor.machine.migration.moves import MigrationPhase, SlotMigration
+    from flowactor.machine.migration.slots import ALL_SLOTS, SlotPlacement, SlotState
+    from flowactor.machine.notices import (
+        Advanced,
+        Applied,
+        InboxGrew,
+        MoveWentOn,
+        NodeAnnounced,
+        Notice,
+        OperationRefused,
+        OwnerChanged,
+        RunArrived,
+        RunClosed,
+        RunLeft,
+        RunOpened,
+        RunParked,
+        RunResumed,
+        SlotsLeft,
+        StepsDue,
+        VariableChanged,
+    )
+    from flowactor.machine.state import (
+        Parking,
+        PendingStep,
+        RegisteredNode,
+        RunState,
+        RunSummary,
+        StepState,
+        VariableState,
+    )
+else:
+    import_on_first_use()
 
 __all__ = [
     "ALL_SLOTS",

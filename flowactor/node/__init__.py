@@ -53,6 +53,7 @@ from flowactor.errors import (
     InvalidInput,
 )
 from flowactor.identity import ClusterId, GroupId, NodeId
+from flowactor.lazy_names import import_everything
 from flowactor.limits import LEAVE_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node.assembly import Assembly
@@ -96,6 +97,7 @@ class Node:
         self, app: App, config: NodeConfig, world: World | None = None, *, embedded: bool = True
     ) -> None:
         config.check()
+        import_everything()
         self.app: Final = app
         self.config: Final = config
         self.metrics: Final = NodeMetrics(world.clock if world else SystemClock(), config.data)

@@ -1,6 +1,13 @@
 """What a node tells people and tools about itself: typed events, and sinks that take them."""
 
-from flowactor.observability.event_log import EventSink
-from flowactor.observability.events import ObservedEvent, Observer, describe, ignore
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.observability.event_log import EventSink
+    from flowactor.observability.events import ObservedEvent, Observer, describe, ignore
+else:
+    import_on_first_use()
 
 __all__ = ["EventSink", "ObservedEvent", "Observer", "describe", "ignore"]

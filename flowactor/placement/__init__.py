@@ -24,50 +24,57 @@ The reconciler's loop, on each node, at each notice and each tick:
    propose ``AnnounceMember`` with the number of announcements recorded there.
 """
 
-from flowactor.placement.machine import ManagementMachine
-from flowactor.placement.notices import (
-    GroupsChanged,
-    ManagementApplied,
-    ManagementNotice,
-    MovesChanged,
-    NodesChanged,
-    OperationIgnored,
-    SettingsChanged,
-    SlotsChanged,
-)
-from flowactor.placement.reconciler import (
-    AdvanceMigration,
-    ChangeMembership,
-    CloseReplica,
-    GroupStep,
-    HandOverLeadership,
-    LocalGroup,
-    NodeStep,
-    OpenReplica,
-    ProposeOperation,
-    steps_for_group_leader,
-    steps_for_management_leader,
-    steps_for_node,
-)
-from flowactor.placement.settings import Settings
-from flowactor.placement.state import (
-    MANAGEMENT_GROUP,
-    NOBODY,
-    GroupMembers,
-    GroupRecord,
-    GroupReport,
-    GroupState,
-    Liveness,
-    MoveId,
-    MovePhase,
-    NodeRecord,
-    NodeState,
-    Pin,
-    SlotMove,
-    Topology,
-)
-from flowactor.placement.tables import TABLES
-from flowactor.placement.voter_selection import desired_management_configuration
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.placement.machine import ManagementMachine
+    from flowactor.placement.notices import (
+        GroupsChanged,
+        ManagementApplied,
+        ManagementNotice,
+        MovesChanged,
+        NodesChanged,
+        OperationIgnored,
+        SettingsChanged,
+        SlotsChanged,
+    )
+    from flowactor.placement.reconciler import (
+        AdvanceMigration,
+        ChangeMembership,
+        CloseReplica,
+        GroupStep,
+        HandOverLeadership,
+        LocalGroup,
+        NodeStep,
+        OpenReplica,
+        ProposeOperation,
+        steps_for_group_leader,
+        steps_for_management_leader,
+        steps_for_node,
+    )
+    from flowactor.placement.settings import Settings
+    from flowactor.placement.state import (
+        MANAGEMENT_GROUP,
+        NOBODY,
+        GroupMembers,
+        GroupRecord,
+        GroupReport,
+        GroupState,
+        Liveness,
+        MoveId,
+        MovePhase,
+        NodeRecord,
+        NodeState,
+        Pin,
+        SlotMove,
+        Topology,
+    )
+    from flowactor.placement.tables import TABLES
+    from flowactor.placement.voter_selection import desired_management_configuration
+else:
+    import_on_first_use()
 
 __all__ = [
     "MANAGEMENT_GROUP",

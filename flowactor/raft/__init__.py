@@ -69,44 +69,51 @@ The driver's other duties:
     acknowledged.
 """
 
-from flowactor.raft.config import RaftConfig, Restored
-from flowactor.raft.configuration import Configuration, Snapshot
-from flowactor.raft.core import Raft
-from flowactor.raft.effects import (
-    Effects,
-    LoadEntries,
-    LogWrite,
-    PeerStatus,
-    RefusalReason,
-    Role,
-    Status,
-)
-from flowactor.raft.events import (
-    ChangeConfiguration,
-    EntriesLoaded,
-    Propose,
-    RaftEvent,
-    ReadIndex,
-    Receive,
-    ShareCommit,
-    SnapshotStaged,
-    Tick,
-    TransferLeadership,
-    WakeGroup,
-    WritePersisted,
-)
-from flowactor.raft.messages import (
-    Append,
-    AppendReply,
-    Entry,
-    EntryKind,
-    HardState,
-    InstallSnapshot,
-    Message,
-    TimeoutNow,
-    Vote,
-    VoteReply,
-)
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.raft.config import RaftConfig, Restored
+    from flowactor.raft.configuration import Configuration, Snapshot
+    from flowactor.raft.core import Raft
+    from flowactor.raft.effects import (
+        Effects,
+        LoadEntries,
+        LogWrite,
+        PeerStatus,
+        RefusalReason,
+        Role,
+        Status,
+    )
+    from flowactor.raft.events import (
+        ChangeConfiguration,
+        EntriesLoaded,
+        Propose,
+        RaftEvent,
+        ReadIndex,
+        Receive,
+        ShareCommit,
+        SnapshotStaged,
+        Tick,
+        TransferLeadership,
+        WakeGroup,
+        WritePersisted,
+    )
+    from flowactor.raft.messages import (
+        Append,
+        AppendReply,
+        Entry,
+        EntryKind,
+        HardState,
+        InstallSnapshot,
+        Message,
+        TimeoutNow,
+        Vote,
+        VoteReply,
+    )
+else:
+    import_on_first_use()
 
 __all__ = [
     "Append",

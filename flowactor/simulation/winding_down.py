@@ -6,7 +6,8 @@ from typing import Any, Final
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec import payloads, records
 from flowactor.identity import SCHEDULE_TYPE, actor_of
-from flowactor.machine.queues.declarations import Declaration, Declare
+from flowactor.machine.queues.declarations import Declare
+from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 
 RUNS_MIN: Final = 3

@@ -9,12 +9,19 @@ An attempt that does not end when it is cancelled is *abandoned*: the run contin
 the end of the node does not wait for it. It keeps its slots until it really ends.
 """
 
-from flowactor.steps.executor import IsolatedSteps, open_steps
-from flowactor.steps.inline import InlineSteps
-from flowactor.steps.loop_threads import early_asyncio_loop
-from flowactor.steps.outcomes import Outcome, StepExecutor
-from flowactor.steps.slots import Slots, TakenSlots
-from flowactor.steps.worker import WORKER_SETUP
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.steps.executor import IsolatedSteps, open_steps
+    from flowactor.steps.inline import InlineSteps
+    from flowactor.steps.loop_threads import early_asyncio_loop
+    from flowactor.steps.outcomes import Outcome, StepExecutor
+    from flowactor.steps.slots import Slots, TakenSlots
+    from flowactor.steps.worker import WORKER_SETUP
+else:
+    import_on_first_use()
 
 __all__ = [
     "WORKER_SETUP",

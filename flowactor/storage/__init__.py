@@ -30,29 +30,36 @@ errors of SQLite to ``StorageError``. ``docs/internals/packages/storage.md`` has
 the reasons.
 """
 
-from flowactor.storage.background_reads import Select
-from flowactor.storage.directory import DirectoryDisk
-from flowactor.storage.file_names import remove_leftovers, state_file
-from flowactor.storage.identity_file import (
-    IDENTITY_FILE,
-    OUTDATED,
-    RESTORING,
-    Identity,
-    change_cluster,
-    forget_disk_id,
-    keep_disk_id,
-    open_identity,
-    read_identity,
-    remember,
-)
-from flowactor.storage.log_store import LogSize, LogStore
-from flowactor.storage.marks_file import MARKS_FILE, Mark, Marks, MarksFile
-from flowactor.storage.snapshot_import import IncomingSnapshot
-from flowactor.storage.snapshots import Chunk, Image, SnapshotFile
-from flowactor.storage.state_files import StateFiles
-from flowactor.storage.state_store import StateStore
-from flowactor.storage.workers import InlineWorker, ThreadWorker
-from flowactor.storage.writer import LogStatistics, LogWriter
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.storage.background_reads import Select
+    from flowactor.storage.directory import DirectoryDisk
+    from flowactor.storage.file_names import remove_leftovers, state_file
+    from flowactor.storage.identity_file import (
+        IDENTITY_FILE,
+        OUTDATED,
+        RESTORING,
+        Identity,
+        change_cluster,
+        forget_disk_id,
+        keep_disk_id,
+        open_identity,
+        read_identity,
+        remember,
+    )
+    from flowactor.storage.log_store import LogSize, LogStore
+    from flowactor.storage.marks_file import MARKS_FILE, Mark, Marks, MarksFile
+    from flowactor.storage.snapshot_import import IncomingSnapshot
+    from flowactor.storage.snapshots import Chunk, Image, SnapshotFile
+    from flowactor.storage.state_files import StateFiles
+    from flowactor.storage.state_store import StateStore
+    from flowactor.storage.workers import InlineWorker, ThreadWorker
+    from flowactor.storage.writer import LogStatistics, LogWriter
+else:
+    import_on_first_use()
 
 __all__ = [
     "IDENTITY_FILE",

@@ -1,22 +1,18 @@
-"""``connect``: a client of a cluster, for programs without an event loop."""
+"""``Connection``: a client of a cluster, for programs without an event loop."""
 
 import os
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from datetime import timedelta
-from os import PathLike
 from threading import Lock
 from types import TracebackType
 from typing import Final, Self
 from weakref import WeakSet
 
 from flowactor.client import Client as AsyncClient
-from flowactor.client.connection.connect import connector
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import OwnThread
 from flowactor.errors import CallerError
-from flowactor.limits import CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS
 from flowactor.sync.client import Client
 from flowactor.sync.request_sender import BlockingSender
 
@@ -89,24 +85,3 @@ def _after_fork() -> None:
 
 
 os.register_at_fork(after_in_child=_after_fork)
-
-
-def connect(
-    addresses: str,
-    *,
-    connect_timeout: float | timedelta = CONNECT_TIMEOUT_SECONDS,
-    request_timeout: float | timedelta = REQUEST_TIMEOUT_SECONDS,
-    tls: str | PathLike[str] | None = None,
-    token: str = "",
-) -> Connection:
-    """A client of the cluster that has nodes at ``"HOST:PORT[,HOST:PORT]"``.
-
-    It can be created at the top of a module: nothing happens before its first request, and each
-    process that is forked gets a connection of its own. Any number of threads may use it. See
-    ``flowactor.connect`` for addresses, timeouts, certificates, tokens and errors, which the first
-    request raises.
-
-    Raises:
-        ConfigurationError: an address or the certificate is invalid.
-    """
-    return Connection(connector(addresses, connect_timeout, request_timeout, tls, token))

@@ -4,8 +4,9 @@ Names are imported at their first use, so that pytest and Hypothesis are needed 
 on them. ``pip install flowactor[testing]`` installs both.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import Extra, import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.simulation.failure import CheckFailed
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
         fault_schedules,
         scenarios,
     )
+else:
+    import_on_first_use(public=True, extra=Extra("testing", frozenset({"hypothesis", "pytest"})))
 
 __all__ = [
     "CheckFailed",
@@ -50,44 +53,3 @@ __all__ = [
     "simulate_test",
     "step_attempt",
 ]
-
-_HOMES: Final = {
-    "flowactor.simulation.failure": ("CheckFailed",),
-    "flowactor.simulation.scenario": ("Depth", "Scenario"),
-    "flowactor.simulation.world": ("Ledger", "World", "current_world"),
-    "flowactor.testing.scenario_check": ("ScenarioFailed", "check"),
-    "flowactor.testing.deployment": ("DeploymentReport", "check_deployment"),
-    "flowactor.testing.replay": ("assert_replays", "replay_histories"),
-    "flowactor.testing.simulated_cluster": ("SimulatedCluster",),
-    "flowactor.testing.simulated_test": ("simulate_test",),
-    "flowactor.testing.stateful": ("SimulatedMachine",),
-    "flowactor.testing.step_attempts": ("StepAttempt", "step_attempt"),
-    "flowactor.testing.strategies": (
-        "ClusterShape",
-        "clusters",
-        "deviations",
-        "fault_schedules",
-        "scenarios",
-    ),
-}
-"""Maps modules to their names that are public here."""
-_EXTRA: Final = frozenset({"hypothesis", "pytest"})
-"""Packages that ``flowactor[testing]`` installs."""
-
-
-def __getattr__(name: str) -> Any:
-    for module, names in _HOMES.items():
-        if name in names:
-            try:
-                return getattr(import_module(module), name)
-            except ModuleNotFoundError as error:
-                if error.name not in _EXTRA:
-                    raise
-                raise ModuleNotFoundError(
-                    f"{name} needs {error.name}: pip install 'flowactor[testing]'", name=error.name
-                ) from error
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})

@@ -20,6 +20,7 @@ from flowactor.codec.escaping import escaped, escaped_message
 from flowactor.codec.text import utf8_lines
 from flowactor.errors import DeterminismViolation, MalformedDataError
 from flowactor.identity import describe_types
+from flowactor.lazy_names import import_everything
 from flowactor.machine.commands import Command, FailRun
 from flowactor.workflow import (
     App,
@@ -218,6 +219,7 @@ def histories_in(path: Path) -> Iterator[tuple[str, ExportedHistory | MalformedD
 
 
 def _replay(app: App, source: str, history: ExportedHistory, *, strict: bool) -> Replayed:
+    import_everything()
     info = history.info
     result = Replayed(source, Verdict.OK, info, history.status)
     try:

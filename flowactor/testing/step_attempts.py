@@ -8,7 +8,7 @@ from flowactor.codec import payloads
 from flowactor.errors import WorkflowMisuse
 from flowactor.identity import RunId
 from flowactor.workflow import StepInfo, Stream
-from flowactor.workflow.resources import provided
+from flowactor.workflow.lifespans import provided
 from flowactor.workflow.step_calls import step_context
 
 T = TypeVar("T")

@@ -13,30 +13,38 @@ The path of a message from one node to another::
 - ``Outbox``, ``pump``, ``keep_connected``: the outbound side of a link to a peer.
 """
 
-from flowactor.transport.backoff import Backoff
-from flowactor.transport.hello import (
-    CLIENT,
-    KNOCK,
-    PEER,
-    Hello,
-    OtherCluster,
-    TakenOut,
-    facts_of,
-    greet,
-    level_of,
-    with_facts,
-)
-from flowactor.transport.link import (
-    Outbox,
-    OutboxStatistics,
-    dial_and_greet,
-    keep_connected,
-    pump,
-)
-from flowactor.transport.memory import MemoryNetwork, MemoryTransport
-from flowactor.transport.network import StreamNetwork, format_address, parse_address, reachable
-from flowactor.transport.system import TcpNetwork, open_tls
-from flowactor.transport.websocket import WebSocketTransport
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.transport.addresses import format_address, is_loopback, parse_address, reachable
+    from flowactor.transport.backoff import Backoff
+    from flowactor.transport.hello import (
+        CLIENT,
+        KNOCK,
+        PEER,
+        Hello,
+        OtherCluster,
+        TakenOut,
+        facts_of,
+        greet,
+        level_of,
+        with_facts,
+    )
+    from flowactor.transport.link import (
+        Outbox,
+        OutboxStatistics,
+        dial_and_greet,
+        keep_connected,
+        pump,
+    )
+    from flowactor.transport.memory import MemoryNetwork, MemoryTransport
+    from flowactor.transport.network import StreamNetwork
+    from flowactor.transport.system import TcpNetwork, open_tls
+    from flowactor.transport.websocket import WebSocketTransport
+else:
+    import_on_first_use()
 
 __all__ = [
     "CLIENT",
@@ -57,6 +65,7 @@ __all__ = [
     "facts_of",
     "format_address",
     "greet",
+    "is_loopback",
     "keep_connected",
     "level_of",
     "open_tls",

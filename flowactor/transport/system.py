@@ -17,7 +17,7 @@ import trio
 from flowactor.fork_safety import FORKS, hide_from_forks, hide_port_from_forks
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS
 from flowactor.security.certificates import Credentials
-from flowactor.transport.network import format_address
+from flowactor.transport.addresses import format_address
 from flowactor.transport.tls import Tls
 
 SILENCE_SECONDS: Final = int(CONNECT_TIMEOUT_SECONDS)

@@ -35,8 +35,9 @@ from flowactor.observability import Observer, ignore
 from flowactor.observability.events import ConnectionRefused
 from flowactor.ports import Connection
 from flowactor.transport import websocket_frames as framing
+from flowactor.transport.addresses import format_address, parse_address
 from flowactor.transport.handshake import NothingSaid, accept_handshake, offer_handshake
-from flowactor.transport.network import StreamNetwork, format_address, parse_address
+from flowactor.transport.network import StreamNetwork
 from flowactor.transport.system import BareSocket, TcpNetwork, random_mask
 from flowactor.transport.tls import Tls, TlsStream
 from flowactor.transport.websocket_frames import Close, FrameReader, Ping, ProtocolViolation

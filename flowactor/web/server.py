@@ -14,7 +14,7 @@ from flowactor.errors import ConfigurationError
 from flowactor.fork_safety import hide_port_from_forks
 from flowactor.limits import WEB_HEAD_BYTES_MAX
 from flowactor.observability import ignore
-from flowactor.transport.network import format_address, parse_address
+from flowactor.transport.addresses import format_address, parse_address
 from flowactor.transport.tls import Tls
 from flowactor.web.connections import Connections
 

@@ -21,103 +21,110 @@ The driver (a run actor or a test) must do the following:
 7. In an event loop, pass the interpreter a ``CallUserCode`` that hides the loop.
 """
 
-from flowactor.codec.payload_context import FAITHFUL_VALUES
-from flowactor.machine.level import DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
-from flowactor.workflow.app import App, built_in
-from flowactor.workflow.at_most_once import noting_at_most_once
-from flowactor.workflow.attributes import Retention, set_attributes
-from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
-from flowactor.workflow.children import execute_child, start_child
-from flowactor.workflow.clock import (
-    checkpoint,
-    now,
-    random,
-    sleep,
-    sleep_forever,
-    sleep_until,
-    time_ns,
-    uuid4,
-    wait_condition,
-    workflow_info,
-)
-from flowactor.workflow.continuation import continue_as_new
-from flowactor.workflow.definition import (
-    HandlerDefinition,
-    HandlerKind,
-    WorkflowDefinition,
-    definition_of,
-    handler_of,
-    query,
-    signal,
-    workflow,
-)
-from flowactor.workflow.engine.command_matching import Mismatch, compare
-from flowactor.workflow.engine.context import CallUserCode
-from flowactor.workflow.engine.failures import (
-    decode_failure,
-    encode_failure,
-    error_texts,
-    failure_lines,
-    members_of,
-    message_of,
-    summary,
-    without_traceback,
-)
-from flowactor.workflow.engine.interpreter import Activation, Interpreter
-from flowactor.workflow.engine.replay import (
-    Activated,
-    Divergence,
-    activations,
-    find_divergence,
-    replay,
-)
-from flowactor.workflow.engine.run_level import has_level
-from flowactor.workflow.engine.scheduler import RunInfo
-from flowactor.workflow.engine.signatures import Signature
-from flowactor.workflow.functions import WorkflowFunction
-from flowactor.workflow.guards.awaits import must_await
-from flowactor.workflow.handles import RunHandle, get_handle
-from flowactor.workflow.heartbeats import heartbeat, last_heartbeat
-from flowactor.workflow.keyed.collections import Log, Map
-from flowactor.workflow.keyed.definition import actor, actor_id
-from flowactor.workflow.keyed.handles import ActorRef, get_actor
-from flowactor.workflow.locks import Lock, Semaphore
-from flowactor.workflow.logs import is_repeated, logger, run_context
-from flowactor.workflow.nursery import Nursery, gather, open_nursery, race
-from flowactor.workflow.patches import deprecate_patch, patched
-from flowactor.workflow.promises import Promise, promise
-from flowactor.workflow.reminders import remind
-from flowactor.workflow.resources import Lifespan, Resources, resources
-from flowactor.workflow.scopes import (
-    CancelScope,
-    Span,
-    fail_after,
-    fail_at,
-    move_on_after,
-    move_on_at,
-    span_seconds,
-)
-from flowactor.workflow.starting.calls import Call, RunOptions
-from flowactor.workflow.starting.cron import Cron, checked_cron
-from flowactor.workflow.starting.held_runs import admit, postpone
-from flowactor.workflow.starting.queues import Queue, QueueView, Rate
-from flowactor.workflow.starting.schedules import Schedule, ScheduleEvent, ScheduleView
-from flowactor.workflow.step_calls import (
-    LoopKind,
-    Reporter,
-    SagaMarks,
-    StepCall,
-    StepInfo,
-    outcome_at_level,
-    step_context,
-    step_info,
-    step_info_of,
-    undoing,
-)
-from flowactor.workflow.steps import PlainStep, RetryPolicy, Step, compute, step
-from flowactor.workflow.streams import Stream
-from flowactor.workflow.updates import Update, result_of, update
-from flowactor.workflow.variables import Variable, variable
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.codec.payload_context import FAITHFUL_VALUES
+    from flowactor.machine.level import DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
+    from flowactor.workflow.app import App, built_in
+    from flowactor.workflow.at_most_once import noting_at_most_once
+    from flowactor.workflow.attributes import Retention, set_attributes
+    from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
+    from flowactor.workflow.children import execute_child, start_child
+    from flowactor.workflow.clock import (
+        checkpoint,
+        now,
+        random,
+        sleep,
+        sleep_forever,
+        sleep_until,
+        time_ns,
+        uuid4,
+        wait_condition,
+        workflow_info,
+    )
+    from flowactor.workflow.continuation import continue_as_new
+    from flowactor.workflow.definition import (
+        HandlerDefinition,
+        HandlerKind,
+        WorkflowDefinition,
+        definition_of,
+        handler_of,
+        query,
+        signal,
+        workflow,
+    )
+    from flowactor.workflow.engine.command_matching import Mismatch, compare
+    from flowactor.workflow.engine.context import CallUserCode
+    from flowactor.workflow.engine.failures import (
+        decode_failure,
+        encode_failure,
+        error_texts,
+        failure_lines,
+        members_of,
+        message_of,
+        summary,
+        without_traceback,
+    )
+    from flowactor.workflow.engine.interpreter import Activation, Interpreter
+    from flowactor.workflow.engine.replay import (
+        Activated,
+        Divergence,
+        activations,
+        find_divergence,
+        replay,
+    )
+    from flowactor.workflow.engine.run_level import has_level
+    from flowactor.workflow.engine.scheduler import RunInfo
+    from flowactor.workflow.engine.signatures import Signature
+    from flowactor.workflow.functions import WorkflowFunction
+    from flowactor.workflow.guards.awaits import must_await
+    from flowactor.workflow.handles import RunHandle, get_handle
+    from flowactor.workflow.heartbeats import heartbeat, last_heartbeat
+    from flowactor.workflow.keyed.collections import Log, Map
+    from flowactor.workflow.keyed.definition import actor, actor_id
+    from flowactor.workflow.keyed.handles import ActorRef, get_actor
+    from flowactor.workflow.lifespans import Lifespan, Resources, resources
+    from flowactor.workflow.locks import Lock, Semaphore
+    from flowactor.workflow.logs import is_repeated, logger, run_context
+    from flowactor.workflow.nursery import Nursery, gather, open_nursery, race
+    from flowactor.workflow.patches import deprecate_patch, patched
+    from flowactor.workflow.promises import Promise, promise
+    from flowactor.workflow.reminders import remind
+    from flowactor.workflow.scopes import (
+        CancelScope,
+        Span,
+        fail_after,
+        fail_at,
+        move_on_after,
+        move_on_at,
+        span_seconds,
+    )
+    from flowactor.workflow.starting.calls import Call, RunOptions
+    from flowactor.workflow.starting.cron import Cron, checked_cron
+    from flowactor.workflow.starting.held_runs import admit, postpone
+    from flowactor.workflow.starting.queues import Queue, QueueView, Rate
+    from flowactor.workflow.starting.schedules import Schedule, ScheduleEvent, ScheduleView
+    from flowactor.workflow.step_calls import (
+        LoopKind,
+        Reporter,
+        SagaMarks,
+        StepCall,
+        StepInfo,
+        outcome_at_level,
+        step_context,
+        step_info,
+        step_info_of,
+        undoing,
+    )
+    from flowactor.workflow.steps import PlainStep, RetryPolicy, Step, compute, step
+    from flowactor.workflow.streams import Stream
+    from flowactor.workflow.updates import Update, result_of, update
+    from flowactor.workflow.variables import Variable, variable
+else:
+    import_on_first_use()
 
 __all__ = [
     "DUE_TIMES_STAY",

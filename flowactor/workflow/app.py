@@ -10,7 +10,7 @@ from flowactor.workflow.attributes import Retention, encode_retention
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
 from flowactor.workflow.functions import WorkflowType
 from flowactor.workflow.guards.set_order import order_sets
-from flowactor.workflow.resources import Lifespan
+from flowactor.workflow.lifespans import Lifespan
 from flowactor.workflow.starting.declared import declarations_of, listed
 from flowactor.workflow.starting.queues import Queue
 from flowactor.workflow.starting.schedules import Schedule

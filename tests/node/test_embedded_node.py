@@ -13,8 +13,8 @@ import sniffio
 import trio
 
 import flowactor as fa
-from flowactor.cluster.bootstrap import is_loopback
 from flowactor.observability.events import NodeStarted, NodeStopped
+from flowactor.transport.addresses import is_loopback
 
 ONCE = fa.RetryPolicy(maximum_attempts=1)
 SLEEPS = {"trio": trio.sleep, "asyncio": asyncio.sleep}

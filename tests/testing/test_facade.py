@@ -55,8 +55,7 @@ def test_every_public_name_is_there():
     """The names are sorted and can be imported, and type checkers see no others."""
     assert facade.__all__ == sorted(facade.__all__)
     assert all(getattr(facade, name) is not None for name in facade.__all__)
-    homes = [name for names in facade._HOMES.values() for name in names]
-    assert sorted(homes) == facade.__all__
+    assert sorted(facade.__getattr__.__self__.sources) == facade.__all__
     assert set(facade.__all__) <= set(dir(facade))
     assert not hasattr(facade, "nope")
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import flowactor as fa
-from flowactor.client.connection.connect import connector
+from flowactor.client.connection.options import checked_options
 from flowactor.codec.payload_context import FAITHFUL_VALUES
 from tests.workflow.driver import Driver
 
@@ -75,7 +75,7 @@ def test_settings_accept_it(span: str):
     """And the records that they make have numbers of an ordinary size."""
     long = LONG[span]
     assert fa.App([], retention=fa.Retention(completed=long)).keep.completed_ns == 0
-    assert connector("127.0.0.1:7000", long, long).args[2] + 1.0 >= 1e12
+    assert checked_options("127.0.0.1:7000", long, long).request_timeout + 1.0 >= 1e12
     if isinstance(long, int | float) and long != math.inf:
         policy = fa.RetryPolicy(
             initial_interval=long, backoff_coefficient=long, maximum_interval=long

@@ -19,7 +19,7 @@ from flowactor.cli.options import (
 from flowactor.cli.output import Output, is_read
 from flowactor.cli.survey import stopped_groups, survey
 from flowactor.client import Client
-from flowactor.client.connection.connect import parse_addresses
+from flowactor.client.connection.options import parse_addresses
 from flowactor.client.views import cluster as cluster_views
 from flowactor.client.views import runs as run_views
 from flowactor.cluster.protocol.requests import EventView

@@ -25,11 +25,10 @@ from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import DEFAULT_ADDRESS, run_to_exit
 from flowactor.cli.output import Output
 from flowactor.client import connect
-from flowactor.cluster.bootstrap import is_loopback
 from flowactor.errors import ConfigurationError, WorldError
 from flowactor.machine.replies import RunStatus
 from flowactor.script import default_directory
-from flowactor.transport.network import parse_address
+from flowactor.transport.addresses import is_loopback, parse_address
 
 DEFAULT_WEB_ADDRESS: Final = "127.0.0.1:7480"
 PARKED_POLL_SECONDS: Final = 1.0

@@ -1,27 +1,26 @@
 """``connect``: creates a client for a cluster that runs in other processes."""
 
-import re
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from datetime import timedelta
 from functools import partial
 from os import PathLike
-from pathlib import Path
 from types import MappingProxyType
 
 import trio
 
 from flowactor.client.client import Client
+from flowactor.client.connection.options import ConnectOptions, checked_options
+from flowactor.client.connection.options import parse_addresses as parse_addresses  # noqa: PLC0414
 from flowactor.client.connection.remote import Dial, RemoteChannel
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.cluster.bootstrap import is_loopback
 from flowactor.concurrency.bridge import (
     Home,
     current_loop,
     in_own_thread,
     refuse_green_sockets,
 )
-from flowactor.errors import ConfigurationError, Unavailable
+from flowactor.errors import Unavailable
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, LEVEL, REQUEST_TIMEOUT_SECONDS
 from flowactor.ports import Connection, Entropy, Transport
 from flowactor.transport import (
@@ -29,11 +28,8 @@ from flowactor.transport import (
     WebSocketTransport,
     dial_and_greet,
     level_of,
-    open_tls,
     with_facts,
 )
-from flowactor.transport.network import parse_address
-from flowactor.workflow.scopes import span_seconds
 
 
 @asynccontextmanager
@@ -68,9 +64,8 @@ async def connect(
         Unavailable: no node could be reached within ``connect_timeout``.
         Refused: every node rejects this client.
     """
-    connected = connector(
-        addresses, connect_timeout, request_timeout, tls, token, transport, entropy, lazy=lazy
-    )
+    options = checked_options(addresses, connect_timeout, request_timeout, tls, token)
+    connected = connector(options, transport, entropy, lazy=lazy)
     is_in_trio = current_loop().kind == "trio"
     opened = connected() if is_in_trio else in_own_thread(connected, "flowactor client")
     with _single_error():
@@ -79,39 +74,20 @@ async def connect(
 
 
 def connector(
-    addresses: str,
-    connect_timeout: float | timedelta,
-    request_timeout: float | timedelta,
-    tls: str | PathLike[str] | None = None,
-    token: str = "",
+    options: ConnectOptions,
     transport: Transport | None = None,
     entropy: Entropy | None = None,
     *,
     lazy: bool = False,
 ) -> Callable[[], AbstractAsyncContextManager[Client]]:
-    """Validate the arguments of ``connect`` and return a function that connects under Trio."""
-    connect_timeout, request_timeout = span_seconds(connect_timeout), span_seconds(request_timeout)
-    for name, seconds in (("connect", connect_timeout), ("request", request_timeout)):
-        if not seconds >= 0:
-            raise ConfigurationError(f"{name}_timeout must be 0 seconds or more, not {seconds!r}")
-    known = parse_addresses(addresses)
-    # A token read from a file ends with a newline. A blank token must not count as "no token".
-    token = token and (token.strip("\ufeff \t\r\n") or token)
-    if token and not re.fullmatch(r"[A-Za-z0-9_]+", token):
-        raise ConfigurationError("the token contains invalid characters: copy it again")
-    if token and tls is None and not all(map(is_loopback, known)):
-        raise ConfigurationError(
-            "without TLS the token could be intercepted on the network: use a certificate"
-            " (tls=, --tls)"
-        )
-    encryption = None if tls is None else open_tls(Path(tls))
+    """Return a function that connects under Trio."""
     return partial(
         _connected,
-        known,
-        None if lazy else connect_timeout,
-        request_timeout,
-        {"token": token} if token else {},
-        transport or WebSocketTransport(tls=encryption),
+        options.addresses,
+        None if lazy else options.connect_timeout,
+        options.request_timeout,
+        {"token": options.token} if options.token else {},
+        transport or WebSocketTransport(tls=options.tls),
         entropy or SystemEntropy(),
     )
 
@@ -176,22 +152,6 @@ def dial_one_cluster(
         return connection
 
     return dial
-
-
-def parse_addresses(text: str) -> tuple[str, ...]:
-    """Split ``"HOST:PORT[,HOST:PORT]"`` into its addresses.
-
-    Raises:
-        ConfigurationError: an address does not have the form ``HOST:PORT``.
-    """
-    addresses = tuple(part.strip() for part in text.split(",") if part.strip())
-    for address in addresses:
-        host, port = parse_address(address)
-        if not host or not port:
-            raise ConfigurationError(f"{address!r} lacks a host or a port: write HOST:PORT")
-    if not addresses:
-        raise ConfigurationError("no address given: write HOST:PORT[,HOST:PORT]")
-    return addresses
 
 
 @contextmanager

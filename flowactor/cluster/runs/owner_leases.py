@@ -21,7 +21,8 @@ from flowactor.identity import GroupId, NodeId
 from flowactor.limits import NANOSECONDS, RESEND_SECONDS, TICK_SECONDS
 from flowactor.machine.level import KEYED_ACTORS, RETENTION, SUSPECTS, RaiseLevel
 from flowactor.machine.operations import AnnounceNode, ReassignRuns
-from flowactor.machine.queues.declarations import Declaration, Declare
+from flowactor.machine.queues.declarations import Declare
+from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.retention.attributes import DeclareRetention, Keep
 from flowactor.observability.events import DeclarationIgnored, Observer, ignore
 from flowactor.placement import Topology

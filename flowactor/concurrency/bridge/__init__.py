@@ -8,17 +8,27 @@
 - ``refuse_green_threads``: detects monkey patches of gevent and eventlet that break Trio.
 """
 
-from flowactor.concurrency.bridge.calls import Call, Home
-from flowactor.concurrency.bridge.crossing import Crossing, PassEnd
-from flowactor.concurrency.bridge.event_loops import (
-    AsyncioLoop,
-    EventLoop,
-    checkpoint,
-    current_loop,
-    has_mock_clock,
-)
-from flowactor.concurrency.bridge.green_threads import refuse_green_sockets, refuse_green_threads
-from flowactor.concurrency.bridge.own_thread import OwnThread, in_own_thread
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.concurrency.bridge.calls import Call, Home
+    from flowactor.concurrency.bridge.crossing import Crossing, PassEnd
+    from flowactor.concurrency.bridge.event_loops import (
+        AsyncioLoop,
+        EventLoop,
+        checkpoint,
+        current_loop,
+        has_mock_clock,
+    )
+    from flowactor.concurrency.bridge.green_threads import (
+        refuse_green_sockets,
+        refuse_green_threads,
+    )
+    from flowactor.concurrency.bridge.own_thread import OwnThread, in_own_thread
+else:
+    import_on_first_use()
 
 __all__ = [
     "AsyncioLoop",

@@ -19,6 +19,7 @@ from flowactor.machine.events import SignalReceived
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Address, TellQueue
 from flowactor.machine.migration.slots import Slots
+from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.replies import Done, Rejected
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import declare_table
@@ -28,17 +29,6 @@ from flowactor.machine.state import RunState
 DECLARATIONS: Final = declare_table(
     "declarations", (("actor", "TEXT"),), (("declaration", "BLOB"),), order=50
 )
-
-
-@record(762)
-@frozen
-class Declaration:
-    """A queue or schedule. Each shard of ``actor`` gets the signal ``declare(*arguments)``."""
-
-    actor: str
-    release: int
-    arguments: bytes
-    shards: int = 1
 
 
 @record(763)

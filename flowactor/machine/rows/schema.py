@@ -6,6 +6,7 @@ here: the store creates them, a migration copies their rows, and the deletion of
 
 from collections.abc import Mapping
 from functools import cache
+from importlib import import_module
 from typing import Final
 
 from flowactor.ports import Table
@@ -56,7 +57,8 @@ def declare_table(
 @cache
 def all_tables() -> tuple[Table, ...]:
     """Return every table, in schema order. No table can be declared afterwards, so do not call this
-    while ``flowactor.machine`` is still being imported.
+    while a module that declares tables is still being imported.
     """
+    import_module("flowactor.machine.machine")  # it imports every module that declares a table
     names = sorted(_declared, key=lambda name: (_declared[name][0], name))
     return tuple(_declared[name][1] for name in names)

@@ -5,7 +5,6 @@ import gc
 import sys
 import types
 from collections.abc import Iterable, Iterator
-from importlib import metadata
 from itertools import islice
 from typing import Any, Final
 
@@ -115,6 +114,8 @@ def _distribution(module: str) -> frozenset[str]:
 @functools.cache
 def _distributions(folder: str) -> list[frozenset[str]]:
     """The top-level names of each distribution in a directory."""
+    from importlib import metadata
+
     records = (each.read_text("RECORD") or "" for each in metadata.distributions(path=[folder]))
     return [
         frozenset(

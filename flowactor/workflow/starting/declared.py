@@ -5,7 +5,7 @@ from typing import TypeVar
 
 from flowactor.errors import InvalidInput
 from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE
-from flowactor.machine.queues.declarations import Declaration
+from flowactor.machine.queues.declared import Declaration
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.starting.checks import checked_count
 from flowactor.workflow.starting.queues import Queue

@@ -6,7 +6,8 @@ from functools import partial
 import pytest
 import trio
 
-from flowactor.client.connection.connect import connect, dial_one_cluster, parse_addresses
+from flowactor.client.connection.connect import connect, dial_one_cluster
+from flowactor.client.connection.options import parse_addresses
 from flowactor.client.connection.remote import RemoteChannel
 from flowactor.cluster.protocol.requests import (
     Answer,

@@ -1,0 +1,80 @@
+"""The validated arguments of ``connect``.
+
+Programs create a client at module level, so this module imports neither Trio nor the client.
+"""
+
+import re
+from datetime import timedelta
+from os import PathLike
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from attrs import field, frozen
+
+from flowactor.errors import ConfigurationError
+from flowactor.transport.addresses import is_loopback, parse_address
+from flowactor.workflow.scopes import span_seconds
+
+if TYPE_CHECKING:
+    from flowactor.transport.tls import Tls
+
+
+@frozen
+class ConnectOptions:
+    """Where and how a client connects. The timeouts are in seconds."""
+
+    addresses: tuple[str, ...]
+    connect_timeout: float
+    request_timeout: float
+    tls: "Tls | None"
+    token: str = field(repr=False)
+
+
+def checked_options(
+    addresses: str,
+    connect_timeout: float | timedelta,
+    request_timeout: float | timedelta,
+    tls: str | PathLike[str] | None = None,
+    token: str = "",
+) -> ConnectOptions:
+    """Validate the arguments of ``connect``, and read the certificate.
+
+    Raises:
+        ConfigurationError: an address, a timeout, the token or the certificate is invalid.
+    """
+    connect_timeout, request_timeout = span_seconds(connect_timeout), span_seconds(request_timeout)
+    for name, seconds in (("connect", connect_timeout), ("request", request_timeout)):
+        if not seconds >= 0:
+            raise ConfigurationError(f"{name}_timeout must be 0 seconds or more, not {seconds!r}")
+    known = parse_addresses(addresses)
+    # A token read from a file ends with a newline. A blank token must not count as "no token".
+    token = token and (token.strip("\ufeff \t\r\n") or token)
+    if token and not re.fullmatch(r"[A-Za-z0-9_]+", token):
+        raise ConfigurationError("the token contains invalid characters: copy it again")
+    if token and tls is None and not all(map(is_loopback, known)):
+        raise ConfigurationError(
+            "without TLS the token could be intercepted on the network: use a certificate"
+            " (tls=, --tls)"
+        )
+    encryption = None
+    if tls is not None:
+        from flowactor.transport.system import open_tls
+
+        encryption = open_tls(Path(tls))
+    return ConnectOptions(known, connect_timeout, request_timeout, encryption, token)
+
+
+def parse_addresses(text: str) -> tuple[str, ...]:
+    """Split ``"HOST:PORT[,HOST:PORT]"`` into its addresses.
+
+    Raises:
+        ConfigurationError: an address does not have the form ``HOST:PORT``.
+    """
+    addresses = tuple(part.strip() for part in text.split(",") if part.strip())
+    for address in addresses:
+        host, port = parse_address(address)
+        if not host or not port:
+            raise ConfigurationError(f"{address!r} lacks a host or a port: write HOST:PORT")
+    if not addresses:
+        raise ConfigurationError("no address given: write HOST:PORT[,HOST:PORT]")
+    return addresses

@@ -1,0 +1,59 @@
+"""The format of addresses: ``HOST:PORT``, or ``[IPV6]:PORT``."""
+
+import ipaddress
+
+from flowactor.errors import ConfigurationError
+
+
+def parse_address(address: str) -> tuple[str, int]:
+    """Parse ``HOST:PORT`` or ``[IPV6]:PORT`` to (host, port). The host may be empty.
+
+    Raises:
+        ConfigurationError: the address is invalid; the message shows the format.
+    """
+    host, colon, port = address.rpartition(":")
+    bracketed = host.startswith("[") and host.endswith("]")
+    if bracketed:
+        host = host[1:-1]
+    # isdecimal alone would accept digits of other scripts, which other tools reject.
+    number = int(port) if port.isascii() and port.isdecimal() and len(port) <= 5 else -1
+    needs_brackets = any(letter in ":[]" for letter in host)
+    if not colon or not 0 <= number <= 65535 or needs_brackets is not bracketed:
+        raise ConfigurationError(
+            f"{address!r} is no address: write HOST:PORT, or [HOST]:PORT if the host is IPv6, "
+            "as 127.0.0.1:7400 or [::1]:7400"
+        )
+    return host, number
+
+
+def format_address(host: str, port: int) -> str:
+    """The inverse of ``parse_address``."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def reachable(address: str) -> str:
+    """Return the address of a node, to which other nodes connect.
+
+    Raises:
+        ConfigurationError: it stands for all addresses of a machine, or has no port.
+    """
+    host, port = parse_address(address)
+    if host in {"", "0.0.0.0", "::"}:  # noqa: S104  # nothing listens there
+        raise ConfigurationError(
+            f"other nodes cannot connect to {address}, which stands for all addresses of a machine:"
+            " give the one of this machine with --advertise HOST:PORT"
+        )
+    if not port:
+        raise ConfigurationError(f"other nodes cannot connect to {address}: it needs a port")
+    return address
+
+
+def is_loopback(address: str) -> bool:
+    """True if only this machine can reach ``HOST:PORT``."""
+    host, _ = parse_address(address)
+    if host == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False

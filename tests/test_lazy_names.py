@@ -1,0 +1,211 @@
+"""What each kind of process imports, and that names work as if they had been imported at once."""
+
+import json
+import subprocess
+import sys
+from importlib import import_module
+from pathlib import Path
+
+import click
+import pytest
+
+import flowactor as fa
+from flowactor.cli.main import COMMAND_PATHS, main
+from flowactor.cli.summaries import SUMMARIES
+from flowactor.machine.requests import CONTROLS
+
+ROOT = Path(fa.__file__).parent
+LAZY_PACKAGES = sorted(
+    ".".join(path.parent.relative_to(ROOT.parent).parts)
+    for path in ROOT.rglob("__init__.py")
+    if "import_on_first_use(" in path.read_text()
+)
+ENGINE = (
+    "flowactor.raft",
+    "flowactor.storage",
+    "flowactor.node",
+    "flowactor.steps",
+    "flowactor.machine.machine",
+    "flowactor.cluster.group",
+    "flowactor.cluster.service",
+    "apsw",
+)
+DEFINITIONS = """
+import flowactor as fa
+
+emails = fa.Queue("emails", concurrency=4)
+client = fa.sync.connect("127.0.0.1:7400")
+
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=3))
+def charge(order: str) -> int:
+    return len(order)
+
+@fa.workflow
+async def checkout(order: str) -> int:
+    await fa.sleep(0)
+    return await charge(order)
+
+app = fa.App([checkout], queues=[emails])
+"""
+COMMAND = """
+from flowactor.cli import main
+try:
+    main()
+except SystemExit as end:
+    assert not end.code
+"""
+
+
+def modules_after(program, *arguments):
+    """Run a program in a new process, and return the names of the modules that it has imported."""
+    program = f"import sys\n{program}\nimport json; print(json.dumps(list(sys.modules)))"
+    done = subprocess.run(
+        [sys.executable, "-c", program, *map(str, arguments)],
+        capture_output=True,
+        text=True,
+        timeout=90,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout.splitlines()[-1])
+
+
+def within(modules, *packages):
+    return sorted(
+        name for name in modules if any(f"{name}.".startswith(f"{each}.") for each in packages)
+    )
+
+
+@pytest.mark.parametrize("package", LAZY_PACKAGES)
+def test_a_lazy_package_has_all_its_names(package):
+    """Each name can be used and is listed by ``dir``, and no submodule hides one."""
+    module = import_module(package)
+    assert set(module.__all__) <= set(dir(module))
+    for name in module.__all__:
+        is_module = type(getattr(module, name)) is type(module)
+        assert is_module == (package == "flowactor" and name in {"flows", "sync", "web"}), name
+    with pytest.raises(AttributeError, match=f"module '{package}' has no attribute 'nope'"):
+        _ = module.nope
+
+
+def test_every_command_has_its_summary():
+    """``--help`` lists every command with the first sentence of its help (``cli/summaries.py``)."""
+    context = click.Context(main)
+    assert {
+        name: main.get_command(context, name).get_short_help_str(1000)
+        for name in (*COMMAND_PATHS, *(control.command for control in CONTROLS))
+    } == SUMMARIES
+
+
+@pytest.mark.long
+def test_help_imports_no_command():
+    """``flowactor --help`` needs only click."""
+    modules = modules_after(COMMAND, "--help")
+    assert within(modules, "flowactor", "attrs", "trio", "rich") == [
+        "flowactor",
+        "flowactor.cli",
+        "flowactor.cli.main",
+        "flowactor.cli.summaries",
+        "flowactor.lazy_names",
+        "flowactor.startup",
+        "flowactor.workflow",
+    ]
+
+
+@pytest.mark.long
+def test_definitions_import_neither_the_engine_nor_the_client():
+    """A module with workflows, steps, a queue, an app and a client does not even import Trio."""
+    modules = modules_after(DEFINITIONS)
+    unneeded = ("flowactor.cluster", "flowactor.client.client", "flowactor.machine.live_state")
+    assert within(modules, *ENGINE, *unneeded, "trio", "asyncio") == []
+
+
+@pytest.mark.long
+def test_list_imports_the_client_but_not_the_engine(tmp_path):
+    """A client command works without Raft, storage and the request handlers."""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App([]), config) as node:
+        modules = modules_after(COMMAND, "list", "--connect", node.address)
+    assert within(modules, *ENGINE, "flowactor.library", "rich") == []
+
+
+@pytest.mark.long
+def test_the_pytest_plugin_imports_nothing_of_flowactor():
+    """The plugin costs nothing in a test run that simulates nothing."""
+    program = "import runpy; runpy.run_path(sys.argv[1])"
+    assert within(modules_after(program, ROOT / "testing/pytest_entry.py"), "flowactor") == []
+
+
+@pytest.mark.long
+def test_a_node_imports_everything_before_workflow_code_runs(tmp_path):
+    """No name is imported inside a workflow, and queues work although nobody has imported them."""
+    modules_after(
+        DEFINITIONS
+        + """
+config = fa.NodeConfig(data=sys.argv[1], listen="127.0.0.1:0", bootstrap=True)
+with fa.sync.Node(app, config) as node:
+    assert set(fa.__all__) <= set(vars(fa))
+    assert node.client.execute(checkout, "abc", queue=emails) == 3
+""",
+        tmp_path,
+    )
+
+
+@pytest.mark.long
+def test_threads_can_use_names_for_the_first_time_at_once():
+    """No thread gets an import error, and ``fa.workflow`` is the decorator in any order."""
+    modules_after("""
+from concurrent.futures import ThreadPoolExecutor
+import flowactor.workflow.clock
+import flowactor as fa
+
+sys.setswitchinterval(1e-5)
+client = fa.sync.connect("127.0.0.1:7400")
+uses = [lambda: client.cluster] * 4 + [lambda n=n: getattr(fa, n) for n in fa.__all__]
+with ThreadPoolExecutor(len(uses)) as pool:
+    found = list(pool.map(lambda use: use(), uses))
+assert all(each is client.cluster for each in found[:4])
+from flowactor import *
+assert callable(workflow) and workflow is fa.workflow and fa.errors.NotFound is NotFound
+""")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "program",
+    [
+        (
+            "from flowactor.codec import records\n"
+            "assert type(records.from_plain((762, 'a', 1, b''))).__name__ == 'Declaration'"
+        ),
+        (
+            "from flowactor.codec.payload_types import find_imported\n"
+            "assert find_imported('flowactor.workflow.starting.queues.QueueView')"
+        ),
+        (
+            "from flowactor.machine.rows.schema import all_tables\n"
+            "tables = all_tables()\n"
+            "from flowactor.lazy_names import import_everything\n"
+            "import_everything()  # fails if it declares another table"
+        ),
+    ],
+    ids=["record", "class of a value", "table"],
+)
+def test_registries_are_complete_when_they_are_read(program):
+    """A record, class or table is found even if nothing has imported its module yet."""
+    modules_after(program)
+
+
+def test_an_unused_client_is_a_client():
+    """What ``fa.sync.connect`` returns behaves like a ``Connection``, however it is first used."""
+    unused = [fa.sync.connect("127.0.0.1:7400") for _ in range(5)]
+    assert isinstance(unused[0], fa.sync.Client)
+    assert "execute" in dir(unused[1])
+    assert "Connection object" in repr(unused[2])
+    unused[3].note = "mine"
+    assert unused[3].note == "mine"
+    with unused[4] as entered:
+        assert entered is unused[4]
+    with pytest.raises(fa.CallerError, match="closed"):
+        entered.execute("anything")
+    assert {type(each) for each in unused[1:]} == {fa.sync.Connection}
