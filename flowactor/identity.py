@@ -57,6 +57,9 @@ BUILT_IN_TYPES: Final = {
     "flowactor.Bulk": 1,
 }
 """The types that every node of level 4 has without announcing them, with their versions."""
+BACKUP_TYPE: Final = "flowactor.Backup"
+BACKUP_SCHEDULE: Final = "flowactor.backups"
+"""The workflow type and the schedule that ``App(backups=...)`` adds."""
 
 
 def actor_of(workflow_id: str) -> tuple[str, str]:

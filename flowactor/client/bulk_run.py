@@ -82,8 +82,8 @@ class BulkReport:
         return self.status not in ("running", "parked")
 
 
-class _OwnNode:
-    """A ``Channel``."""
+class OwnNode:
+    """The ``Channel`` of a built-in step, which leads to the node that runs it."""
 
     async def request(self, request: Request) -> Answer:
         return await SERVE.get()(request)
@@ -94,7 +94,7 @@ async def list_runs(order: bytes, after: _Listed | None) -> list[_Listed]:
     """The next page of the selection."""
     place = None if after is None else ListPlace(*after)
     body = SelectRuns(records.decode(order).criteria, PAGE_ITEMS_MAX, 0, place)
-    page = expect(await RequestSender(_OwnNode(), SystemEntropy()).send_read(body, 0), SelectedRuns)
+    page = expect(await RequestSender(OwnNode(), SystemEntropy()).send_read(body, 0), SelectedRuns)
     return [(run.started_ns, run.workflow_id, run.run_id) for run in page.runs]
 
 
@@ -102,7 +102,7 @@ async def list_runs(order: bytes, after: _Listed | None) -> list[_Listed]:
 async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]) -> list[str]:
     """For each run the name of a counter of the report, or its error."""
     bulk: StartBulk = records.decode(order)
-    sender, outcomes = RequestSender(_OwnNode(), SystemEntropy()), ["unchanged"] * len(runs)
+    sender, outcomes = RequestSender(OwnNode(), SystemEntropy()), ["unchanged"] * len(runs)
     session, forks = SessionId(BULK_SESSION + bulk.run_id), BulkForks(bulk, sender, now_ns)
 
     async def act(at: int, workflow_id: str, run_id: str) -> None:

@@ -14,6 +14,7 @@ from attrs import evolve, fields_dict, frozen
 
 from flowactor.cli.commands.node import load_app, load_attribute
 from flowactor.errors import ConfigurationError
+from flowactor.identity import BACKUP_TYPE
 from flowactor.simulation.as_python import script_of
 from flowactor.simulation.campaign import play
 from flowactor.simulation.faults import KINDS
@@ -119,7 +120,7 @@ class SimulationPlan:
         """The workflow type. It must be given if the app has several."""
         if self.workflow:
             return self.workflow
-        names = sorted({name for name, _ in self.app.registered})
+        names = sorted({name for name, _ in self.app.registered} - {BACKUP_TYPE})
         if len(names) != 1:
             listed = ", ".join(names) or "none"
             raise ConfigurationError(f"name one with --workflow; the app has: {listed}")
