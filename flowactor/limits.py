@@ -91,6 +91,12 @@ GIL_PAUSE_SHARE: Final = 0.5
 """The pause, as a share of the time for which it has kept the lock."""
 GIL_PAUSE_SECONDS_MAX: Final = 0.25
 """The longest such pause: enough for the node to catch up."""
+STARVED_GAP_SECONDS: Final = 0.02
+"""A process that cannot run for this long is starved. Any busy machine causes shorter delays."""
+STARVED_SHARE: Final = 0.25
+"""A node logs a warning if it is starved for this share of five seconds."""
+STARVED_WARNING_SECONDS: Final = 600.0
+"""The shortest interval between such warnings."""
 BLOCKED_REPORT_SECONDS: Final = 0.5
 """A step that blocks an event loop for this long is reported."""
 LEAVE_SECONDS: Final = 300.0

@@ -95,6 +95,13 @@ groups:
         annotations:
           summary: "Workflow code blocks {{ $value }} threads of {{ $labels.instance }}"
           description: "The log has the line: WorkflowBlocked. Such work belongs into a step."
+      - alert: FlowactorCpuStarved
+        expr: rate(flowactor_cpu_starved_seconds_total[5m]) > 0.25
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} waits for a CPU {{ $value | humanizePercentage }} of the time"
+          description: "Raise the CPU limit of its container, or move other work off its machine."
       - alert: FlowactorInternalErrors
         expr: >-
           sum by (instance, event) (increase(flowactor_problems_total{event=~"ActorFailed|RequestFailed|StorageFailed|RunDiverged"}[15m])) > 0

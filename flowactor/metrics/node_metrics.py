@@ -20,6 +20,7 @@ from flowactor.cluster.group.replicas import Replica, Replicas
 from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.user_code import UserCode
 from flowactor.concurrency.bridge import Home
+from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine import Machine
@@ -191,6 +192,7 @@ class NodeMetrics:
             "flowactor_snapshots_total": self._snapshots.values,
             "flowactor_snapshots_sent_bytes_total": self._sent_bytes.values,
             "flowactor_problems_total": self._problems.values,
+            "flowactor_cpu_starved_seconds_total": {(): GIL_WATCH.starvation.seconds},
         }
 
     def _histograms(self) -> dict[str, Mapping[tuple[str, ...], Histogram]]:

@@ -42,6 +42,7 @@ from flowactor.cluster.slot_migration import SlotMigrator
 from flowactor.cluster.user_code import UserCode
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import EventLoop, Home, has_mock_clock
+from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.errors import DeadlineExceeded
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import LOOK_SECONDS
@@ -219,6 +220,8 @@ class Assembly:
     ) -> None:
         """Create the parts that run users' code: step bodies and workflows."""
         config, clock, observe = self._config, self._world.clock, self._observe
+        if not config.gil_watch:
+            closing.enter_context(GIL_WATCH.switched_off())
         steps = open_steps(
             nursery, config.slots, self._app.loop, clock, observe, host, config.processes
         )

@@ -21,10 +21,10 @@ import trio
 from attrs import evolve
 
 from flowactor.concurrency import Promise
+from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import Overloaded, Refused, Unavailable
 from flowactor.fork_safety import hide_from_forks
 from flowactor.limits import EXIT_SECONDS, STEP_GRACE_SECONDS, WORKER_IDLE_SECONDS
-from flowactor.steps.cpu_limit import usable_cpus
 from flowactor.steps.outcomes import Outcome
 from flowactor.steps.process_logs import current_levels, handle_records
 from flowactor.steps.process_reports import Report, ReportReader

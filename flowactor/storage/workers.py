@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.concurrency.wakeups import waker
 
 SWITCH_SECONDS_MAX: Final = 0.0005
@@ -54,6 +55,7 @@ class ThreadWorker:
                 self._perform(job, done)
                 return
             self._started = True
+        GIL_WATCH.stir()  # so that a follower, which runs no steps, notices starvation too
         self._jobs.put((job, done))
 
     def close(self) -> None:

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import flowactor as fa
+from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.observability.events import StepAbandoned
-from flowactor.steps.cpu_limit import usable_cpus
 from flowactor.steps.process_reports import Report, ReportReader, ReportWriter
 from tests.steps import computing, with_helper
 from tests.steps.computing import Computes, Fails, ProcessId, app

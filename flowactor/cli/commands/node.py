@@ -183,6 +183,12 @@ Example:
     help="Number of idle runs to keep in memory. Others are replayed when they wake.",
 )
 @click.option(
+    "--gil-watch/--no-gil-watch",
+    default=True,
+    show_default=True,
+    help="Pause steps and workflow code that hold the GIL for long, so that the node can work.",
+)
+@click.option(
     "--web",
     metavar="HOST:PORT",
     help="Serve the dashboard at this address. It must be a loopback address unless the"

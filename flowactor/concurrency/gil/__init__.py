@@ -1,6 +1,7 @@
 """Keeps users' code from starving the node of the GIL.
 
 - ``watch``: finds the threads that hold the GIL for long, and makes them pause.
+- ``starvation``: tells a lack of CPU time apart from a held GIL.
 - ``system``: real time, and a hook that runs before each line of another thread.
 """
 

@@ -1,16 +1,22 @@
-"""What the watchdog needs from the system: real time, and a hook on the lines of another thread.
+"""What the watchdog needs from the system: real time, CPU usage, and a hook on another thread.
 
 Python 3.12 has ``sys.monitoring`` for such hooks. Python 3.11 has only a function in its C API.
 """
 
 import ctypes
 import os
+import re
+import resource
 import sys
 import threading
 import time
 from collections.abc import Callable
+from functools import cache
 from types import CodeType, FrameType
 from typing import Final
+
+from flowactor.concurrency.cpu_limit import throttling_statistics
+from flowactor.concurrency.gil.starvation import Usage
 
 OnLine = Callable[[FrameType], None]
 
@@ -18,6 +24,34 @@ OnLine = Callable[[FrameType], None]
 monotonic: Final = time.monotonic
 process_time: Final = time.process_time
 sleep: Final = time.sleep
+_LIBC: Final = ctypes.PyDLL(None)
+
+
+def usage() -> Usage:
+    """Read the clocks and the kernel's counters without releasing the GIL."""
+    wakeups = 0
+    if sys.platform == "linux":
+        wakeups = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
+    return Usage(monotonic(), process_time(), wakeups, sum(map(throttled_periods, _statistics())))
+
+
+@cache
+def _statistics() -> list[bytes]:
+    return [bytes(path) for path in throttling_statistics()]
+
+
+def throttled_periods(statistics: bytes) -> int:
+    """How often a cgroup has reached its CPU limit, according to its ``cpu.stat``; 0 if unknown.
+
+    Python's own file functions would release the GIL, and then wait for the next hold to end.
+    """
+    buffer = ctypes.create_string_buffer(4096)
+    if (file := _LIBC.open(statistics, os.O_RDONLY | os.O_CLOEXEC)) >= 0:
+        _LIBC.read(file, buffer, ctypes.c_size_t(len(buffer) - 1))
+        _LIBC.close(file)
+    found = re.search(rb"nr_throttled (\d+)", buffer.value)
+    return int(found[1]) if found else 0
+
 
 if sys.version_info >= (3, 12):
     _TOOLS: Final = (4, 3)

@@ -7,6 +7,8 @@ times for a run of one step. So a thread that has held the GIL for long is made 
 A watchdog thread notices that it wakes up late. It then traces the lines of the threads that run
 users' code. Each line, and each of its own wake-ups, records a *sample*. If two samples are far
 apart, the thread of the first one has held the GIL in between. That is called a *hold*.
+
+A process that gets no CPU time has such gaps too, and nobody is blamed for them (``starvation``).
 """
 
 import logging
@@ -14,7 +16,7 @@ import os
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dis import opmap
 from functools import partial
 from threading import Lock, Thread
@@ -23,7 +25,8 @@ from typing import Final, NamedTuple, Self
 
 from attrs import define
 
-from flowactor.concurrency.gil.system import LineHook, monotonic, process_time, sleep
+from flowactor.concurrency.gil.starvation import Starvation, starved_seconds
+from flowactor.concurrency.gil.system import LineHook, monotonic, process_time, sleep, usage
 from flowactor.limits import (
     GIL_HELD_CPU_SECONDS,
     GIL_HELD_SECONDS,
@@ -32,7 +35,8 @@ from flowactor.limits import (
 )
 from flowactor.stack_frames import user_line
 
-_CHECK_SECONDS: Final = 0.1
+_CHECK_SECONDS: Final = 0.08
+"""Not 0.1: in step with the period of a CPU limit, each check would fall between two pauses."""
 _IDLE_CHECKS_MAX: Final = 5
 """The watchdog thread ends after this many checks that find no user code running."""
 _SAMPLE_SECONDS: Final = GIL_HELD_CPU_SECONDS / 5
@@ -51,10 +55,16 @@ _HOLDS_PROVEN: Final = 3
 _EXEMPT_SECONDS: Final = 3.0
 _LATE_IN_A_ROW: Final = 3
 """After this many late wake-ups, exempt threads are traced too, since one may hold the GIL now."""
+_STARVED_SECONDS: Final = 0.25
+"""For this long after the process was starved, only gaps that use CPU time count as holds."""
 _RESUME: Final = opmap["RESUME"]
 _WARNING: Final = (
     "%s holds the interpreter's lock for %.2f s at a time, which stops the whole node, so it is"
     " made to pause. Do such work in a step with process=True"
+)
+_STARVED: Final = (
+    "this process is starved of CPU: it could not run for %.0f%% of the last few seconds, so runs"
+    " are slow. Raise the CPU limit of its container, or move other work off its machine"
 )
 
 
@@ -76,11 +86,6 @@ class _Sample(NamedTuple):
     cpu_time: float
     suspect: _Suspect | None = None
     place: str = ""
-
-    def is_long_after(self, earlier: "_Sample") -> bool:
-        """A short gap without CPU time does not count, since the machine may be overloaded."""
-        seconds, cpu_seconds = self.time - earlier.time, self.cpu_time - earlier.cpu_time
-        return seconds >= GIL_HELD_SECONDS or min(seconds, cpu_seconds) >= GIL_HELD_CPU_SECONDS
 
 
 class Enrolled:
@@ -121,27 +126,42 @@ class Enrolled:
 
 
 class _GilWatch:
-    """The watchdog. All nodes of a process share it, since they share the GIL."""
+    """The watchdog. All nodes of a process share it, since they share the GIL.
+
+    Attributes:
+        starvation: the time in which the process had work and could not run.
+    """
 
     def __init__(self) -> None:
         self.enrolled: Final[dict[Enrolled, None]] = {}
         self.functions: Final = defaultdict[str, _Suspect](_Suspect)
+        self.starvation: Final = Starvation()
+        self._objections: Final[list[None]] = []
         self._traced: Final[set[Enrolled]] = set()
         self._reported: Final[set[str]] = set()
         self._to_report: tuple[str, float] | None = None
         self._last = _Sample(0, 0)
-        self._paused_until = 0.0
+        self._paused_until = self._starved_until = 0.0
         self._is_sampling = self._has_new_work = False
         self._running = Lock()
 
     def stir(self) -> None:
-        """Start the watchdog if necessary, because user code is about to run. Thread-safe."""
+        """Start the watchdog if necessary, because there is work to do. Thread-safe."""
         self._has_new_work = True
         if not self._running.locked() and self._running.acquire(blocking=False):
             try:
                 Thread(target=self._run, name="flowactor lock watch", daemon=True).start()
             except RuntimeError:  # the system has no more threads
                 self._running.release()
+
+    @contextmanager
+    def switched_off(self) -> Iterator[None]:
+        """Trace and pause no thread until the block ends. Starvation is still measured."""
+        self._objections.append(None)
+        try:
+            yield
+        finally:
+            self._objections.pop()
 
     def after_fork(self) -> None:
         """Forget all threads, since a forked child has none of them."""
@@ -175,7 +195,8 @@ class _GilWatch:
             return sample  # other threads have run since this one read the clock
         last, self._last = self._last, sample
         holder = last.suspect
-        if holder and last.time < holder.traced_until and sample.is_long_after(last):
+        is_traced = holder and last.time < holder.traced_until and not self._objections
+        if holder and is_traced and self._is_hold(last, sample):
             seconds = sample.time - last.time
             until = sample.time + min(seconds, GIL_PAUSE_SECONDS_MAX) * _TRACED_HOLDS
             holder.holds, holder.lines = holder.holds + 1, 0
@@ -185,14 +206,20 @@ class _GilWatch:
                 self._to_report = last.place, seconds
         return sample
 
+    def _is_hold(self, earlier: _Sample, later: _Sample) -> bool:
+        """A gap without CPU time counts only if it is long and the process was free to run."""
+        seconds, cpu_seconds = later.time - earlier.time, later.cpu_time - earlier.cpu_time
+        if min(seconds, cpu_seconds) >= GIL_HELD_CPU_SECONDS:
+            return True
+        return seconds >= GIL_HELD_SECONDS and earlier.time > self._starved_until
+
     # -- in the watchdog thread -------------------------------------------------------------------
 
     def _run(self) -> None:
         while True:
             idle_checks = 0
             while idle_checks < _IDLE_CHECKS_MAX:
-                is_busy, self._has_new_work = self._has_new_work or any(self._busy_threads()), False
-                idle_checks = 0 if is_busy else idle_checks + 1
+                idle_checks = 0 if self._has_work() else idle_checks + 1
                 due = monotonic() + _CHECK_SECONDS
                 sleep(_CHECK_SECONDS)
                 if monotonic() - due > 2 * _SAMPLE_SECONDS:
@@ -201,27 +228,45 @@ class _GilWatch:
             if not self._has_new_work or not self._running.acquire(blocking=False):
                 return
 
+    def _has_work(self) -> bool:
+        has_work, self._has_new_work = self._has_new_work or any(self._busy_threads()), False
+        return has_work
+
     def _busy_threads(self) -> Iterator[Enrolled]:
         return (thread for thread in list(self.enrolled) if thread.is_busy())
 
     def _trace(self) -> None:
-        """Record samples for as long as there are long holds or a thread is being traced."""
+        """Record samples while there are long holds or starvation, or a thread is being traced."""
         sample = self._last = _Sample(monotonic(), process_time())
         punctual, late, self._is_sampling = 0, 0, True
         while punctual < _PUNCTUAL_SAMPLES_MAX or self._traced:
-            sleep(_SAMPLE_SECONDS)
+            is_starved = self._sleep_between_samples()
             before, sample = sample, self._sample()
-            is_late = sample.is_long_after(before)
-            punctual = 0 if is_late or sample.time < self._paused_until else punctual + 1
+            is_late = self._is_hold(before, sample) and not self._objections
+            is_delayed = is_late or (is_starved and self._has_work())
+            punctual = 0 if is_delayed or sample.time < self._paused_until else punctual + 1
             late = late + 1 if is_late else 0
             for thread in list(self._traced):
-                if sample.time > thread.suspect.traced_until or thread not in self.enrolled:
+                is_over = sample.time > thread.suspect.traced_until or self._objections
+                if is_over or thread not in self.enrolled:
                     self._traced.remove(thread)
                     thread.hook.detach()
             if is_late:
                 self._trace_busy_threads(sample.time, exempts=late != _LATE_IN_A_ROW)
             self._report()
         self._is_sampling = False
+
+    def _sleep_between_samples(self) -> bool:
+        """Returns True if the process was starved meanwhile."""
+        before = usage()
+        sleep(_SAMPLE_SECONDS)
+        after = usage()
+        seconds = starved_seconds(before, after, _SAMPLE_SECONDS, sys.getswitchinterval())
+        if seconds:
+            self._starved_until = after.time + _STARVED_SECONDS
+            if share := self.starvation.add(seconds, after.time):
+                _warn(_STARVED, 100 * share)
+        return seconds > 0
 
     def _trace_busy_threads(self, now: float, *, exempts: bool) -> None:
         frames = sys._current_frames()  # noqa: SLF001  # there is no other way
@@ -240,9 +285,13 @@ class _GilWatch:
         found, self._to_report = self._to_report, None
         if found is not None and found[0] not in self._reported:
             self._reported.add(found[0])
-            warn = partial(logging.getLogger("flowactor").warning, _WARNING, *found)
-            with suppress(RuntimeError):  # a handler may block or raise, so it gets a thread
-                Thread(target=warn, name="flowactor lock report", daemon=True).start()
+            _warn(_WARNING, *found)
+
+
+def _warn(message: str, *arguments: object) -> None:
+    warn = partial(logging.getLogger("flowactor").warning, message, *arguments)
+    with suppress(RuntimeError):  # a handler may block or raise, so it gets a thread
+        Thread(target=warn, name="flowactor lock report", daemon=True).start()
 
 
 GIL_WATCH: Final = _GilWatch()

@@ -154,3 +154,19 @@ def test_an_error_in_a_hook_reaches_the_code():
         hook.attach(frame)
     hook.detach()  # its thread has ended
     assert isinstance(caught[-1], KeyboardInterrupt)
+
+
+@pytest.mark.long
+def test_a_watch_that_is_switched_off_leaves_threads_alone():
+    """Ten holds in a row are neither traced nor counted."""
+    seen = []
+
+    def work(_):
+        with Enrolled() as enrolled:
+            for _ in range(10):
+                hold()
+                seen.append((enrolled in GIL_WATCH._traced, enrolled.suspect.holds))
+
+    with GIL_WATCH.switched_off(), threads(work):
+        pass
+    assert set(seen) == {(False, 0)}

@@ -23,6 +23,13 @@ def usable_cpus(root: Path = Path("/")) -> int:
     return cpus
 
 
+def throttling_statistics(root: Path = Path("/")) -> list[Path]:
+    """The ``cpu.stat`` files of the cgroups that limit this process. Most processes have none."""
+    with suppress(OSError, ValueError):  # there are no cgroups
+        return [directory / "cpu.stat" for directory in _cgroups(root) if _quota(directory)]
+    return []
+
+
 def _cgroups(root: Path) -> Iterator[Path]:
     """Yield the directories of this process's cgroups and their ancestors, whose quotas all apply.
 
