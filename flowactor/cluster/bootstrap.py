@@ -24,6 +24,8 @@ from flowactor.storage import OUTDATED, RESTORING, Identity
 from flowactor.transport import Hello, parse_address, reachable
 
 _SEPARATOR: Final = ","
+FROM_BACKUP: Final = "backup"
+"""The value of the fact ``RESTORING`` while a directory is being built from a backup."""
 
 
 @frozen
@@ -133,6 +135,7 @@ def check_usable(identity: Identity, membership: NodeIdentity, where: str) -> No
         Refused: its node was removed from the cluster, or the directory is an old copy.
         StorageRefused: its restore was interrupted.
     """
+    check_not_from_backup(identity, where)
     if RESTORING in identity.facts:
         raise StorageRefused(
             f"the restore of {where} was interrupted: run `flowactor restore` again, with the same"
@@ -147,6 +150,19 @@ def check_usable(identity: Identity, membership: NodeIdentity, where: str) -> No
         )
 
 
+def check_not_from_backup(identity: Identity, where: str) -> None:
+    """Check that a directory is not what an interrupted restore of a backup has left.
+
+    Raises:
+        StorageRefused: it is.
+    """
+    if identity.facts.get(RESTORING) == FROM_BACKUP:
+        raise StorageRefused(
+            f"the restore of a backup into {where} was interrupted: delete the directory and run"
+            " `flowactor backup restore` again"
+        )
+
+
 def old_copy(where: str, node: NodeId) -> Refused:
     """Return the error for a node that was started with an old copy of its data directory."""
     return Refused(
@@ -158,7 +174,7 @@ def old_copy(where: str, node: NodeId) -> Refused:
 
 
 def check_peers(membership: NodeIdentity, peers: tuple[str, ...], where: str) -> None:
-    """Check that ``peers``, if given, are the founders of the cluster that the directory is in.
+    """Check that ``peers``, if given, are the founders of the directory's cluster or its members.
 
     Raises:
         ConfigurationError: they are not.
@@ -167,7 +183,8 @@ def check_peers(membership: NodeIdentity, peers: tuple[str, ...], where: str) ->
     founders = [known[node] for node in membership.founders if node in known]
     left = len(membership.founders) - len(founders)  # founders that have left; address unknown
     given = set(peers)
-    if given and not (given.issuperset(founders) and len(given) == left + len(founders)):
+    are_founders = given.issuperset(founders) and len(given) == left + len(founders)
+    if given and not are_founders and given != set(known.values()):
         raise ConfigurationError(
             f"the cluster of {where} was founded with the peers {', '.join(founders) or '(none)'},"
             f" not with {', '.join(peers)}: omit the peers or give the same ones; to join another"

@@ -6,44 +6,50 @@ other directory knows to be committed. Its log gets one more entry, which makes 
 member, so that the group can continue. The other nodes delete their replicas of the group and get
 new ones from the source, like nodes that join.
 
-The cluster gets a new id, so a directory that was missing cannot come back and vote. All marks are
-deleted. The first term is higher than any in which a node may have voted.
+The nodes whose directories are missing are removed from the topology. The cluster gets a new id, so
+such a directory cannot come back and vote. All marks are deleted. The first term is higher than any
+in which a node may have voted.
 
 ::
 
-    every directory: store the plan -> one after another: logs, marks -> identity: the new cluster
+    store the plan -> logs -> hash slots and topology -> one after another: marks, identity
 
 After an interruption, the next run finds the plan and continues. Each step can be repeated.
 """
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import closing
-from typing import Final, Self
+from contextlib import ExitStack, closing, suppress
+from typing import Self
 
-from attrs import evolve, frozen
+from attrs import Factory, evolve, frozen
 
-from flowactor.cluster.bootstrap import stored_identity
-from flowactor.errors import ConfigurationError, StorageError
+from flowactor.cluster.bootstrap import (
+    NodeIdentity,
+    check_not_from_backup,
+    identity_facts,
+    stored_identity,
+)
+from flowactor.cluster.restoring_slots import settle_slots
+from flowactor.cluster.stored_group import StoredGroup, end_of, make_only_member, open_log
+from flowactor.errors import ConfigurationError, StorageCorrupt
 from flowactor.identity import ClusterId, GroupId, NodeId
-from flowactor.placement import MANAGEMENT_GROUP, TABLES, ManagementMachine
+from flowactor.placement import MANAGEMENT_GROUP, NodeRecord, Topology
 from flowactor.ports import Disk
-from flowactor.raft import Configuration, HardState, LogWrite, Restored
-from flowactor.raft.membership import configuration_entry
+from flowactor.raft import Configuration
 from flowactor.storage import (
     MARKS_FILE,
     OUTDATED,
     RESTORING,
     Identity,
-    InlineWorker,
     LogStore,
-    StateStore,
+    Marks,
+    MarksFile,
     change_cluster,
     read_identity,
     remember,
 )
-
-NOBODY: Final = NodeId(0)
+from flowactor.transport import reachable
 
 
 @frozen
@@ -53,13 +59,20 @@ class StoredReplica:
     Attributes:
         term: the latest term in which its node took part.
         last_term, last_index: the last entry of its log.
+        commit: the last entry that it knows to be committed.
         voters: the voters of the latest configuration in its log.
     """
 
     term: int
     last_term: int
     last_index: int
+    commit: int
     voters: tuple[NodeId, ...]
+
+    @property
+    def has_data(self) -> bool:
+        """False for the replica of a new member that has not received anything yet."""
+        return bool(self.last_index or self.voters)
 
 
 @frozen
@@ -72,6 +85,7 @@ class Directory:
         members: all nodes that it knows.
         replicas: its replicas, by group.
         groups: all execution groups of the cluster, as far as this node knows.
+        marks: its own mark, and the latest marks of other directories that it knows.
     """
 
     where: str
@@ -79,6 +93,12 @@ class Directory:
     members: tuple[NodeId, ...]
     replicas: Mapping[GroupId, StoredReplica]
     groups: frozenset[GroupId]
+    marks: Marks
+
+    @property
+    def address(self) -> str:
+        """The address at which its node last ran."""
+        return stored_identity(self.identity, self.where).addresses[self.identity.node]
 
 
 @frozen
@@ -90,38 +110,44 @@ class Plan:
         term: the first term of all groups.
         nodes: the nodes whose directories are given.
         sources: for each group, the node whose log it continues with.
+        addresses: the new addresses of the nodes; empty if they stay where they were.
     """
 
     cluster: ClusterId
     term: int
     nodes: tuple[NodeId, ...]
     sources: Mapping[GroupId, NodeId]
+    addresses: Mapping[NodeId, str] = Factory(dict)
 
     def __str__(self) -> str:
         sources = {str(group): node for group, node in self.sources.items()}
-        return json.dumps([self.cluster, self.term, self.nodes, sources])
+        addresses = sorted(self.addresses.items())
+        return json.dumps([self.cluster, self.term, self.nodes, sources, *addresses])
 
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse the result of ``str``."""
-        cluster, term, nodes, sources = json.loads(text)
+        cluster, term, nodes, sources, *addresses = json.loads(text)
         by_group = {GroupId(int(group)): NodeId(node) for group, node in sources.items()}
-        return cls(ClusterId(cluster), term, tuple(map(NodeId, nodes)), by_group)
+        return cls(ClusterId(cluster), term, tuple(map(NodeId, nodes)), by_group, dict(addresses))
 
 
 # -- deciding -------------------------------------------------------------------------------------
 
 
-def make_plan(directories: Sequence[Directory], new_cluster: ClusterId) -> Plan:
+def make_plan(
+    directories: Sequence[Directory], new_cluster: ClusterId, addresses: Sequence[str] = ()
+) -> Plan:
     """Return the plan for these directories. If an earlier run was interrupted, it is its plan.
 
     Args:
         directories: all remaining directories of the cluster.
         new_cluster: the id of the new cluster, unless an earlier run has already chosen one.
+        addresses: a new ``HOST:PORT`` for each directory, or nothing to keep the old addresses.
 
     Raises:
         ConfigurationError: the directories do not belong together, or do not belong to the
-            interrupted run.
+            interrupted run, or the addresses are invalid.
     """
     nodes = [directory.identity.node for directory in directories]
     for node in nodes:
@@ -135,18 +161,76 @@ def make_plan(directories: Sequence[Directory], new_cluster: ClusterId) -> Plan:
     if plans:
         plan = _interrupted_plan(directories, plans)
         if plan is not None:
+            if addresses and _new_addresses(directories, addresses) != plan.addresses:
+                raise ConfigurationError(
+                    "the interrupted restore had other addresses: finish it without --addresses,"
+                    " then restore again with them"
+                )
             return plan
     elif len(clusters) > 1:
         found = ", ".join(f"{d.where} of {d.identity.cluster}" for d in directories)
         raise ConfigurationError(f"these directories belong to different clusters: {found}")
     replicas = [replica for d in directories for replica in d.replicas.values()]
-    groups = sorted({group for directory in directories for group in directory.replicas})
-    return Plan(
+    groups = {group for d in directories for group, each in d.replicas.items() if each.has_data}
+    plan = Plan(
         new_cluster,
         max(replica.term for replica in replicas) + 1,
         tuple(sorted(nodes)),
-        {group: _source(directories, group) for group in groups},
+        {group: _source(directories, group) for group in sorted(groups)},
+        _new_addresses(directories, addresses),
     )
+    if not any(directory.groups for directory in directories):
+        raise ConfigurationError(
+            "none of these directories has received the cluster's state: give the directory of a"
+            " node that had finished joining"
+        )
+    return plan
+
+
+def _new_addresses(directories: Sequence[Directory], given: Sequence[str]) -> dict[NodeId, str]:
+    """Validate the addresses that the nodes will have, and return the given ones by node."""
+    if given and len(given) != len(directories):
+        raise ConfigurationError(
+            f"there are {len(directories)} directories but {len(given)} addresses: give one"
+            " address for each directory, in the same order"
+        )
+    addresses = [reachable(address) for address in given] or [d.address for d in directories]
+    for address in addresses:
+        if addresses.count(address) > 1:
+            raise ConfigurationError(
+                f"two nodes would have the address {address}: give each its own with --addresses"
+            )
+    return {d.identity.node: address for d, address in zip(directories, given, strict=False)}
+
+
+def old_copies(directories: Sequence[Directory]) -> list[Directory]:
+    """Return the directories whose node is known to have run on after they were copied."""
+
+    def is_old(directory: Directory) -> bool:
+        own, node = directory.marks.own, directory.identity.node
+        known = (other.marks.others.get(node) for other in directories)
+        is_known_newer = own is not None and any(mark and mark.count > own.count for mark in known)
+        return is_known_newer or OUTDATED in directory.identity.facts
+
+    return list(filter(is_old, directories))
+
+
+def behind(directories: Sequence[Directory]) -> list[Directory]:
+    """Return the directories that end earlier than another: old copies, and those that lack entries
+    which another knows to be committed. The second kind may also be of a node that stopped first.
+    """
+    old = old_copies(directories)
+    return [
+        directory
+        for directory in directories
+        if directory in old
+        or any(
+            replica.last_index < other.replicas[group].commit
+            for group, replica in directory.replicas.items()
+            for other in directories
+            if group in other.replicas
+        )
+    ]
 
 
 def _source(directories: Iterable[Directory], group: GroupId) -> NodeId:
@@ -154,7 +238,7 @@ def _source(directories: Iterable[Directory], group: GroupId) -> NodeId:
     ends = [
         (replica.last_term, replica.last_index, -directory.identity.node)
         for directory in directories
-        if (replica := directory.replicas.get(group))
+        if (replica := directory.replicas.get(group)) and replica.has_data
     ]
     return NodeId(-max(ends)[2])
 
@@ -194,96 +278,106 @@ def inspect(disk: Disk) -> Directory:
     identity = read_identity(disk)
     if identity is None:
         raise ConfigurationError(f"{disk.describe()} was never used by a node")
+    check_not_from_backup(identity, disk.describe())
     membership = stored_identity(identity, disk.describe())
     if identity.node not in membership.addresses:
         raise ConfigurationError(
             f"{disk.describe()} was node {identity.node}, which was taken out of the cluster for"
             " good: omit it"
         )
-    with closing(_open_log(disk)) as store:
+    with closing(open_log(disk)) as store:
         replicas = {group: _replica(store, group) for group in store.groups()}
+        if MANAGEMENT_GROUP not in replicas and RESTORING in identity.facts:
+            store.found(MANAGEMENT_GROUP, Configuration())  # interrupted right after dropping it
+            replicas[MANAGEMENT_GROUP] = _replica(store, MANAGEMENT_GROUP)
         if MANAGEMENT_GROUP not in replicas or not membership.disks:
             raise ConfigurationError(
                 f"{disk.describe()} has never taken part in a cluster: omit it"
             )
-        known = _groups(disk, store)
+        with closing(StoredGroup(disk, store, MANAGEMENT_GROUP)) as management:
+            known = frozenset(management.machine.topology.groups)
     members = tuple(sorted(membership.addresses))
-    return Directory(disk.describe(), identity, members, replicas, known)
-
-
-def _open_log(disk: Disk) -> LogStore:
-    store = LogStore.open(disk)
-    store.generations()  # loads the first and last index of each log
-    return store
-
-
-def _end_of(store: LogStore, group: GroupId) -> Restored:
-    return store.recover(group, store.size(group).last_index, cache_bytes_max=0)
+    return Directory(disk.describe(), identity, members, replicas, known, _marks(disk))
 
 
 def _replica(store: LogStore, group: GroupId) -> StoredReplica:
-    end = _end_of(store, group)
-    last = max((end.previous_term, end.previous_index), end.deleted)
-    return StoredReplica(end.hard_state.term, *last, end.configuration.voters)
+    end = end_of(store, group)
+    state, voters = end.hard_state, end.configuration.voters
+    return StoredReplica(state.term, end.previous_term, end.previous_index, state.commit, voters)
 
 
-def _groups(disk: Disk, store: LogStore) -> frozenset[GroupId]:
-    """Return the execution groups of the cluster, from the state of the management group."""
-
-    def failed(error: StorageError) -> None:
-        raise error
-
-    generation = store.generation(MANAGEMENT_GROUP)
-    state = StateStore(
-        disk, MANAGEMENT_GROUP, TABLES, InlineWorker(), on_failure=failed, generation=generation
-    )
-    try:
-        return frozenset(ManagementMachine(state).topology.groups)
-    finally:
-        state.close()
+def _marks(disk: Disk) -> Marks:
+    """Read the marks of a directory. A damaged file does not matter, as the restore deletes it."""
+    if disk.exists(MARKS_FILE):
+        with suppress(StorageCorrupt), closing(MarksFile(disk)) as file:
+            return file.marks
+    return Marks()
 
 
-def restore(disks: Mapping[NodeId, Disk], plan: Plan, done: Callable[[NodeId], None]) -> None:
+def restore(disks: Mapping[NodeId, Disk], plan: Plan, done: Callable[[NodeId], None]) -> int:
     """Carry out the plan in all its directories. Calls ``done`` after each one.
+
+    Returns: the number of hash slots whose data is in none of the directories.
 
     Raises:
         StorageError: a disk is full or has failed. The next run continues from here.
     """
-    waiting = {}
-    for node, disk in disks.items():
-        identity = read_identity(disk)
-        assert identity is not None, "inspect has read it"
-        if identity.cluster != plan.cluster:
-            waiting[node] = disk
-    for disk in waiting.values():
-        remember(disk, {RESTORING: str(plan)})
+    identities = {node: _identity_of(disk) for node, disk in disks.items()}
+    addresses = {
+        node: plan.addresses.get(node, each.addresses[node]) for node, each in identities.items()
+    }
+    disk_ids = {node: each.disk for node, each in identities.items()}
+    waiting = [node for node, each in identities.items() if each.cluster != plan.cluster]
+    lost_slots = 0
+    if len(waiting) == len(disks):  # otherwise an earlier run has finished the groups
+        for disk in disks.values():
+            remember(disk, {RESTORING: str(plan)})
+        nodes = [NodeRecord(node, disk_ids[node], addresses[node]) for node in plan.nodes]
+        lost_slots = _change_groups(disks, plan, nodes)
     for node, disk in disks.items():
         if node in waiting:
-            _change_logs(disk, node, plan)
             disk.remove(MARKS_FILE)
+            restored = evolve(identities[node], addresses=addresses, disks=disk_ids)
+            remember(disk, identity_facts(restored))
             change_cluster(disk, plan.cluster, (RESTORING, OUTDATED))
         done(node)
+    return lost_slots
 
 
-def _change_logs(disk: Disk, node: NodeId, plan: Plan) -> None:
-    with closing(_open_log(disk)) as store:
-        for group in store.groups():
-            if plan.sources[group] == node:
-                _make_only_member(store, group, node, plan.term)
-            else:
-                while store.compact(group, store.size(group).last_index):
-                    pass  # each call deletes a limited number of entries
-                store.drop(group)
-        if plan.sources[MANAGEMENT_GROUP] != node:
-            # A log without members, as on a node that joins. The group's leader sends the rest.
-            store.found(MANAGEMENT_GROUP, Configuration())
+def _identity_of(disk: Disk) -> NodeIdentity:
+    identity = read_identity(disk)
+    assert identity is not None, "inspect has read it"
+    return stored_identity(identity, disk.describe())
 
 
-def _make_only_member(store: LogStore, group: GroupId, node: NodeId, term: int) -> None:
-    end = _end_of(store, group)
-    if end.previous_term >= term:
-        return  # an earlier run has done this
-    alone = evolve(end.configuration, voters=(node,), learners=(), outgoing=())
-    entry = configuration_entry(term, end.previous_index + 1, alone)
-    state = HardState(term, NOBODY, end.hard_state.commit)
-    store.persist([(group, LogWrite(1, state, 0, (entry,)))])
+def _change_groups(disks: Mapping[NodeId, Disk], plan: Plan, nodes: Sequence[NodeRecord]) -> int:
+    """Leave each group on its source alone, and rewrite the topology to match."""
+    with ExitStack() as stack:
+        logs = {node: stack.enter_context(closing(open_log(disk))) for node, disk in disks.items()}
+        groups = {}
+        # Nothing is deleted before all sources have proved to be readable.
+        for group, node in plan.sources.items():
+            make_only_member(logs[node], group, node, plan.term)
+            groups[group] = stack.enter_context(
+                closing(StoredGroup(disks[node], logs[node], group))
+            )
+        management = groups.pop(MANAGEMENT_GROUP)
+        topology: Topology = management.machine.topology
+        lost_slots = settle_slots(topology, groups)
+        management.replace_members(nodes, plan.sources, plan.term)
+        for stored in (*groups.values(), management):
+            stored.save()
+        for node, log in logs.items():
+            _drop_other_groups(log, node, plan)
+    return lost_slots
+
+
+def _drop_other_groups(log: LogStore, node: NodeId, plan: Plan) -> None:
+    for group in log.groups():
+        if plan.sources.get(group) != node:
+            while log.compact(group, log.size(group).last_index):
+                pass  # each call deletes a limited number of entries
+            log.drop(group)
+    if plan.sources[MANAGEMENT_GROUP] != node:
+        # A log without members, as on a node that joins. The group's leader sends the rest.
+        log.found(MANAGEMENT_GROUP, Configuration())

@@ -1,19 +1,40 @@
 """Restoring a cluster that lost its majority, or from backups."""
 
+import json
 import shutil
 from contextlib import ExitStack, closing
+from functools import partial
 from itertools import count
 
+import apsw
 import pytest
 import trio
+from click.testing import CliRunner
 
 import flowactor as fa
+from flowactor.cli.commands.restore import restore as restore_command
 from flowactor.cluster.restoring import inspect, make_plan, restore
+from flowactor.cluster.restoring_copies import (
+    add_group,
+    begin_directory,
+    copy_name,
+    finish_directory,
+)
+from flowactor.cluster.stored_group import open_group, open_log
 from flowactor.errors import ConfigurationError, StorageRefused
-from flowactor.limits import MARK_SECONDS
-from flowactor.placement.operations import CreateGroup
-from flowactor.storage import read_identity
-from tests.cluster.harness import InlineDisk, cluster
+from flowactor.identity import slot_of
+from flowactor.limits import MARK_SECONDS, SLOTS
+from flowactor.machine import ALL_SLOTS
+from flowactor.machine.migration.slots import SlotState
+from flowactor.placement import MovePhase
+from flowactor.placement.operations import (
+    ChangeSettings,
+    CreateGroup,
+    MoveSlots,
+    RemoveMember,
+)
+from flowactor.storage import read_identity, state_file
+from tests.cluster.harness import InlineDisk, Member, cluster
 
 
 @fa.step
@@ -83,8 +104,10 @@ async def test_lost_cluster_is_restored(tmp_path, autojump_clock, left):
         assert await client.variable("x", int).get() == 7
         await client.get_handle("a", run.run_id).signal(Waits.go_on, 4)
         assert await client.get_handle("a", run.run_id).result() == 8
+        await trio.sleep(30)  # long enough for missing members to count as silent
+        assert [node.node for node in (await client.status()).nodes] == list(left)
         for number in {1, 2, 3}.difference(left):
-            await client.cluster.remove(number)
+            assert not await client.cluster.remove(number)
             await c.join(APP)
         await c.until(lambda: len(voters(c, left[0])) == 3, "the group is safe again")
         await c.converge()
@@ -244,3 +267,188 @@ async def test_each_group_is_restored_from_its_latest_log(tmp_path, autojump_clo
         for number, name in enumerate(names, start=1):
             await client.get_handle(name).signal(Waits.go_on, number)
             assert await client.get_handle(name).result() == 2 * number
+
+
+NAMES = [f"name-{number}" for number in range(12)]
+
+
+async def add_second_group(c, members):
+    """Create group 2 without slots, and start runs in group 1."""
+    client = c.client(1)
+    await c.until(lambda: all(c.node(1).controller.topology.nodes[n].is_available for n in members))
+    await client.manage(ChangeSettings((("balanced", 0), ("automatic", 0))))
+    await client.manage(CreateGroup(members))
+    await c.until(lambda: 2 in c.node(1).controller.topology.reports)
+    for name in NAMES:
+        await client.start(Waits.run, id=name)
+
+
+async def move_half(c):
+    await c.client(1).manage(MoveSlots(ALL_SLOTS[: SLOTS // 2], 2))
+    await c.until(lambda: not c.node(1).controller.topology.moves, "the move has ended")
+    await trio.sleep(1)
+
+
+async def finish_runs(client, names=NAMES):
+    for number, name in enumerate(names, start=1):
+        await client.get_handle(name).signal(Waits.go_on, number)
+        assert await client.get_handle(name).result() == 2 * number
+
+
+async def restore_with_command(*words):
+    """Run the command, and return its exit code, its JSON document and its stderr."""
+    result = CliRunner().invoke(restore_command, [*map(str, words), "--json"])
+    await trio.lowlevel.checkpoint()
+    return result.exit_code, json.loads(result.stdout or "null"), result.stderr
+
+
+async def grow_to_three(c, first):
+    await c.client(first).manage(ChangeSettings((("automatic", 1),)))
+    for _ in range(2):
+        await c.join(APP)
+    groups = c.node(first).groups
+    await c.until(lambda: all(len(g.status.configuration.voters) == 3 for g in groups.values()))
+
+
+@pytest.mark.long
+async def test_one_disk_with_several_groups_grows_again(tmp_path, autojump_clock):
+    """Both groups survive and get three voters, and a lost node that comes back is not accepted."""
+    async with cluster(tmp_path, APP, 3) as c:
+        await add_second_group(c, (1, 2, 3))
+        await move_half(c)
+        await kill_all(c)
+        code, _, warnings = await restore_with_command(*folders(c, 2))
+        assert code == 0
+        assert "messages between runs in different groups" in warnings
+        await c.start(2)
+        await grow_to_three(c, 2)
+        await c.start(3)
+        await trio.sleep(10)
+        assert [node.node for node in (await c.client(4).status()).nodes] == [2, 4, 5]
+        await c.stop(2, 3)
+        assert sorted(c.node(4).groups) == [1, 2]
+        await finish_runs(c.client(4))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_group", [True, False])
+async def test_ids_of_a_lost_group_can_be_used_again(tmp_path, autojump_clock, has_group):
+    """The restore needs --partial and reports the loss, also if no execution group is left."""
+    async with cluster(tmp_path, APP, 3) as c:
+        await add_second_group(c, (1,) if has_group else (2,))
+        await c.client(1).manage(RemoveMember(1, 1))
+        await c.until(lambda: 1 not in c.node(1).groups)
+        await c.client(1).manage(RemoveMember(1, 3))
+        await c.until(lambda: 1 not in c.node(3).groups)
+        await trio.sleep(1)
+        await move_half(c)
+        await kill_all(c)
+        assert (await restore_with_command(*folders(c, 1)))[0] == 4
+        code, told, warnings = await restore_with_command(*folders(c, 1), "--partial")
+        lost = SLOTS // 2 if has_group else SLOTS
+        assert (code, told["lost_slots"]) == (0, lost)
+        assert f"{lost} of the {SLOTS} hash slots" in warnings
+        await c.start(1)
+        client = c.client(1)
+        kept = [name for name in NAMES if has_group and slot_of(name) < SLOTS // 2]
+        for name in set(NAMES).difference(kept):
+            with pytest.raises(fa.NotFound):
+                await client.get_handle(name).describe()
+        for name in sorted(set(NAMES).difference(kept)):
+            await client.start(Waits.run, id=name)
+        await finish_runs(client)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("old_group", "phase"),
+    [(1, None), (2, MovePhase.COPY), (2, MovePhase.ACTIVATE), (1, MovePhase.COPY)],
+)
+async def test_groups_that_disagree_about_a_move(tmp_path, autojump_clock, old_group, phase):
+    """One group is a copy from before or during a move, and the other from after it. The command
+    warns, each slot ends up in exactly one group, and only slots that are in no copy are lost.
+    """
+    async with cluster(tmp_path, APP, 3) as c:
+        await add_second_group(c, (2,))
+        for node in (2, 3):
+            await c.client(1).manage(RemoveMember(1, node))
+        await c.until(lambda: 1 not in c.node(2).groups)
+        await trio.sleep(1)
+        moves, move = c.node(old_group).controller.topology.moves, MoveSlots(ALL_SLOTS[:512], 2)
+        copy = partial(shutil.copytree, c.members[old_group].data, tmp_path / "copy")
+        if phase is None:
+            copy()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(c.client(1).manage, move)
+            if phase is not None:
+                while not any(each.phase is phase for each in moves.values()):  # noqa: ASYNC110
+                    await trio.sleep(0 if moves or not c.node(1).group.status.quiet else 1e-9)
+                copy()
+        await trio.sleep(2 * MARK_SECONDS)
+        await kill_all(c)
+        shutil.rmtree(c.members[old_group].data)
+        (tmp_path / "copy").rename(c.members[old_group].data)
+        _, told, warnings = await restore_with_command(*folders(c, 1, 2))
+        assert told["nodes_behind"] == [old_group]
+        assert "different moments" in warnings
+        is_lost = old_group == 2 and phase is not MovePhase.ACTIVATE
+        assert told["lost_slots"] == 512 * is_lost
+        await c.start(1, 2)
+        await finish_runs(c.client(1), [n for n in NAMES if not is_lost or slot_of(n) >= 512])
+        machines = {group: c.node(group).groups[group].machine for group in (1, 2)}
+        for slot, owner in enumerate(c.node(1).controller.topology.slots):
+            states = {group: machine.placement(slot).state for group, machine in machines.items()}
+            assert states == {owner: SlotState.SERVED, 3 - owner: SlotState.AWAY}
+
+
+@pytest.mark.long
+async def test_new_addresses(tmp_path, autojump_clock):
+    """The nodes find each other at the given addresses, and invalid lists change nothing."""
+    async with cluster(tmp_path, APP, 3) as c:
+        await c.client(1).variable("x", int).set(7)
+        await c.stop()
+        for wrong in ("memory:7", "memory:7,memory:7,memory:8", "memory:7,memory:8,0.0.0.0:9"):
+            assert (await restore_with_command(*folders(c), "--addresses", wrong))[0] == 4
+        new = "memory:9,memory:8,memory:7"
+        assert (await restore_with_command(*folders(c), "--addresses", new))[0] == 0
+        for old, number in zip(folders(c), (9, 8, 7), strict=True):
+            c.members[number] = Member(number, APP, tmp_path, seed="memory:1")
+            old.rename(c.members[number].data)
+        await c.start(7, 8, 9)
+        await c.until(lambda: len(voters(c, 9)) == 3, "the group is safe again")
+        await c.stop(9)
+        assert await c.client(7).variable("x", int).get() == 7
+
+
+@pytest.mark.long
+async def test_copies_of_all_groups_become_a_new_cluster(tmp_path, autojump_clock):
+    """A new node at a new address continues the runs of both groups, and the cluster can grow."""
+    async with cluster(tmp_path, APP, 3) as c:
+        await add_second_group(c, (1, 2, 3))
+        await move_half(c)
+        await kill_all(c)
+        c.members[4] = Member(4, APP, tmp_path, seed="memory:1")
+        with closing(InlineDisk(c.members[4].data)) as disk:
+            begin_directory(disk, 0)
+            copy_groups(c.members[1].data, disk, c.members[4].data)
+        await c.start(4)
+        assert "backup restore" in str(c.members[4].failure)
+        with closing(InlineDisk(c.members[4].data)) as disk:
+            assert finish_directory(disk, cluster="new", disk_id="ab", address="memory:4") == 4
+            with open_group(disk, 1) as stored:
+                assert stored.machine.voters == (4,)
+        await c.start(4)
+        await grow_to_three(c, 4)
+        await c.stop(4)
+        await finish_runs(c.client(5))
+
+
+def copy_groups(source, disk, target):
+    """Add each group's state file and the rest of its log, as a backup holds them."""
+    with closing(InlineDisk(source)) as old, closing(open_log(old)) as log:
+        for group in log.groups():
+            with closing(apsw.Connection(str(source / state_file(group)))) as state:
+                ((index,),) = state.execute("SELECT idx FROM applied_index").fetchall()
+                state.execute("VACUUM INTO ?", (str(target / copy_name(group)),))
+            entries = log.recover(group, index, cache_bytes_max=0).entries
+            add_group(disk, group, log.snapshot_at(group, index), entries)

@@ -61,7 +61,7 @@ async def test_directories_are_lost(new_cluster, left):
                 assert await run.result() == expected_total(STEPS)
             await assert_recorded_once(cluster, run)
         for node in told["missing_nodes"]:
-            assert await client.cluster.remove(node)
+            assert not await client.cluster.remove(node)
 
 
 @pytest.mark.long

@@ -11,10 +11,11 @@ from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import call_to_exit, json_option
 from flowactor.cli.output import Output
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.cluster.restoring import Directory, Plan, inspect, make_plan
+from flowactor.cluster.restoring import Directory, Plan, behind, inspect, make_plan, old_copies
 from flowactor.cluster.restoring import restore as carry_out
 from flowactor.errors import ConfigurationError
 from flowactor.identity import ClusterId, GroupId, NodeId
+from flowactor.limits import SLOTS
 from flowactor.placement import MANAGEMENT_GROUP
 from flowactor.storage import IDENTITY_FILE, DirectoryDisk
 
@@ -26,6 +27,7 @@ CLUSTER_BYTES = 8
 Example:
   python -m flowactor restore data-1 data-2 --dry-run
   python -m flowactor restore data-1 data-2
+  python -m flowactor restore data-1 data-2 --addresses 10.1.0.1:7400,10.1.0.2:7400
 """
 )
 @click.argument(
@@ -39,21 +41,29 @@ Example:
 @click.option(
     "--partial",
     is_flag=True,
-    help="Continue even if some groups are missing. Their runs are lost. No node serves"
-    " their workflow ids afterwards.",
+    help="Continue even if some groups are missing. Their runs and variables are lost, and their"
+    " workflow ids can be used again.",
+)
+@click.option(
+    "--addresses",
+    metavar="HOST:PORT,...",
+    help="Move the nodes to these addresses: one for each directory, in the same order.",
 )
 @json_option
-def restore(folders: tuple[Path, ...], dry_run: bool, partial: bool, as_json: bool) -> None:
+def restore(
+    folders: tuple[Path, ...], dry_run: bool, partial: bool, addresses: str | None, as_json: bool
+) -> None:
     """Create a new cluster from what is left of a lost one.
 
-    Use this if a cluster has lost the disks of a majority of its nodes, or if its directories are
-    copies from a backup. First stop all nodes. Then pass all remaining directories at once. Data
-    that was only in missing directories, or that is newer than the copies, is lost. If interrupted,
-    run it again.
+    Use this if a cluster has lost the disks of a majority of its nodes, if its directories are
+    copies, or if its nodes have new addresses. First stop all nodes. Then pass all remaining
+    directories at once. The other nodes are removed from the cluster. Data that was only in their
+    directories, or that is newer than the copies, is lost. If interrupted, run it again.
 
     The nodes do not start until it has finished.
     """
     output = Output(as_json)
+    moved = [] if addresses is None else [each.strip() for each in addresses.split(",")]
 
     def body() -> Exit:
         with ExitStack() as stack:
@@ -62,16 +72,18 @@ def restore(folders: tuple[Path, ...], dry_run: bool, partial: bool, as_json: bo
                 disks.append(DirectoryDisk(folder))
                 stack.callback(disks[-1].close)
             directories = list(map(inspect, disks))
-            plan = make_plan(directories, ClusterId(SystemEntropy().token_hex(CLUSTER_BYTES)))
+            cluster = ClusterId(SystemEntropy().token_hex(CLUSTER_BYTES))
+            plan, lost_slots = make_plan(directories, cluster, moved), None
             missing = _missing_groups(directories, plan)
             if missing and not (partial or dry_run):
                 raise ConfigurationError(
                     f"none of these directories has group {', '.join(map(str, missing))}: its runs"
-                    " would be lost, and its workflow ids could not be used any more. Give more"
-                    " directories, or accept the loss with --partial"
+                    " would be lost. Give more directories, or accept the loss with --partial"
                 )
             if not as_json:
                 _show(output, directories, plan, missing)
+            for warning in _warnings(directories, plan):
+                output.complain(f"warning: {warning}")
             if not dry_run:
                 if not as_json:
                     output.text(f"The new cluster id is {plan.cluster}.")
@@ -83,9 +95,14 @@ def restore(folders: tuple[Path, ...], dry_run: bool, partial: bool, as_json: bo
                     if not as_json:
                         output.text(f"node {node} is restored: {by_node[node].describe()}")
 
-                carry_out(by_node, plan, done)
+                if lost_slots := carry_out(by_node, plan, done):
+                    output.complain(
+                        f"warning: no directory had the data of {lost_slots} of the {SLOTS} hash"
+                        " slots. Their runs and variables are lost."
+                    )
         if as_json:
-            output.document(_document(directories, plan, missing, restored=not dry_run))
+            document = _document(directories, plan, missing, restored=not dry_run)
+            output.document({**document, "lost_slots": lost_slots})
         return Exit.OK
 
     call_to_exit(body, output)
@@ -106,6 +123,37 @@ def _missing_groups(directories: Sequence[Directory], plan: Plan) -> list[GroupI
     source = plan.sources[MANAGEMENT_GROUP]
     known = next(d.groups for d in directories if d.identity.node == source)
     return sorted(known - plan.sources.keys())
+
+
+def _warnings(directories: Sequence[Directory], plan: Plan) -> list[str]:
+    """Explain what may be lost although every group has a log."""
+    warnings = []
+    has_several_groups = len(plan.sources) > 2
+    between_groups = (
+        "messages between runs in different groups can be lost or ignored as duplicates"
+    )
+    if old := ", ".join(directory.where for directory in old_copies(directories)):
+        harm = f" Each group continues from its latest copy, so {between_groups}."
+        warnings.append(
+            f"these directories are copies from different moments: the cluster kept running after"
+            f" {old} had been copied.{harm if has_several_groups else ''} Prefer a backup made with"
+            " `flowactor backup create`."
+        )
+    elif early := ", ".join(directory.where for directory in behind(directories)):
+        harm = between_groups if has_several_groups else "the latest copy counts"
+        warnings.append(
+            f"these directories are from different moments: the others have newer changes than"
+            f" {early}. This is normal if the nodes stopped one after another. If they are copies"
+            f" that were made while other nodes ran, {harm}."
+        )
+    elif len(set(plan.sources.values())) > 1 and has_several_groups:
+        warnings.append(
+            "the groups come from different directories. If these are copies from different"
+            f" moments, {between_groups}."
+        )
+    if has_several_groups and not all(each["majority_here"] for each in _groups(directories, plan)):
+        warnings.append(f"if a group has lost recent changes, {between_groups}.")
+    return warnings
 
 
 def _missing_nodes(directories: Sequence[Directory], plan: Plan) -> list[NodeId]:
@@ -155,9 +203,9 @@ def _show(
         output.text(f"Lost with all its runs: group {', '.join(map(str, missing))}.")
     if nodes := _missing_nodes(directories, plan):
         names = ", ".join(map(str, nodes))
-        output.text(
-            f"Missing: node {names}. Remove it with `members remove` once the others are running."
-        )
+        output.text(f"Missing, and removed from the cluster: node {names}.")
+    for node, address in plan.addresses.items():
+        output.text(f"The address of node {node} is {address}.")
 
 
 def _document(
@@ -170,4 +218,6 @@ def _document(
         "missing_nodes": _missing_nodes(directories, plan),
         "groups": _groups(directories, plan),
         "missing_groups": list(missing),
+        "nodes_behind": sorted(directory.identity.node for directory in behind(directories)),
+        "warnings": _warnings(directories, plan),
     }

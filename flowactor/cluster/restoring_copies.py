@@ -1,0 +1,121 @@
+"""Builds the data directory of a new cluster with one node, from a backup's copies of all groups.
+
+Call ``begin_directory``. For each group, write its state to the file ``copy_name`` and call
+``add_group``. Then call ``finish_directory``. No node starts with the directory before that.
+"""
+
+from collections.abc import Iterable
+from contextlib import closing
+from itertools import islice
+from typing import Final
+
+from flowactor.cluster.bootstrap import FROM_BACKUP, NodeIdentity, identity_facts
+from flowactor.cluster.stored_group import (
+    NOBODY,
+    StoredGroup,
+    end_of,
+    make_only_member,
+    open_log,
+)
+from flowactor.errors import ConfigurationError
+from flowactor.identity import ClusterId, GroupId, NodeId
+from flowactor.placement import MANAGEMENT_GROUP, NodeRecord, Topology
+from flowactor.ports import Disk
+from flowactor.raft import Entry, HardState, LogWrite, Snapshot
+from flowactor.storage import (
+    RESTORING,
+    change_cluster,
+    open_identity,
+    read_identity,
+    remember,
+    state_file,
+)
+from flowactor.storage.identity_file import _opened
+from flowactor.transport import reachable
+
+_ENTRIES_AT_ONCE: Final = 16
+"""Entries in one transaction. Each can have several megabytes."""
+
+
+def begin_directory(disk: Disk, now_ns: int) -> None:
+    """Mark an unused directory as being restored.
+
+    Raises:
+        ConfigurationError: the directory has been used.
+    """
+    if read_identity(disk) is not None:
+        raise ConfigurationError(f"{disk.describe()} is not empty: restore into a new directory")
+    nobody = NodeIdentity(ClusterId(""), NOBODY, "", {})
+    facts = {**identity_facts(nobody), RESTORING: FROM_BACKUP}
+    open_identity(disk, nobody.cluster, nobody.node, now_ns, facts)
+
+
+def copy_name(group: GroupId) -> str:
+    """Return the name of the file that must hold the copy of a group's state."""
+    return state_file(group, 1)
+
+
+def add_group(disk: Disk, group: GroupId, snapshot: Snapshot, entries: Iterable[Entry]) -> None:
+    """Add a group whose state has been written and synced.
+
+    Args:
+        disk: the directory.
+        group: the group.
+        snapshot: describes the log at the index of the state.
+        entries: the committed entries after that index.
+    """
+    with closing(open_log(disk)) as log:
+        state = HardState(snapshot.term, NOBODY, snapshot.index)
+        log.persist([(group, LogWrite(1, state, 0, (), snapshot))])
+        rest = iter(entries)
+        while some := tuple(islice(rest, _ENTRIES_AT_ONCE)):
+            state = HardState(some[-1].term, NOBODY, some[-1].index)
+            log.persist([(group, LogWrite(1, state, 0, some))])
+
+
+def finish_directory(disk: Disk, *, cluster: ClusterId, disk_id: str, address: str) -> NodeId:
+    """Make a new node the only member of all groups, and return its id.
+
+    Args:
+        disk: the directory.
+        cluster: the id of the new cluster.
+        disk_id: a new random id for the directory.
+        address: the ``HOST:PORT`` of the new node.
+
+    Raises:
+        ConfigurationError: the address is invalid, or a group with data was not added.
+        StorageError: the disk is full or has failed, or a copy is damaged.
+    """
+    reachable(address)
+    with closing(open_log(disk)) as log:
+        groups = log.groups()
+        _check_added({MANAGEMENT_GROUP}, groups)
+        with closing(StoredGroup(disk, log, MANAGEMENT_GROUP)) as management:
+            topology: Topology = management.machine.topology
+        moving = (group for move in topology.moves.values() for group in (move.source, move.target))
+        _check_added({*topology.slots, *moving}, groups)
+        node = NodeId(topology.last_node + 1)
+        term = max(end_of(log, group).hard_state.term for group in groups) + 1
+        sources = {group: node for group in groups if not topology.has_ended(group)}
+        for group in groups:
+            if group not in sources:
+                log.drop(group)
+                continue
+            make_only_member(log, group, node, term)
+            with closing(StoredGroup(disk, log, group)) as stored:
+                if group == MANAGEMENT_GROUP:
+                    stored.replace_members([NodeRecord(node, disk_id, address)], sources, term)
+                stored.save()
+    identity = NodeIdentity(cluster, node, disk_id, {node: address}, disks={node: disk_id})
+    remember(disk, identity_facts(identity))
+    with _opened(disk) as connection:
+        connection.execute("UPDATE identity SET value = ? WHERE key = 'node'", (node,))
+    change_cluster(disk, cluster, (RESTORING,))
+    return node
+
+
+def _check_added(needed: set[GroupId], added: Iterable[GroupId]) -> None:
+    if missing := sorted(needed.difference(added)):
+        raise ConfigurationError(
+            f"the backup has no copy of group {', '.join(map(str, missing))}: use another backup"
+        )

@@ -1,0 +1,108 @@
+"""Makes restored groups agree on which of them serves each hash slot.
+
+The restored logs may end at different moments, and some groups may be lost. A slot that was moving
+can then be in two groups or in none, and the topology may name yet another. So the groups' own
+states decide: a slot goes to the group with its newest complete copy, and the other groups delete
+theirs. A slot without any copy starts again empty.
+
+The groups are changed only by the ordinary operations of a move. After an interruption, the next
+run comes to the same decisions.
+"""
+
+from collections.abc import Iterator, Mapping
+from itertools import count
+from typing import Final
+
+from flowactor.cluster.stored_group import StoredGroup
+from flowactor.identity import GroupId, Slot
+from flowactor.machine import ALL_SLOTS, Machine, MigrationPhase
+from flowactor.machine.migration.moves import NOTHING_YET
+from flowactor.machine.migration.operations import (
+    ActivateSlots,
+    CopyProgress,
+    ExpectSlots,
+    ForgetSlots,
+    FreezeSlots,
+    ImportRows,
+    MoveOperation,
+    ReleaseMove,
+    page_check,
+)
+from flowactor.machine.migration.slots import SlotState
+from flowactor.placement import Topology
+from flowactor.placement.slots import assign_slots
+from flowactor.placement.state import NOBODY
+
+_PREFERENCE: Final = {SlotState.SERVED: 2, SlotState.LEAVING: 1, SlotState.ARRIVING: 0}
+"""Decides between copies that have seen the same move. Only a served copy can have changed."""
+
+
+def settle_slots(topology: Topology, groups: Mapping[GroupId, StoredGroup]) -> int:
+    """End all moves, and let exactly one of ``groups`` serve each slot.
+
+    Returns: the number of slots of which no group had a copy.
+    """
+    machines: dict[GroupId, Machine] = {key: each.machine for key, each in groups.items()}
+    owners = [_newest_copy(machines, slot) for slot in ALL_SLOTS]
+    known = (each.placement(slot).move for each in machines.values() for slot in ALL_SLOTS)
+    numbers = count(max(topology.last_move, max(known, default=0)) + 1)
+    for key, group in groups.items():
+        if operations := list(_end_moves(key, machines[key], owners, numbers)):
+            group.append(operations)
+        while machines[key].moves:
+            group.append([ForgetSlots(move) for move in sorted(machines[key].moves)])
+    lost = tuple(slot for slot in ALL_SLOTS if owners[slot] == NOBODY)
+    if lost and groups:
+        heir = min(groups)
+        groups[heir].append(_serve_empty(next(numbers), lost, heir))
+        owners = [owner or heir for owner in owners]
+    for owner in sorted(set(owners)):
+        changed = [slot for slot in ALL_SLOTS if owners[slot] == owner != topology.slots[slot]]
+        if changed:
+            assign_slots(topology, changed, owner)
+    topology.moves.clear()
+    topology.last_move = next(numbers) - 1
+    return len(lost)
+
+
+def _newest_copy(machines: Mapping[GroupId, Machine], slot: Slot) -> GroupId:
+    """Return the group with the newest complete copy of a slot, or ``NOBODY``."""
+    copies = []
+    for group, machine in machines.items():
+        known = machine.placement(slot)
+        if known.state is SlotState.AWAY:
+            continue
+        if machine.migration_phase(known.move, (slot,)) is not MigrationPhase.ARRIVING:
+            copies.append((known.move, _PREFERENCE[known.state], group))
+    return max(copies)[2] if copies else NOBODY
+
+
+def _end_moves(
+    group: GroupId, machine: Machine, owners: list[GroupId], numbers: Iterator[int]
+) -> Iterator[MoveOperation]:
+    """Yield the operations after which a group serves its own slots, and is deleting all others."""
+    served = {slot for slot in ALL_SLOTS if machine.placement(slot).state is SlotState.SERVED}
+    for number, move in sorted(machine.moves.items()):
+        is_leaving = move.phase is MigrationPhase.LEAVING
+        if move.phase is MigrationPhase.FORGETTING:
+            continue
+        if any(owners[slot] == group for slot in move.slots):
+            served.update(move.slots)
+            yield ReleaseMove(number, move.slots) if is_leaving else ActivateSlots(number)
+        else:
+            yield ForgetSlots(number) if is_leaving else ReleaseMove(number, move.slots)
+    for owner in sorted({owners[slot] for slot in served} - {group}):
+        number = next(numbers)
+        outdated = tuple(slot for slot in sorted(served) if owners[slot] == owner)
+        yield FreezeSlots(number, outdated, group, owner)
+        yield ForgetSlots(number)
+
+
+def _serve_empty(move: int, slots: tuple[Slot, ...], group: GroupId) -> list[MoveOperation]:
+    """Return a move that brings slots without any rows to a group."""
+    done = CopyProgress(1, b"", page_check(NOTHING_YET, (), b"", complete=True), complete=True)
+    return [
+        ExpectSlots(move, slots, NOBODY, group),
+        ImportRows(move, NOTHING_YET, (), done),
+        ActivateSlots(move),
+    ]
