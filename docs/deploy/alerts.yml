@@ -109,6 +109,14 @@ groups:
         annotations:
           summary: "{{ $labels.event }} in the log of {{ $labels.instance }}"
           description: "docs/operating/troubleshooting.md says what the event means."
+      - alert: FlowactorBackupTooOld
+        # This suits daily backups. Set it to a little more than your own interval.
+        expr: min by (job) (flowactor_backup_age_seconds) > 26 * 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has not been backed up for {{ $value | humanizeDuration }}"
+          description: "flowactor list schedule=flowactor.backups shows the scheduled runs, and show ID their errors."
       - alert: FlowactorCertificateExpires
         expr: flowactor_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -1,4 +1,4 @@
-"""Writes one backup to a store, under Trio or asyncio, without blocking the event loop."""
+"""Writes one backup to a store, without blocking the event loop."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -7,7 +7,7 @@ from hashlib import blake2b
 from types import TracebackType
 from typing import Final, Self
 
-import anyio
+import trio
 from attrs import evolve
 
 from flowactor.backups import parts
@@ -83,7 +83,7 @@ class BackupWriter:
     ) -> None:
         if not self._is_complete:
             # If the store fails here too, a later backup deletes the folder.
-            with anyio.CancelScope(shield=True), suppress(FlowactorError):
+            with trio.CancelScope(shield=True), suppress(FlowactorError):
                 await off_loop(self._store, partial(delete_backup, self._store, self.name))
 
     def group(self, group: GroupId, start: Snapshot) -> "GroupWriter":

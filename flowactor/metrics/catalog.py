@@ -75,6 +75,7 @@ _ALL: Final = (
     _gauge("flowactor_client_connections", "Clients connected to this node."),
     _gauge("flowactor_certificate_expiry_timestamp_seconds", "When the node's certificate ends."),
     _counter("flowactor_cpu_starved_seconds_total", "Time with work to do and no CPU to do it."),
+    _gauge("flowactor_backup_age_seconds", "Age of the newest backup of the cluster."),
     _counter("flowactor_problems_total", "Warnings and errors in the log.", "event"),
     _gauge("process_resident_memory_bytes", "Memory of the process."),
     _counter("process_cpu_seconds_total", "Processor time of the process."),

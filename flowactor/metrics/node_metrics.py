@@ -14,6 +14,7 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor.client.backup_age import unprotected_since_ns
 from flowactor.cluster.acceptor import ConnectionAcceptor
 from flowactor.cluster.bootstrap import NodeIdentity
 from flowactor.cluster.group.replicas import Replica, Replicas
@@ -292,6 +293,9 @@ def _group_readings(replica: Replica) -> Iterator[tuple[str, tuple[str, ...], fl
     yield "flowactor_group_has_leader", (name,), int(status.leader != 0)
     yield "flowactor_group_is_leader", (name,), int(group.is_leader)
     yield "flowactor_apply_lag_entries", (name,), max(0, status.commit_index - group.applied)
+    if isinstance(group.machine, Machine) and (since_ns := unprotected_since_ns(group.machine)):
+        age_ns = max(0, group.clock.now_ns() - since_ns)
+        yield "flowactor_backup_age_seconds", (), age_ns / NANOSECONDS
     if group.is_leader:
         for peer, known in status.peers:
             lag = max(0, status.last_index - known.match_index)

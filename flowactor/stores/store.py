@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Protocol, TypeVar, runtime_checkable
 
+import trio
 from attrs import frozen
 
 from flowactor.errors import InvalidInput, NotFound
@@ -66,13 +67,10 @@ def read_object(store: Store, key: str) -> bytes:
 
 
 async def off_loop(store: Store, job: Callable[[], T]) -> T:
-    """Run a job that uses the store without blocking the event loop of Trio or asyncio."""
-    import anyio.lowlevel
-    import anyio.to_thread
-
+    """Run a job that uses the store without blocking the event loop of Trio."""
     if store.blocks:
-        return await anyio.to_thread.run_sync(job)
-    await anyio.lowlevel.checkpoint()
+        return await trio.to_thread.run_sync(job)
+    await trio.lowlevel.checkpoint()
     return job()
 
 

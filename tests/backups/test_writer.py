@@ -1,6 +1,5 @@
 """Writing backups to a store, finding them, and deleting old ones."""
 
-import asyncio
 from hashlib import blake2b
 
 import pytest
@@ -84,12 +83,12 @@ async def test_a_backup_is_read_as_it_was_written(store):
     assert [entry for data in entries for entry in parts.decode_entries(data)] == ENTRIES
 
 
-def test_the_writer_works_under_asyncio(tmp_path):
+async def test_a_backup_is_written_to_a_directory(tmp_path):
     """A store that blocks is used from a thread, and the test of the store leaves nothing."""
     store = open_store(tmp_path)
-    asyncio.run(check_writable(store))
+    await check_writable(store)
     assert store.list() == []
-    assert asyncio.run(write(store, 1)) == find_backup(store)
+    assert await write(store, 1) == find_backup(store)
 
 
 async def test_keep_deletes_only_older_backups_of_this_cluster(store):
