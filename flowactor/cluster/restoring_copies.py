@@ -4,9 +4,8 @@ Call ``begin_directory``. For each group, write its state to the file ``copy_nam
 ``add_group``. Then call ``finish_directory``. No node starts with the directory before that.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import closing
-from itertools import islice
 from typing import Final
 
 from flowactor.cluster.bootstrap import FROM_BACKUP, NodeIdentity, identity_facts
@@ -22,6 +21,7 @@ from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.placement import MANAGEMENT_GROUP, NodeRecord, Topology
 from flowactor.ports import Disk
 from flowactor.raft import Entry, HardState, LogWrite, Snapshot
+from flowactor.raft.log import size_bytes
 from flowactor.storage import (
     RESTORING,
     change_cluster,
@@ -33,8 +33,8 @@ from flowactor.storage import (
 from flowactor.storage.identity_file import _opened
 from flowactor.transport import reachable
 
-_ENTRIES_AT_ONCE: Final = 16
-"""Entries in one transaction. Each can have several megabytes."""
+SLICE_BYTES: Final = 1024 * 1024
+"""Entries are applied and their rows are written in slices of this size, to keep memory flat."""
 
 
 def begin_directory(disk: Disk, now_ns: int) -> None:
@@ -67,10 +67,22 @@ def add_group(disk: Disk, group: GroupId, snapshot: Snapshot, entries: Iterable[
     with closing(open_log(disk)) as log:
         state = HardState(snapshot.term, NOBODY, snapshot.index)
         log.persist([(group, LogWrite(1, state, 0, (), snapshot))])
-        rest = iter(entries)
-        while some := tuple(islice(rest, _ENTRIES_AT_ONCE)):
-            state = HardState(some[-1].term, NOBODY, some[-1].index)
-            log.persist([(group, LogWrite(1, state, 0, some))])
+        with closing(StoredGroup(disk, log, group)) as stored:
+            for some in _slices(entries):
+                stored.extend(some)
+
+
+def _slices(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+    some: list[Entry] = []
+    total_bytes = 0
+    for entry in entries:
+        some.append(entry)
+        total_bytes += size_bytes(entry)
+        if total_bytes >= SLICE_BYTES:
+            yield some
+            some, total_bytes = [], 0
+    if some:
+        yield some
 
 
 def finish_directory(disk: Disk, *, cluster: ClusterId, disk_id: str, address: str) -> NodeId:

@@ -4,7 +4,7 @@ Only a restore may do this. It declares the log committed, so it must be the onl
 that is ever used again.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from typing import Any, Final
 
@@ -73,7 +73,8 @@ def _fail(error: StorageError) -> None:
 
 
 class StoredGroup:
-    """The state of a group after its whole log. The state file changes only in ``save``.
+    """The state of a group after its whole log. The state file changes only in ``extend`` and
+    ``save``.
 
     Attributes:
         machine: a ``ManagementMachine`` for the management group, otherwise a ``Machine``.
@@ -111,6 +112,16 @@ class StoredGroup:
         entry = Entry(end.previous_term, end.previous_index + 1, EntryKind.PAYLOAD, batch)
         _commit(self._log, self._group, entry)
         apply_entry(self.machine, entry, {})
+
+    def extend(self, entries: Sequence[Entry]) -> None:
+        """Commit and apply the entries that follow the log, and write the rows that they change."""
+        last = entries[-1]
+        write = LogWrite(1, HardState(last.term, NOBODY, last.index), 0, tuple(entries))
+        self._log.persist([(self._group, write)])
+        for entry in entries:
+            apply_entry(self.machine, entry, {})
+        self._state.write(self.machine.take_writes(), last.index)
+        self._state.flush()
 
     def replace_members(
         self, nodes: Iterable[NodeRecord], sources: Mapping[GroupId, NodeId], term: int

@@ -1,0 +1,122 @@
+"""Verifies a backup by restoring it and examining the result."""
+
+from collections import Counter
+from contextlib import closing
+from typing import Any, Final
+
+from attrs import frozen
+
+from flowactor.backups.manifest import Backup
+from flowactor.backups.restore import Progress, restore_backup
+from flowactor.cluster.restoring_copies import copy_name
+from flowactor.cluster.stored_group import StoredGroup, open_log
+from flowactor.errors import MalformedDataError, StorageCorrupt
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, Slot
+from flowactor.machine.migration.slots import ALL_SLOTS, SlotState
+from flowactor.placement import MANAGEMENT_GROUP
+from flowactor.ports import Disk
+from flowactor.storage.faults import translated
+from flowactor.stores import Store
+
+_ANY_ADDRESS: Final = "127.0.0.1:7400"
+"""No node is started with the restored directory."""
+_COUNTS: Final = f"""SELECT slot, type, status, version = {ACTOR_VERSION}, count(*) FROM runs
+    GROUP BY 1, 2, 3, 4"""  # noqa: S608  # a constant
+
+
+@frozen
+class Verified:
+    """The content of an intact backup.
+
+    Attributes:
+        runs: the number of runs with each status.
+        actors: the number of keyed actors.
+    """
+
+    runs: dict[str, int]
+    actors: int
+
+
+def verify_backup(
+    store: Store, backup: Backup, disk: Disk, progress: Progress | None = None
+) -> Verified:
+    """Restore a backup into the empty directory ``disk``, and check it. Blocks.
+
+    The restore checks the digests. Then SQLite checks each state, and each hash slot must have
+    complete data in some group and be served by at most one.
+
+    Raises:
+        StorageCorrupt: the backup is damaged.
+        ConfigurationError, StorageError: as ``restore_backup``.
+    """
+    try:
+        restore_backup(
+            store,
+            backup,
+            disk,
+            address=_ANY_ADDRESS,
+            entropy=_FixedIds(),
+            now_ns=backup.time_ns,
+            progress=progress,
+        )
+    except MalformedDataError as error:
+        raise _damaged(backup, f"its data cannot be decoded ({error})") from error
+    slots: dict[GroupId, list[SlotState]] = {}
+    with closing(open_log(disk)) as log:
+        for group in log.groups():
+            _check_integrity(backup, disk, group)
+            if group != MANAGEMENT_GROUP:
+                with closing(StoredGroup(disk, log, group)) as stored:
+                    slots[group] = [stored.machine.placement(slot).state for slot in ALL_SLOTS]
+    homes = {slot: _home_of(backup, slot, slots) for slot in ALL_SLOTS}
+    runs: Counter[str] = Counter()
+    actors = 0
+    for group in slots:
+        for slot, workflow_type, status, is_actor, count in _select(disk, group, _COUNTS):
+            if homes[slot] != group or workflow_type in BUILT_IN_TYPES:
+                continue  # a slot that is being moved has rows in two groups
+            if is_actor:
+                actors += count
+            else:
+                runs[status] += count
+    return Verified(dict(sorted(runs.items())), actors)
+
+
+class _FixedIds:
+    """``Entropy`` for a directory that is thrown away."""
+
+    def token_hex(self, size_bytes: int) -> str:
+        return "00" * size_bytes
+
+    def seed(self) -> int:
+        return 0
+
+
+def _check_integrity(backup: Backup, disk: Disk, group: GroupId) -> None:
+    ((found,),) = _select(disk, group, "PRAGMA integrity_check(1)")
+    if found != "ok":
+        raise _damaged(backup, f"the state of group {group} is inconsistent ({found})")
+
+
+def _select(disk: Disk, group: GroupId, sql: str) -> list[Any]:
+    name = copy_name(group)
+    with translated(f"{disk.describe()}/{name}"), closing(disk.connect(name)) as connection:
+        connection.execute("PRAGMA locking_mode = EXCLUSIVE").fetchall()
+        return list(connection.execute(sql))
+
+
+def _home_of(backup: Backup, slot: Slot, slots: dict[GroupId, list[SlotState]]) -> GroupId:
+    """Return the group that has the current data of a slot."""
+    serving, leaving = (
+        [group for group, states in slots.items() if states[slot] is wanted]
+        for wanted in (SlotState.SERVED, SlotState.LEAVING)
+    )
+    if len(serving) > 1:
+        raise _damaged(backup, f"groups {serving[0]} and {serving[1]} both serve hash slot {slot}")
+    if not serving and not leaving:
+        raise _damaged(backup, f"no group has the runs of hash slot {slot}")
+    return (serving or leaving)[0]
+
+
+def _damaged(backup: Backup, problem: str) -> StorageCorrupt:
+    return StorageCorrupt(f"the backup {backup.name} is damaged: {problem}. Use another backup")
