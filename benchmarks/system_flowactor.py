@@ -27,14 +27,16 @@ import flowactor as fa
 
 
 def workflow_of(name: str, style: str) -> Any:
+    """A workflow class, because earlier versions have no function workflows."""
     step = fa.step(step_function(name, style))
 
-    async def run(value):
+    async def run(_self, value):
         for _ in range(STEPS):
             value = await step(value)
         return value
 
-    return fa.workflow(declared(run, f"{name}_{style}", VALUES[name].hint))
+    methods = {"run": declared(run, "run", VALUES[name].hint)}
+    return fa.workflow(type(f"{name}_{style}".replace("-", "_"), (), methods))
 
 
 WORKFLOWS = {(name, style): workflow_of(name, style) for name in VALUES for style in STYLES}
@@ -42,7 +44,7 @@ app = fa.App(list(WORKFLOWS.values()), loop="asyncio")
 
 
 async def serve_with(client: fa.Client) -> None:
-    await serve(lambda name, style, value: client.execute(WORKFLOWS[name, style], value))
+    await serve(lambda name, style, value: client.execute(WORKFLOWS[name, style].run, value))
 
 
 async def embedded(folder: Path) -> None:

@@ -141,8 +141,9 @@ def main(folder: Path, nodes: int, program: str) -> None:
         deployment = json.dumps({"uri": f"http://127.0.0.1:{service_port}"}).encode()
         register = (admin[0], "/deployments", deployment, 1)
         wait_until("Restate's admin API", lambda: asyncio.run(post_all(*register)))
-        probe = (ingress[0], "/Benchmark/integer_async", b"0", PROBES)
-        wait_until("Restate's ingress", lambda: asyncio.run(post_all(*probe)))
+        probe = (ingress[0], "/Benchmark/integer_async", b"0")
+        wait_until("Restate's ingress", lambda: asyncio.run(post_all(*probe, 1)))
+        wait_until("Restate's partitions", lambda: asyncio.run(post_all(*probe, PROBES)))
         asyncio.run(serve_with(ingress[0]))
 
 

@@ -28,6 +28,9 @@ FIRST_WARM_UP_RUNS = 50
 """Engines fill caches and pools during their first runs, and flowactor checks them more closely."""
 FIRST_WARM_UP_SECONDS_MAX = 1.5
 START_SECONDS_MAX = 120
+SETTLE_SECONDS_MAX = 10
+SETTLED_CORES = 0.3
+"""A system has finished starting when it uses less than this share of a core."""
 
 
 class Line(pydantic.BaseModel):
@@ -138,6 +141,7 @@ Execute = Callable[[str, str, Any], Awaitable[Any]]
 
 async def serve(execute: Execute) -> None:
     """Measure each case that arrives on standard input, until the input ends."""
+    await settle()
     print(json.dumps({"ready": True}), flush=True)
     warm = set()
     while line := await asyncio.to_thread(sys.stdin.readline):
@@ -149,6 +153,16 @@ async def serve(execute: Execute) -> None:
             await repeat(run, 8, FIRST_WARM_UP_SECONDS_MAX, FIRST_WARM_UP_RUNS)
         await repeat(run, load, min(WARM_UP_SECONDS, order["seconds"]))
         print(json.dumps(await measure(run, load, order["seconds"])), flush=True)
+
+
+async def settle() -> None:
+    """Wait for the background work that servers do after they have begun to answer."""
+    pause = 0.4
+    for _ in range(round(SETTLE_SECONDS_MAX / pause)):
+        before = sum(process_tree().values())
+        await asyncio.sleep(pause)
+        if sum(process_tree().values()) - before < SETTLED_CORES * pause:
+            return
 
 
 def checked_run(execute: Execute, name: str, style: str) -> Callable[[], Awaitable[None]]:
