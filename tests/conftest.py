@@ -118,10 +118,22 @@ def shared_by(nodeid):
 
 
 def pytest_collection_finish():
-    """No collection of garbage looks again at what lasts until the end."""
+    """Garbage collection was off while the tests were imported."""
+    freeze_survivors()
+    gc.set_threshold(10_000)
+    gc.enable()
+
+
+def pytest_runtest_logfinish():
+    freeze_survivors()
+
+
+def freeze_survivors():
+    """Every simulation ends with a full garbage collection. That would take seconds if it had to
+    scan the modules and caches that earlier tests have left behind.
+    """
     gc.collect()
     gc.freeze()
-    gc.enable()
 
 
 def urgency(item):
