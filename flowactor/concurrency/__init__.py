@@ -12,6 +12,7 @@ Between threads:
 
 - ``bridge``: calls between flowactor's event loop and the program that uses it.
 - ``wakeups``: wakes a Trio event loop from another thread.
+- ``cpu_limit``: the CPU limit of the container.
 - ``gil``: pauses users' code that holds the GIL for too long.
 """
 
