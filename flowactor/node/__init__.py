@@ -4,6 +4,7 @@
 - ``assembly``: creates the parts of a node, connects them, and runs their tasks.
 - ``membership``: what a node knows about the members of its cluster, and how it stores that.
 - ``identity``: finds out which member a node is, from its data directory or by joining a cluster.
+- ``leaving``: takes a node out of its cluster before it stops.
 - ``sharing``: one node for several processes, such as the workers of a web server.
 """
 
@@ -57,6 +58,7 @@ from flowactor.lazy_names import import_everything
 from flowactor.limits import LEAVE_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node.assembly import Assembly
+from flowactor.node.leaving import leave
 from flowactor.node.sharing import SharedNode, using_directory
 from flowactor.node_config import NodeConfig, World, is_seconds, open_sink, open_tokens, open_world
 from flowactor.placement import NodeState
@@ -379,24 +381,12 @@ class Node:
                 _LOGGER.warning("%s", late)
         if membership.leaving is not None:
             with membership.leaving:
-                self.leave_error = await self._leave()
+                seconds = LEAVE_SECONDS if self._embedded else math.inf
+                lease_seconds = self.config.owner_lease_seconds
+                self.leave_error = await leave(self._assembly, lease_seconds, seconds)
             if self.leave_error is not None and self._embedded:  # the command prints it itself
                 _LOGGER.warning(
                     "node %d has not left its cluster: %s", self.node_id, self.leave_error
                 )
         if error is not None:  # the node is cancelled next, and could not do this later
             await self._assembly.hand_over()
-
-    async def _leave(self) -> FlowactorError:
-        """Remove this node from the cluster. The call is cancelled once other nodes have all of its
-        data. Otherwise it returns the error: this is the last node, or the removal took too long.
-        """
-        try:
-            await self.client.cluster.remove(self.node_id)
-        except FlowactorError as error:
-            return error
-        await trio.sleep(LEAVE_SECONDS if self._embedded else math.inf)
-        return DeadlineExceeded(
-            f"the other nodes did not take over its data within {LEAVE_SECONDS:g} s. The removal"
-            " continues without it; `flowactor members list` shows its progress"
-        )

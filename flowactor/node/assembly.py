@@ -122,6 +122,10 @@ class Assembly:
         """The state in which this node left the cluster, once it knows that it was removed."""
         return self.membership.gone if hasattr(self, "membership") else None
 
+    def is_connected(self, peer: NodeId) -> bool:
+        """True if this node has a connection to the peer."""
+        return self._links.connected(peer)
+
     # -- start and shutdown -----------------------------------------------------------------------
 
     @asynccontextmanager

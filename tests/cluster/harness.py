@@ -93,6 +93,7 @@ class Member:
     lives: int = 0
     seed: str = ""
     level: int = LEVEL
+    leave: bool = False
 
     @property
     def address(self) -> str:
@@ -311,6 +312,7 @@ class Cluster:
             peers=() if member.seed else self._founders,
             join=(member.seed,) if member.seed else (),
             insecure=True,
+            leave=member.leave,
             owner_lease_seconds=self._lease_seconds,
             idle_runs=self._idle_runs.get(member.number, IDLE_RUNS_MAX),
             on_event=lambda event: self._observe(member, event),

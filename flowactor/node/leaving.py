@@ -1,0 +1,79 @@
+"""Takes a node out of its cluster before it stops, without waiting for what cannot happen."""
+
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from flowactor.cluster.discovery import hears_leader
+from flowactor.errors import DeadlineExceeded, FlowactorError, InvalidInput, Unavailable
+from flowactor.node.assembly import Assembly
+from flowactor.placement import NodeState
+
+STALLED_SECONDS: Final = 10.0
+"""How long a node waits for a removal that cannot make progress. Elections take far less."""
+_POLL_SECONDS: Final = 0.1
+_CONTINUES: Final = "`flowactor members list` shows its progress"
+
+
+async def leave(parts: Assembly, lease_seconds: float, seconds: float) -> FlowactorError:
+    """Remove the node from the cluster. The call is cancelled once other nodes have all of its
+    data. Otherwise it returns the error: this is the last node, or the removal did not finish.
+
+    If all nodes leave at once, the last one is refused. It keeps running until the others have
+    left, because they need it to take over their data.
+
+    Args:
+        parts: the running node.
+        lease_seconds: how long a leader may be silent.
+        seconds: the longest wait.
+    """
+    try:
+        await parts.client.cluster.remove(parts.node_id)
+    except InvalidInput as refusal:
+        with trio.move_on_after(seconds):
+            await _while_possible(parts, lease_seconds, lambda: _are_others_leaving(parts))
+        return refusal
+    except FlowactorError as error:
+        return error
+    with trio.move_on_after(seconds):
+        await _while_possible(parts, lease_seconds, lambda: True)
+        return Unavailable(
+            "the nodes that should take over its data do not answer. The removal continues when"
+            f" they and this node run again; {_CONTINUES}"
+        )
+    return DeadlineExceeded(
+        f"the other nodes did not take over its data within {seconds:g} s. The removal continues"
+        f" without it; {_CONTINUES}"
+    )
+
+
+async def _while_possible(parts: Assembly, lease_seconds: float, waits: Callable[[], bool]) -> None:
+    """Return once ``waits`` is false, or no removal could make progress for a while."""
+    possible_at = trio.current_time()
+    while waits() and trio.current_time() - possible_at < STALLED_SECONDS:
+        await trio.sleep(_POLL_SECONDS)
+        if _can_hand_over(parts, lease_seconds):
+            possible_at = trio.current_time()
+
+
+def _can_hand_over(parts: Assembly, lease_seconds: float) -> bool:
+    """True if a running node stays in the cluster, and the groups of this node have leaders."""
+    replicas, nodes = parts.replicas, parts.controller.topology.nodes.values()
+    return (
+        any(node.is_available for node in nodes)
+        and hears_leader(replicas.management, lease_seconds)
+        and all(
+            group.leader
+            for group in replicas.groups.values()
+            if parts.node_id in group.status.configuration.voters
+        )
+    )
+
+
+def _are_others_leaving(parts: Assembly) -> bool:
+    """True if a node that is leaving, or has yet to learn that it has left, is still connected."""
+    return any(
+        node.state in (NodeState.LEAVING, NodeState.LEFT) and parts.is_connected(node.id)
+        for node in parts.controller.topology.nodes.values()
+    )
