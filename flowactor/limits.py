@@ -545,7 +545,8 @@ WEB_HEADERS_MAX: Final = 128
 """The number of headers of an HTTP request. Each takes far more memory than its bytes."""
 
 PROTOCOL_VERSION: Final = 1
-STORAGE_VERSION: Final = 1
+STORAGE_VERSION: Final = 2
+"""The newest format of a data directory. From version 2 on, the log may be a table with a rowid."""
 SCHEMA_VERSION: Final = 1
 """The format of a batch in a log entry."""
 MARK_SECONDS: Final = 10.0

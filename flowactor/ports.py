@@ -174,7 +174,8 @@ class Table:
     ``key`` and ``columns`` map column names to SQLite types (``INTEGER``, ``TEXT``, ``BLOB``).
     ``indexes`` lists the column tuples to index. For each tuple in ``tallies`` the store keeps the
     number of rows with equal values in these columns (``storage.table_sql``). For each column in
-    ``rare`` it indexes the keys of the rows in which that is not null.
+    ``rare`` it indexes the keys of the rows in which that is not null. ``large`` names a column
+    whose values often have kilobytes or more; the store chooses a layout that suits such rows.
     """
 
     name: str
@@ -183,6 +184,7 @@ class Table:
     indexes: tuple[tuple[str, ...], ...] = ()
     tallies: tuple[tuple[str, ...], ...] = ()
     rare: tuple[str, ...] = ()
+    large: str = ""
 
 
 @fast_frozen

@@ -38,6 +38,7 @@ HISTORY: Final = declare_table(
         ("data", "BLOB"),
     ),
     indexes=(("log_index", "ordinal"),),
+    large="data",
     order=61,
 )
 

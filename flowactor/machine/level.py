@@ -213,6 +213,16 @@ CONTINUE_IN_NEW_VERSION: Final = 6
 that started below this level can move too, and record a patch mark when they do.
 """
 
+SHARED_VALUES: Final = 6
+"""From this level on, an activation refers to a value that its run has already recorded, instead of
+repeating it.
+"""
+
+ROWID_TABLES: Final = 6
+"""Once a group has this level, its nodes convert their logs and histories to tables with a rowid.
+Older versions cannot open such a log. No replicated rule depends on it.
+"""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

@@ -27,6 +27,8 @@ OUTDATED: Final = "outdated"
 """The fact that marks a directory as an old copy. Its value is the latest mark known to others."""
 RESTORING: Final = "restoring"
 """The fact that a restore of the cluster is in progress. Its value is the plan."""
+_FIRST_VERSION: Final = 1
+"""The storage version of a new directory, which released versions can open."""
 _JOINING_FILE: Final = "joining"
 _COLUMNS: Final = "(key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID"
 _SCHEMA: Final = {name: f"TABLE {name} {_COLUMNS}" for name in ("identity", "fact")}
@@ -118,6 +120,15 @@ def remember(disk: Disk, facts: Mapping[str, str]) -> None:
         connection.executemany("INSERT OR REPLACE INTO fact VALUES (?, ?)", facts.items())
 
 
+def raise_storage_version(disk: Disk) -> None:
+    """Make older versions refuse the directory. Call this before converting its log."""
+    with _opened(disk) as connection:
+        connection.execute(
+            "UPDATE identity SET value = ?1 WHERE key = 'storage_version' AND value != ?1",
+            (str(STORAGE_VERSION),),
+        )
+
+
 def change_cluster(disk: Disk, cluster: ClusterId, forgotten: Iterable[str]) -> None:
     """Assign the directory to another cluster and delete these facts, in one transaction."""
     with _opened(disk) as connection, transaction(connection):
@@ -166,7 +177,7 @@ def _opened(disk: Disk) -> Iterator[apsw.Connection]:
 
 def _create(disk: Disk, identity: Identity) -> None:
     rows = {
-        "storage_version": STORAGE_VERSION,
+        "storage_version": _FIRST_VERSION,
         "cluster": identity.cluster,
         "node": identity.node,
         "created_ns": identity.created_ns,

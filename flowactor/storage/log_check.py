@@ -6,7 +6,8 @@ acknowledged entry, or a vote. So the whole file is checked in two ways:
 
 - SQLite's ``quick_check`` verifies the structure: pages and cells that are used twice or not at
   all, wrong types and sizes. That also protects later writes, because SQLite would overwrite a page
-  that is wrongly listed as free.
+  that is wrongly listed as free. A table with a rowid has its keys in a separate index, so it needs
+  ``integrity_check``, which also compares the index with the rows.
 - SQLite does not know that log indexes have no gaps. So the rows of each group are counted here.
   The first and last rows are also looked up by key, as recovery does, because a scan does not use
   the keys. For configurations, the rows must agree with their partial index.
@@ -22,6 +23,7 @@ from flowactor.errors import StorageCorrupt
 from flowactor.identity import GroupId
 from flowactor.storage.faults import KEEP
 from flowactor.storage.log_rows import HARD_STATE_BYTES
+from flowactor.storage.rowid_tables import has_rowid
 
 _ROWS: Final = """SELECT grp, count(*), min(idx), max(idx), sum(length(data)),
     group_concat(idx) FILTER (WHERE kind = 2) FROM entry GROUP BY grp"""
@@ -38,7 +40,8 @@ def check_rows(connection: apsw.Connection, where: str) -> dict[GroupId, int]:
     Raises:
         StorageCorrupt: rows are missing or misplaced.
     """
-    for (finding,) in _ask(connection, "PRAGMA quick_check(1)"):
+    check = "integrity_check" if has_rowid(connection, "entry") else "quick_check"
+    for (finding,) in _ask(connection, f"PRAGMA {check}(1)"):
         if finding != "ok":
             raise StorageCorrupt(f"{where} is damaged ({' '.join(finding.split())}): {KEEP}")
     starts = {

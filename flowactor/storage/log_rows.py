@@ -22,10 +22,11 @@ _HARD_STATE_KIND: Final = -1
 Row = tuple[int, int, int, int, bytes, int]
 """group, index, term, kind, data, checksum."""
 
-SCHEMA: Final = {
-    "entry": """TABLE entry (
+ENTRY_COLUMNS: Final = """(
         grp INTEGER, idx INTEGER, term INTEGER NOT NULL, kind INTEGER NOT NULL,
-        data BLOB NOT NULL, crc INTEGER NOT NULL, PRIMARY KEY (grp, idx)) WITHOUT ROWID""",
+        data BLOB NOT NULL, crc INTEGER NOT NULL, PRIMARY KEY (grp, idx))"""
+SCHEMA: Final = {
+    "entry": f"TABLE entry {ENTRY_COLUMNS} WITHOUT ROWID",
     # Finds the latest configuration without a scan of the log; 2 is ``EntryKind.CONFIGURATION``.
     "entry_configuration": "INDEX entry_configuration ON entry (grp, idx) WHERE kind = 2",
     "start": """TABLE start (
@@ -41,6 +42,9 @@ SCHEMA: Final = {
     "log_entry": """VIEW log_entry AS SELECT entry.* FROM entry LEFT JOIN start USING (grp)
         WHERE entry.idx > coalesce(start.idx, 0)""",
 }
+"""The tables of a new log. Released versions open a log only if it has exactly these."""
+CONVERTED_SCHEMA: Final = SCHEMA | {"entry": f'TABLE "entry" {ENTRY_COLUMNS}'}
+"""The tables after ``LogStore.convert``. SQLite quotes the name of a table that it renames."""
 assert EntryKind(2) is EntryKind.CONFIGURATION, "the partial index relies on it"
 
 _ROW_HEAD: Final = Struct("<QQQb")

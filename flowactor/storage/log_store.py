@@ -32,11 +32,14 @@ from flowactor.identity import GroupId
 from flowactor.ports import Disk
 from flowactor.raft import Configuration, Entry, HardState, LogWrite, Restored, Snapshot
 from flowactor.raft.log import size_bytes
+from flowactor.storage.background_jobs import Work
 from flowactor.storage.faults import KEEP, translated
 from flowactor.storage.file_names import LOG_FILE, state_file
 from flowactor.storage.log_check import check_rows
 from flowactor.storage.log_plan import WritePlan
 from flowactor.storage.log_rows import (
+    CONVERTED_SCHEMA,
+    ENTRY_COLUMNS,
     SCHEMA,
     STATEMENT_ROWS_MAX,
     Dropped,
@@ -49,6 +52,7 @@ from flowactor.storage.log_rows import (
     insert,
 )
 from flowactor.storage.open_database import open_database, transaction
+from flowactor.storage.rowid_tables import Conversion, leftovers
 from flowactor.storage.wal_check import lost_commit
 
 CHECKPOINT_PAGES: Final = 1000
@@ -356,6 +360,22 @@ class LogStore:
         self._tails[group] = evolve(tail, start=start, data_bytes=tail.data_bytes - slice_bytes)
         return not start.is_clear or index > start.index
 
+    def convert(self) -> Work[None]:
+        """Convert the entries to a table with a rowid, in slices (``rowid_tables``). Released
+        versions cannot open the log once this has begun. Raises like ``persist``.
+        """
+        dependents = ("entry_configuration", "log_entry")
+        return Conversion(
+            self._connection,
+            "entry",
+            key=("grp", "idx"),
+            large="data",
+            create=lambda name: self._connection.execute(f"CREATE TABLE {name} {ENTRY_COLUMNS}"),
+            guard=self._guarded,
+            before_exchange="DROP INDEX entry_configuration; DROP VIEW log_entry",
+            after_exchange=";".join(f"CREATE {SCHEMA[name]}" for name in dependents),
+        ).run(lambda: self.checkpoint_due() and self.checkpoint())
+
     def checkpoint_due(self) -> bool:
         """Whether the WAL is large enough for a ``checkpoint``."""
         written, _ = self._connection.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE)
@@ -500,12 +520,18 @@ class LogStore:
 
 
 def _create_or_check(connection: apsw.Connection, where: str) -> None:
-    found: list[Any] = connection.execute("SELECT name, sql FROM sqlite_schema").fetchall()
+    found: list[Any] = connection.execute(
+        "SELECT name, sql FROM sqlite_schema WHERE sql NOT NULL AND tbl_name NOT IN (?, ?)",
+        leftovers("entry"),
+    ).fetchall()
     if not found:
         with transaction(connection):
             for definition in SCHEMA.values():
                 connection.execute(f"CREATE {definition}")
-    elif dict(found) != {name: f"CREATE {definition}" for name, definition in SCHEMA.items()}:
+    elif not any(
+        dict(found) == {name: f"CREATE {definition}" for name, definition in schema.items()}
+        for schema in (SCHEMA, CONVERTED_SCHEMA)
+    ):
         raise StorageCorrupt(f"{where} does not have the tables of a log; {KEEP}")
 
 

@@ -23,13 +23,13 @@ from flowactor.errors import (
 )
 from flowactor.identity import GroupId
 from flowactor.ports import Disk, RowWrite, Table, Worker, merged_page
-from flowactor.storage.background_jobs import Slices, ask
+from flowactor.storage.background_jobs import Slices, Work, ask
 from flowactor.storage.background_reads import Select, read_consistently
 from flowactor.storage.faults import KEEP, translated
 from flowactor.storage.file_names import copy_file, remove_database, state_file
 from flowactor.storage.open_database import open_database, transaction
 from flowactor.storage.snapshots import SnapshotFile, applied_index_of, copy_state
-from flowactor.storage.table_sql import TableSql, create
+from flowactor.storage.table_sql import TableSql, conversion, create
 from flowactor.unflushed_rows import UnflushedRows
 
 CHECKPOINT_PAGES: Final = 1000
@@ -95,6 +95,8 @@ class StateStore:
         self._where: Final = f"{disk.describe()}/{name}"
         self._copy_names: Final = (copy_file(group, generation, number) for number in count(1))
         self._copying: Slices[SnapshotFile] | None = None
+        self._converting: Slices[None] | None = None
+        self._large: Final = [table for table in tables if table.large]
         self._worker: Final = worker
         self._read_worker: Final = read_worker or worker
         self._background: apsw.Connection | None = None
@@ -259,6 +261,26 @@ class StateStore:
         if self._failure is None and not self._discarded:
             self._begin_checkpoint()
 
+    def convert(self, done: Callable[[StorageError | None], None]) -> None:
+        """Give a rowid to the tables with large rows that an older version has created, between
+        the flushes (``rowid_tables``). Then call ``done`` on the event loop. A full disk is
+        reported only to ``done``. Only the first call has an effect.
+        """
+
+        def finished(outcome: StorageError | None) -> None:
+            if outcome is not None and not isinstance(outcome, StorageFull):
+                self._failed(outcome)
+            done(outcome)
+
+        if self._converting is None and self._failure is None and not self._discarded:
+            self._converting = Slices(self._worker, self._convert(), finished)
+            self._converting.begin()
+
+    def cancel_conversion(self) -> None:
+        """Call this before closing the worker, which would otherwise wait for ``convert``."""
+        if self._converting is not None:
+            self._converting.cancel()
+
     def close(self) -> None:
         """Flush and close the store, unless it was discarded. Blocks. Close the worker before, and
         call this on the event loop.
@@ -327,6 +349,7 @@ class StateStore:
         ``done`` is called on the event loop. The store must not be used any more.
         """
         self._discarded = True
+        self.cancel_conversion()
         copying, self._copying = self._copying, None
         if copying is not None:
             copying.cancel()
@@ -402,6 +425,7 @@ class StateStore:
                 error, cause = StoragePoisoned(bug), error
                 error.__cause__ = cause
             self._failure = error
+            self.cancel_conversion()
             self._on_failure(error)
 
     # -- in the worker ----------------------------------------------------------------------------
@@ -412,6 +436,19 @@ class StateStore:
         with translated(self._where):
             self._writer.close()
         remove_database(self._disk, self._name)
+
+    def _convert(self) -> Work[None]:
+        guard = partial(translated, self._where, self._writer)
+
+        def checkpoint() -> None:
+            with guard():
+                has_shrunk = self._shrink()
+            written, _ = self._writer.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE)
+            if has_shrunk or written >= CHECKPOINT_PAGES:
+                self._checkpoint()
+
+        for table in self._large:
+            yield from conversion(self._writer, table, guard).run(checkpoint)
 
     def _write_out(self) -> bool:
         """Write the taken rows and the applied index. Returns whether a checkpoint is due."""

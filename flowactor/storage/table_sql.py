@@ -1,13 +1,21 @@
 """SQL statements to create, check, read and write a declared table."""
 
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import Any, Final
 
 import apsw
 
 from flowactor.errors import StorageRefused
 from flowactor.ports import Table
+from flowactor.storage.rowid_tables import Conversion
 
 # ruff: noqa: S608  # only names that the machine declares are put into SQL, and they are quoted
+
+_CONVERTED: Final = "_2"
+"""Ends the names of a converted table's indexes. They were built while the old indexes existed, and
+SQLite cannot rename an index.
+"""
 
 
 def _name(identifier: str) -> str:
@@ -77,14 +85,9 @@ def create(connection: apsw.Connection, table: Table, where: str) -> None:
             f"{where}: the table {table.name} has the columns {_listed(found)}, this flowactor"
             f" keeps {_listed(declared)}: install the flowactor that wrote it again"
         )
-    columns = [f"{_name(name)} {kind}" for name, kind in table.key + table.columns]
-    key = ", ".join(_name(name) for name, _ in table.key)
-    # Without STRICT, SQLite could convert a value on one node and not on another.
-    connection.execute(
-        f"CREATE TABLE IF NOT EXISTS {_name(table.name)}"
-        f" ({', '.join(columns)}, PRIMARY KEY ({key})) WITHOUT ROWID, STRICT"
-    )
+    _create_table(connection, table, table.name)
     _create_indexes(connection, table)
+    key = ", ".join(_name(name) for name, _ in table.key)
     for column in table.rare:
         connection.execute(
             f"CREATE INDEX IF NOT EXISTS {_name(f'{table.name}_with_{column}')}"
@@ -94,22 +97,58 @@ def create(connection: apsw.Connection, table: Table, where: str) -> None:
         _create_tally(connection, table, tally)
 
 
+def conversion(
+    connection: apsw.Connection, table: Table, guard: Callable[[], AbstractContextManager[object]]
+) -> Conversion:
+    """How to give a rowid to a table with large rows that an older version has created."""
+    assert not table.rare, "these indexes would stay with the old table"
+    assert not table.tallies, "their triggers would stay with the old table"
+
+    def create_new(name: str) -> None:
+        _create_table(connection, table, name)
+        for index, columns in _indexes(table).items():
+            _create_index(connection, index + _CONVERTED, name, columns)
+
+    key = [_name(name) for name, _ in table.key]
+    return Conversion(connection, table.name, key, _name(table.large), create_new, guard)
+
+
+def _create_table(connection: apsw.Connection, table: Table, name: str) -> None:
+    columns = [f"{_name(column)} {kind}" for column, kind in table.key + table.columns]
+    key = ", ".join(_name(column) for column, _ in table.key)
+    # Without STRICT, SQLite could convert a value on one node and not on another.
+    options = "STRICT" if table.large else "WITHOUT ROWID, STRICT"
+    connection.execute(
+        f"CREATE TABLE IF NOT EXISTS {_name(name)}"
+        f" ({', '.join(columns)}, PRIMARY KEY ({key})) {options}"
+    )
+
+
+def _indexes(table: Table) -> dict[str, tuple[str, ...]]:
+    return {"_".join((table.name, "by", *index)): index for index in table.indexes}
+
+
+def _create_index(
+    connection: apsw.Connection, name: str, table: str, columns: tuple[str, ...]
+) -> None:
+    listed = ", ".join(map(_name, columns))
+    connection.execute(f"CREATE INDEX IF NOT EXISTS {_name(name)} ON {_name(table)} ({listed})")
+
+
 def _create_indexes(connection: apsw.Connection, table: Table) -> None:
     """Drop the indexes of other versions, which would slow each write. A version creates its
     own.
     """
-    wanted = {"_".join((table.name, "by", *index)): index for index in table.indexes}
+    wanted = _indexes(table)
     found: list[Any] = connection.execute(
         "SELECT name FROM pragma_index_list(?)", (table.name,)
     ).fetchall()
     for (name,) in found:
-        if name.startswith(f"{table.name}_by_") and name not in wanted:
+        if name.startswith(f"{table.name}_by_") and name.removesuffix(_CONVERTED) not in wanted:
             connection.execute(f"DROP INDEX {_name(name)}")
     for name, index in wanted.items():
-        connection.execute(
-            f"CREATE INDEX IF NOT EXISTS {_name(name)}"
-            f" ON {_name(table.name)} ({', '.join(map(_name, index))})"
-        )
+        if (name + _CONVERTED,) not in found:
+            _create_index(connection, name, table.name, index)
 
 
 def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str, ...]) -> None:

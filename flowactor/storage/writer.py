@@ -14,7 +14,7 @@ from flowactor.limits import NANOSECONDS
 from flowactor.observability.histogram import FAST_SECONDS, Histogram
 from flowactor.ports import Clock, Worker
 from flowactor.raft import Configuration, Entry, LoadEntries, LogWrite, Snapshot
-from flowactor.storage.background_jobs import ask
+from flowactor.storage.background_jobs import Slices, ask
 from flowactor.storage.log_store import LogSize, LogStore
 
 _Done = Callable[[], None]
@@ -113,6 +113,7 @@ class LogWriter:
         self._checkpoint_queued = False
         self._compacting: Final[dict[GroupId, int]] = {}
         """The groups that are being compacted, and the last index to delete."""
+        self._converting: Slices[None] | None = None
         self._unacknowledged = 0
         self._full = False
         self._failure: StorageError | None = None
@@ -194,6 +195,19 @@ class LogWriter:
         if in_progress is None:
             self._compact_slice(group)
 
+    def convert(self, done: Callable[[StorageError | None], None]) -> None:
+        """Run ``LogStore.convert`` between the writes, then call ``done`` on the event loop. A full
+        disk is reported only to ``done``, because the log can continue as it is.
+        """
+
+        def finished(outcome: StorageError | None) -> None:
+            if outcome is not None and not isinstance(outcome, StorageFull):
+                self._failed(outcome)
+            done(outcome)
+
+        self._converting = Slices(self._worker, self._store.convert(), finished)
+        self._converting.begin()
+
     def size(self, group: GroupId) -> LogSize:
         """The size of a group's log, including writes that are not acknowledged yet."""
         return self._store.size(group)
@@ -220,6 +234,8 @@ class LogWriter:
         Raises:
             StoragePoisoned: the last sync failed. All acknowledged writes are durable.
         """
+        if self._converting is not None:
+            self._converting.cancel()
         self._worker.close()
         try:
             self._store.close()

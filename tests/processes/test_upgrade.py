@@ -135,19 +135,13 @@ async def alone(tmp_path, both, starter):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("how", "why"),
-    [
-        (signal.SIGTERM, f"the state is of schema {LEVEL}, this version knows 1"),
-        # The state was not stored since the group rose, but the log has it.
-        (signal.SIGKILL, f"no record has the tag 89|the state is of schema {LEVEL}"),
-    ],
-    ids=["stopped", "killed"],
-)
-async def test_the_released_version_refuses_a_risen_directory(alone, both, refused, how, why):
+@pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL], ids=["stopped", "killed"])
+async def test_the_released_version_refuses_a_risen_directory(alone, both, refused, how):
     """It would go on with rules that hold no more. Today's version finds the directory unharmed."""
     alone.stop(how)
     refusal = refused(*alone.options, starter=both[0].warm)
+    # The last two apply if the node has not begun to convert its log.
+    why = f"storage version 2|the state is of schema {LEVEL}|no record has the tag 89"
     assert re.search(f"error: .*({why})", refusal.stderr)
     alone.start()
 

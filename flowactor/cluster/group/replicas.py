@@ -30,12 +30,14 @@ from flowactor.identity import GroupId, NodeId
 from flowactor.limits import RESEND_SECONDS
 from flowactor.machine import ALL_SLOTS, Machine, MoveWentOn
 from flowactor.machine import TABLES as EXECUTION_TABLES
+from flowactor.machine.level import ROWID_TABLES
 from flowactor.observability.events import Observer, Recovered
 from flowactor.placement import MANAGEMENT_GROUP, ManagementMachine, OpenReplica
 from flowactor.placement import TABLES as MANAGEMENT_TABLES
 from flowactor.ports import Clock, Disk, Entropy, RowReader, Worker
 from flowactor.raft import Configuration, Raft, RaftConfig, Restored
 from flowactor.storage import LogStore, LogWriter, StateFiles, remove_leftovers
+from flowactor.storage.identity_file import raise_storage_version
 
 Ts = TypeVarTuple("Ts")
 
@@ -185,6 +187,7 @@ class Replicas:
         self._opening: Final[set[GroupId]] = set()
         self._left: Final[set[GroupId]] = set()  # has voted there: no founder again
         self._started = False
+        self._converts_log = False
         self._is_closing = False
 
     # -- looking ----------------------------------------------------------------------------------
@@ -292,6 +295,8 @@ class Replicas:
         def tick() -> None:
             callbacks.tick()
             context.on_tick(actor)
+            if isinstance(actor.machine, Machine) and actor.machine.level >= ROWID_TABLES:
+                self._convert(states)
 
         def notify(notices: Sequence[Any]) -> None:
             callbacks.notices(notices)
@@ -339,6 +344,29 @@ class Replicas:
         for replica in self._replicas.values():
             replica.start()
 
+    def _convert(self, states: StateFiles) -> None:
+        """Convert the files of older versions in the background. No rollback is possible now."""
+        states.current.convert(self._converted)
+        if not self._converts_log:
+            self._converts_log = True
+            try:
+                raise_storage_version(self._context.disk)
+            except StorageFull as error:
+                self._converted(error)
+            except StorageError as error:
+                self._context.on_failure(error)
+            else:
+                self.writer.convert(self._converted)
+
+    def _converted(self, error: StorageError | None) -> None:
+        if isinstance(error, StorageFull):  # the stores report all other errors
+            message = (
+                f"{self._context.disk.describe()}: no space left to convert a file to the current"
+                " format. The node continues with the old format, which needs more writes. Free"
+                " some space and restart the node to try again"
+            )
+            self._context.on_failure(StorageFull(message))
+
     def close(self, group: GroupId) -> None:
         """Stop the replica of a group and delete its data, in the background."""
         replica = self._replicas.pop(group, None)
@@ -383,6 +411,7 @@ class Replicas:
             closing.callback(self._read_worker.close)
             for replica in self._replicas.values():
                 closing.callback(replica.states.stop)
+                closing.callback(replica.states.current.cancel_conversion)
 
 
 def _tell(promise: Promise[object], outcome: object) -> None:

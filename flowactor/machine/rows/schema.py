@@ -35,6 +35,7 @@ def declare_table(
     indexes: tuple[tuple[str, ...], ...] = (),
     tallies: tuple[tuple[str, ...], ...] = (),
     rare: tuple[str, ...] = (),
+    large: str = "",
 ) -> Table:
     """Add a table to the schema. Call this at module level.
 
@@ -49,7 +50,7 @@ def declare_table(
         f"the table {name!r} is declared after the schema was read: import its module from a"
         " module of flowactor.machine, such as the request that writes the table"
     )
-    table = Table(name, key, columns, indexes, tallies, rare)
+    table = Table(name, key, columns, indexes, tallies, rare, large)
     _declared[name] = (order, table)
     return table
 

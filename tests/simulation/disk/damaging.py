@@ -22,7 +22,7 @@ from tests.storage.building import change, members
 MAIN_FILE = "log.db"
 
 
-def closed_log(seed=1):
+def closed_log(seed=1, *, converted=False):
     """(device, last index of each group). Everything is in the main file.
 
     The file has a tree with several leaves, a long entry with overflow pages, and pages freed by
@@ -32,6 +32,8 @@ def closed_log(seed=1):
     random, device = Random(seed), make_device(seed)
     disk = make_disk(device)
     store = LogStore.open(disk)
+    if converted:
+        list(store.convert())
     store.found(ONE, members(1, 2, 3))
     last = {ONE: 0, TWO: 0}
     for number in range(24):

@@ -31,10 +31,13 @@ def spans(device, name):
     return [(8 * at, 8 * min(at + SPAN_BYTES, size)) for at in starts]
 
 
-@pytest.mark.parametrize("span", spans(closed_log()[0], MAIN_FILE))
-def test_every_bit_of_the_main_file(span):
+@pytest.mark.parametrize(
+    ("converted", "span"),
+    [(c, span) for c in (False, True) for span in spans(closed_log(converted=c)[0], MAIN_FILE)],
+)
+def test_every_bit_of_the_main_file(converted, span):
     """A wrong bit of ``log.db`` is reported at the start or does not change what is found."""
-    device, last = closed_log()
+    device, last = closed_log(converted=converted)
     right = look(device, last)
     for bit in range(*span):
         flipped(device, MAIN_FILE, bit)

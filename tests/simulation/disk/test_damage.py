@@ -38,11 +38,12 @@ MAIN_STEP, WAL_STEP = 997, 1609
 
 
 @pytest.mark.long
-def test_bit_of_the_main_file():
+@pytest.mark.parametrize("converted", [False, True])
+def test_bit_of_the_main_file(converted):
     """A wrong bit of ``log.db`` is reported at the start, or changes nothing of what is found, then
     or after some work. Tries a sample, and every bit of the cell counts of pages.
     """
-    device, last = closed_log()
+    device, last = closed_log(converted=converted)
     right = look(device, last)
     outcomes = []
     size = len(device.files[MAIN_FILE].content)

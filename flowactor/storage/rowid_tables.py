@@ -1,0 +1,161 @@
+"""Converts a table ``WITHOUT ROWID`` to an ordinary table, while it stays in use.
+
+Released versions keep log entries and histories in tables without a rowid. Such a table moves all
+but the first kilobyte of a row to pages of its own, and a search reads every large row that it
+passes. An ordinary table appends its rows, and is searched through a small index.
+
+The rows are copied to ``TABLE_new`` in small transactions, and temporary triggers repeat all other
+writes there. One transaction then exchanges the tables, and ``TABLE_old`` is emptied in slices. So
+``TABLE`` is complete at every moment, also in a snapshot. If the conversion is interrupted, the
+next one starts by deleting what it left behind.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, closing
+from typing import Any, Final
+
+import apsw
+from attrs import frozen
+
+from flowactor.errors import StorageFull
+from flowactor.storage.background_jobs import Work
+from flowactor.storage.open_database import transaction
+
+# ruff: noqa: S608  # only names that flowactor declares are put into SQL
+
+SLICE_ROWS: Final = 1000
+SLICE_BYTES: Final = 1024 * 1024
+"""The limits of one transaction, which takes a few milliseconds. It has at least one row."""
+
+
+def leftovers(table: str) -> tuple[str, str]:
+    """The names of the tables that exist only during a conversion."""
+    return f"{table}_new", f"{table}_old"
+
+
+def has_rowid(connection: apsw.Connection, table: str) -> bool:
+    """Whether the table exists and is an ordinary table."""
+    return bool(connection.execute("SELECT 1 FROM pragma_table_list(?) WHERE NOT wr", (table,)).get)
+
+
+@frozen
+class Conversion:
+    """The conversion of one table. Its rows must be inserted, replaced or deleted, never updated.
+
+    Attributes:
+        connection: the only connection that writes the table.
+        table, key: the names of the table and of its primary key's columns.
+        large: the column that determines the size of a row.
+        create: creates the new table with the given name.
+        before_exchange, after_exchange: SQL for the transaction that exchanges the tables.
+        guard: entered around each transaction. It raises SQLite's errors as ``StorageError``.
+    """
+
+    connection: apsw.Connection
+    table: str
+    key: Sequence[str]
+    large: str
+    create: Callable[[str], object]
+    guard: Callable[[], AbstractContextManager[object]]
+    before_exchange: str = ""
+    after_exchange: str = ""
+
+    def run(self, checkpoint: Callable[[], object]) -> Work[None]:
+        """Convert the table unless that is done. ``checkpoint`` is called between transactions.
+
+        Raises:
+            StorageFull: the table stays as it is. The space of the copy is free again, if the disk
+                allowed it to be deleted.
+            StorageError: the file has failed.
+        """
+        with closing(self._transactions()) as transactions:
+            for _ in transactions:
+                checkpoint()
+                yield
+
+    def _transactions(self) -> Work[None]:
+        new, old = leftovers(self.table)
+        yield from self._drop(new)
+        with self.guard():
+            is_converted = has_rowid(self.connection, self.table)
+        if not is_converted:
+            try:
+                yield from self._copy(new)
+                self._exchange(new, old)
+            except StorageFull:
+                with self.guard():
+                    self._stop_mirroring()
+                yield from self._drop(new)
+                raise
+        yield from self._drop(old)
+
+    def _copy(self, new: str) -> Work[None]:
+        execute, table, key = self.connection.execute, self.table, ", ".join(self.key)
+        same_key = " AND ".join(f"{column} = OLD.{column}" for column in self.key)
+        with self.guard(), transaction(self.connection):
+            self.create(new)
+            columns: list[Any] = execute("SELECT name FROM pragma_table_info(?)", (new,)).fetchall()
+            values = ", ".join(f"NEW.{name}" for (name,) in columns)
+            execute(f"""
+                CREATE TEMP TRIGGER {table}_inserted AFTER INSERT ON main.{table}
+                BEGIN INSERT OR REPLACE INTO {new} VALUES ({values}); END;
+                CREATE TEMP TRIGGER {table}_deleted AFTER DELETE ON main.{table}
+                BEGIN DELETE FROM {new} WHERE {same_key}; END""")
+        after: tuple[Any, ...] = ()
+        while True:
+            yield
+            with self.guard():
+                last, is_all = self._slice(table, after)
+                if last:
+                    rows = f"{self._beyond(after)} AND ({key}) <= ({self._marks})"
+                    copy = f"INSERT OR REPLACE INTO {new} SELECT * FROM {table} WHERE {rows}"
+                    execute(copy, after + last)
+            if is_all:
+                return
+            after = last
+
+    def _exchange(self, new: str, old: str) -> None:
+        with self.guard(), transaction(self.connection):
+            self._stop_mirroring()
+            self.connection.execute(f"""{self.before_exchange};
+                ALTER TABLE {self.table} RENAME TO {old};
+                ALTER TABLE {new} RENAME TO {self.table};
+                {self.after_exchange}""")
+
+    def _stop_mirroring(self) -> None:
+        for event in ("inserted", "deleted"):
+            self.connection.execute(f"DROP TRIGGER IF EXISTS temp.{self.table}_{event}")
+
+    def _drop(self, table: str) -> Work[None]:
+        """Drop a table if it exists. Doing that at once would block other writes for long."""
+        while True:
+            with self.guard():
+                if not self.connection.table_exists("main", table):
+                    return
+                last, is_all = self._slice(table, ())
+                if is_all:
+                    self.connection.execute(f"DROP TABLE {table}")
+                else:
+                    rows = f"({', '.join(self.key)}) <= ({self._marks})"
+                    self.connection.execute(f"DELETE FROM {table} WHERE {rows}", last)
+            yield
+
+    def _slice(self, table: str, after: tuple[Any, ...]) -> tuple[tuple[Any, ...], bool]:
+        """The last key of the slice that follows a key, and whether the table ends with it."""
+        key = ", ".join(self.key)
+        sql = f"SELECT {key}, length({self.large}) FROM {table} WHERE {self._beyond(after)}"
+        cursor: Any = self.connection.execute(f"{sql} ORDER BY {key}", after)
+        last, size_bytes = (), 0
+        with closing(cursor):
+            for count, row in enumerate(cursor, 1):
+                last, size_bytes = row[:-1], size_bytes + (row[-1] or 0)
+                if count == SLICE_ROWS or size_bytes >= SLICE_BYTES:
+                    return last, False
+        return last, True
+
+    def _beyond(self, after: tuple[Any, ...]) -> str:
+        return f"({', '.join(self.key)}) > ({self._marks})" if after else "TRUE"
+
+    @property
+    def _marks(self) -> str:
+        return ", ".join("?" * len(self.key))
