@@ -42,6 +42,7 @@ from simulations.careless import with_careless
 from simulations.continuing import draw_tallies
 from simulations.families import with_families
 from simulations.keyed import draw_accounts, draw_mailrooms
+from simulations.large_values import with_documents
 from simulations.membership import (
     MembershipPlan,
     draw_absences,
@@ -86,6 +87,8 @@ THROTTLED_SHARE = 0.1
 """Share of runs that also have the workload of ``simulations.throttled``."""
 QUEUED_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.queued``."""
+DOCUMENTS_SHARE = 0.15
+"""Share of runs that also have the workload of ``simulations.large_values``."""
 WEBHOOKS_SHARE = 0.15
 """Share of runs that also have the workload of ``simulations.webhooks``."""
 CARELESS_SHARE = 0.07
@@ -184,6 +187,8 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
         scenario = with_queued(scenario, depth)
     if Random(f"has webhooks {seed}").random() < WEBHOOKS_SHARE:
         scenario = with_webhooks(scenario, depth)
+    if Random(f"has documents {seed}").random() < DOCUMENTS_SHARE:
+        scenario = with_documents(scenario, depth)
     has_families = Random(f"has families {seed}").random() < FAMILIES_SHARE
     return with_families(scenario, depth) if has_families else scenario
 

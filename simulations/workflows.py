@@ -8,7 +8,17 @@ from attrs import field, frozen
 
 import flowactor as fa
 from flowactor.simulation.world import current_world
-from simulations import calls, continuing, keyed, payouts, repairs, retention, throttled, webhooks
+from simulations import (
+    calls,
+    continuing,
+    keyed,
+    large_values,
+    payouts,
+    repairs,
+    retention,
+    throttled,
+    webhooks,
+)
 from simulations.families import FAMILIES
 
 PATIENT: Final = fa.RetryPolicy(initial_interval=0.05, backoff_coefficient=1.5, maximum_interval=1)
@@ -522,6 +532,7 @@ app: Final = fa.App(
         *FAMILIES,
         *retention.WORKFLOWS,
         *webhooks.WORKFLOWS,
+        *large_values.WORKFLOWS,
         GivesUp,
         Month,
         Order,

@@ -10,10 +10,12 @@ end this way, so after ``ENDS_REFUSED_MAX`` refusals in a row new signals are tu
 next activation.
 """
 
+from functools import partial
 from typing import Final, assert_never
 
 import attrs
 
+from flowactor.codec import records
 from flowactor.identity import ACTOR_VERSION, StepKey, TimerKey, describe_key
 from flowactor.machine.commands import (
     AnswerUpdate,
@@ -46,6 +48,7 @@ from flowactor.machine.notices import Advanced
 from flowactor.machine.operations import Advance, Consumed, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.runs.inbox import waiting_signals
+from flowactor.machine.shared_values import SharedAdvance
 from flowactor.machine.state import PendingStep, RunState, StepState
 from flowactor.machine.traces import child_trace, traced_commands
 
@@ -75,6 +78,19 @@ def apply_advance(live: LiveState, advance: Advance, kept: bytes | None) -> int:
     return commit_advance(live, run, advance, kept)
 
 
+def whole_advance(live: LiveState, shared: SharedAdvance) -> Advance:
+    """Put the shared values of an activation back in place. A stale activation may refer to rows
+    that are gone, so it is returned without its content, and will be refused.
+    """
+    run = live.open.get(shared.run_id)
+    advance = Advance(shared.run_id, shared.epoch, shared.position, 0, (), ())
+    if run is not None and not _stale(run, advance):
+        data = shared.whole(partial(live.history.stored, run.run_id))
+        assert data is not None, "only an activation can make the rows of an open run obsolete"
+        advance = records.decode(data)
+    return advance
+
+
 def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes | None) -> int:
     """Like ``apply_advance``, for an activation that is known to be valid."""
     if advance.now_ns < run.now_ns:
@@ -86,7 +102,7 @@ def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes
         live.suspicion.set(run, 0)
     events = tuple([_consume(live, run, item) for item in advance.consumed])
     live.record(run, advance, 1 + len(events) + len(advance.commands), kept)
-    live.notices.append(Advanced(run.run_id, run.position, advance, events))
+    live.notices.append(Advanced(run.run_id, run.position, advance, events, run.history_length))
     live.queued.advanced(run)
     row, is_actor = run.history_length, run.version == ACTOR_VERSION
     for command in traced_commands(live, advance, events) if is_actor else advance.commands:

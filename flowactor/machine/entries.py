@@ -33,6 +33,7 @@ from flowactor.machine.operations import (
 from flowactor.machine.queues.declarations import Declare
 from flowactor.machine.requests import ClientRequest
 from flowactor.machine.retention.attributes import DeclareRetention
+from flowactor.machine.shared_values import SharedAdvance
 
 
 @record(50)
@@ -66,7 +67,7 @@ OtherOperation = (
     | DeclareRetention
     | Declare
 )
-Operation = Advance | OtherOperation
+Operation = Advance | SharedAdvance | OtherOperation
 
 
 @fast_frozen

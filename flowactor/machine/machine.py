@@ -11,7 +11,7 @@ from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, SessionId, Slot
 from flowactor.limits import LEVEL, MESSAGES_AT_ONCE_MAX
 from flowactor.machine.actors.lifecycle import KeyedActors
-from flowactor.machine.advance import apply_advance
+from flowactor.machine.advance import apply_advance, whole_advance
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
 from flowactor.machine.forks.imports import Imports
@@ -62,6 +62,7 @@ from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.tables import LEVEL_ROW, META, META_KEY
 from flowactor.machine.sessions import Sessions, SessionState
+from flowactor.machine.shared_values import SharedAdvance
 from flowactor.machine.state import RegisteredNode, RunState, RunSummary, VariableState
 from flowactor.machine.steps import fail_attempt, report_progress, retry
 from flowactor.machine.timers import DueItem, DueKind, earliest
@@ -156,6 +157,7 @@ class Machine:
         self.candidate_process = self._ownership.candidate_process
         self.may_recover = self._ownership.may_recover
         self.hold_of = self._live.hold_of
+        self.history_row_from = self._live.history.row_from
         self.nodes: Mapping[NodeId, RegisteredNode] = MappingProxyType(self._live.nodes)
         """The announcement of each node, read-only."""
         self.outbox = self._live.outbox
@@ -177,7 +179,8 @@ class Machine:
         self._sessions.expire(self._clock_ns)
         self._exchange.begin()
         self._fire_due()
-        for operation, kept in zip(batch.operations, batch.kept, strict=True):
+        for each, kept in zip(batch.operations, batch.kept, strict=True):
+            operation = whole_advance(self._live, each) if isinstance(each, SharedAdvance) else each
             if not isinstance(operation, Advance):
                 self._perform(operation, term)
             elif operation.run_id in self.actors.active:

@@ -28,13 +28,15 @@ class RunOpened:
 @fast_frozen
 class Advanced:
     """``advance`` is committed, and the run is at ``position``. ``events`` are the events it
-    consumed, in order. Its ``now_ns`` never lies before an earlier one of the run.
+    consumed, in order. Its ``now_ns`` never lies before an earlier one of the run. ``row`` is its
+    number in the history.
     """
 
     run_id: RunId
     position: int
     advance: Advance
     events: tuple[RunEvent, ...]
+    row: int = 0
 
 
 @fast_frozen

@@ -11,6 +11,7 @@ from simulations.mutants import (
     forks,
     hot_path,
     keyed,
+    large_values,
     messages,
     payouts,
     queues,
@@ -65,6 +66,7 @@ MUTANTS: Final = tuple(
         forks,
         sagas,
         webhooks,
+        large_values,
         throttled,
         variables,
     )
@@ -100,6 +102,7 @@ CONTROLS: Final = (
     _control("payouts", payouts.PAYOUTS, 20),
     _control("moving-payouts", payouts.MOVING_PAYOUTS, 4),
     _control("throttled", throttled.THROTTLED, 10),
+    _control("documents", large_values.DOCUMENTS, 6),
     _control("webhooks", webhooks.WEBHOOKS, 8),
     _control("moving-webhooks", webhooks.MOVING_WEBHOOKS, 1),
     _control("forked", forks.FORKED, 20),

@@ -13,7 +13,7 @@ from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.limits import PAGE_BYTES_MAX, REPLAY_PAGE_ROWS
 from flowactor.machine import RunState, RunSummary
 from flowactor.machine.actors.rows import StatePage
-from flowactor.machine.rows.history import history_start
+from flowactor.machine.rows.history import history_start, whole_row
 from flowactor.machine.rows.tables import history_length
 from flowactor.workflow import CallUserCode, RunInfo, WorkflowDefinition
 
@@ -50,7 +50,13 @@ class HistoryPages:
 
     def _read(self, first: int) -> list[tuple[Any, ...]]:
         count = min(self._count, self._last - first + 1)
-        page = self._group.state.page("history", (self._run_id,), first, count)
+        state, page, size_bytes = self._group.state, [], 0
+        for row in state.page("history", (self._run_id,), first, count):
+            whole = whole_row(state, row)
+            if whole[-1] is None or size_bytes > PAGE_BYTES_MAX:  # shared values add to its size
+                break
+            page.append(whole)
+            size_bytes += len(whole[-1]) - len(row[-1])
         fitting = PAGE_BYTES_MAX * len(page) // (1 + sum(len(row[-1]) for row in page))
         self._count = max(1, min(fitting, REPLAY_PAGE_ROWS))  # if the next rows are like these
         return page

@@ -40,7 +40,7 @@ from flowactor.cluster.user_code import (
     Ticket,
     UserCode,
 )
-from flowactor.codec.records import encode
+from flowactor.codec.records import as_string, encode
 from flowactor.concurrency import Mailbox, MailboxClosed
 from flowactor.errors import Overloaded, Unavailable
 from flowactor.fast_frozen import fast_frozen
@@ -54,10 +54,16 @@ from flowactor.machine.advance import Terminal, is_overtaken, leaves_signals
 from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage
 from flowactor.machine.entries import kept_bytes
 from flowactor.machine.events import StepCompleted
-from flowactor.machine.level import PARKED_RUNS_RECOVER
+from flowactor.machine.level import PARKED_RUNS_RECOVER, SHARED_VALUES
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
 from flowactor.machine.operations import Advance, FailAttempt, ParkRun, RecoverRun
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.shared_values import (
+    SAME_ROW,
+    Source,
+    shortened,
+    with_sources,
+)
 from flowactor.machine.state import Parking, RunState, StepState
 from flowactor.observability.events import Observer, RunDiverged
 from flowactor.ports import Clock
@@ -139,6 +145,7 @@ class RunActor:
         self._followed = 0  # advances passed to the interpreter, without a proposed one
         self._ownership: tuple[int, bool] = (0, False)
         self._proposed: Advance | None = None  # the activation that this owner is ahead of the log
+        self._sources: Sequence[Source] = ()  # recorded values that activations need not repeat
         self._is_mismatch = False  # ``diverged`` is about the code, so other code may do better
         self._advance_refused = False  # an Advance was refused since the last turn
         self._blocked = 0  # how often in a row the code was interrupted
@@ -319,6 +326,8 @@ class RunActor:
         """
         # Its commands may have scheduled or cancelled steps.
         self._check_steps |= bool(committed.advance.commands)
+        if not self._is_keyed:  # a keyed actor deletes its old rows
+            self._sources = with_sources(self._sources, committed.events, committed.row)
         if not self._code.is_open or committed.advance.position != self._followed:
             return
         commands = committed.advance.commands
@@ -486,8 +495,14 @@ class RunActor:
             self._refuse(run, reason)
         else:
             self._proposed, self._blocked = advance, 0
-            self._group.known[kept_bytes(outcome.encoded)] = advance
-            self._proposals.add(_ADVANCE, outcome.encoded)
+            kept, encoded = kept_bytes(outcome.encoded), outcome.encoded
+            sources = with_sources(self._sources, request.events, SAME_ROW)
+            if sources and machine.level >= SHARED_VALUES:
+                read = partial(machine.history_row_from, self.run_id)
+                kept = shortened(advance, kept, sources, read)
+                encoded = as_string(kept)
+            self._group.known[kept] = advance
+            self._proposals.add(_ADVANCE, encoded)
 
     def _is_due(self, run: RunState, ticket: Ticket) -> bool:
         """Return True if the run is still in the state in which the activation began."""

@@ -27,7 +27,9 @@ from flowactor.workflow import message_of, summary
 
 
 class HistoryRow(NamedTuple):
-    """A history row: its number in the history, its position in the log, and its encoded record."""
+    """A history row: its number in the history, its position in the log, and its encoded record.
+    ``data`` is empty if the row is being deleted, and the values that it shares are already gone.
+    """
 
     number: int
     run_id: str
@@ -50,7 +52,8 @@ def event_views(row: HistoryRow, group: GroupId) -> Iterator[EventView]:
     Their ordinals start at the row's ordinal. An activation is followed by the events it consumed
     and then by its commands (``machine.history.Journal``).
     """
-    for offset, (kind, detail, payload) in enumerate(_entries(records.decode(row.data))):
+    entries = _entries(records.decode(row.data)) if row.data else ()
+    for offset, (kind, detail, payload) in enumerate(entries):
         if kind:
             yield EventView(
                 group,

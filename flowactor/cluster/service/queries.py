@@ -44,6 +44,7 @@ from flowactor.concurrency import Promise
 from flowactor.errors import InvalidInput, NotFound, StorageError, Unavailable
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
+from flowactor.machine.shared_values import restored
 from flowactor.machine.state import RunSummary
 from flowactor.storage import StateFiles
 
@@ -65,6 +66,7 @@ _FOLLOW_SQL: Final = (
     )) ORDER BY h.log_index, h.ordinal LIMIT ?3"""
 )
 """Starts with the row that contains the event at (log index, ordinal): a row may contain many."""
+_STORED_SQL: Final = "SELECT data FROM history WHERE run_id = ? AND number = ?"
 _OF_RUN: Final = _SELECT_SQL + "WHERE h.run_id = ?1"
 _LAST_OBSOLETE: Final = "ifnull((SELECT first - 1 FROM history_starts WHERE run_id = ?1), 1)"
 """Continue-as-new has made rows 2 up to this row obsolete. They are waiting to be deleted."""
@@ -233,6 +235,8 @@ class RunQueries:
         room = PAGE_BYTES_MAX
         while room and (rows := self._rows(_HISTORY_SQL, summary.run_id, number)):
             for row in rows:
+                if not row.data:
+                    raise Unavailable(f"the history of {summary.workflow_id} was cut: ask again")
                 piece = row.data[offset : offset + room]
                 pieces.append(piece)
                 room -= len(piece)
@@ -298,7 +302,15 @@ class RunQueries:
 
     def _rows(self, sql: str, *parameters: str | int) -> list[HistoryRow]:
         rows = self._states.current.select(sql, (*parameters, _ROWS_READ))
-        return list(map(HistoryRow._make, rows))
+        return [self._whole(HistoryRow._make(row)) for row in rows]
+
+    def _whole(self, row: HistoryRow) -> HistoryRow:
+        def stored(number: int) -> bytes | None:
+            found = self._states.current.select(_STORED_SQL, (row.run_id, number))
+            return found[0][0] if found else None
+
+        data = restored(row.data, stored)
+        return row if data is row.data else row._replace(data=data or b"")
 
     async def _flushed(self) -> None:
         """Return once all entries applied so far are in the state file."""

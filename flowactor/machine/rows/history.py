@@ -5,6 +5,7 @@ immediately and deleted in batches.
 """
 
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
 from attrs import evolve, frozen
@@ -17,6 +18,7 @@ from flowactor.machine.history import HISTORY, Arrived, Held, HistoryRecord, Jou
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords, StoredTable
 from flowactor.machine.rows.schema import RUN_ID, declare_table
+from flowactor.machine.shared_values import restored
 from flowactor.machine.state import RunState
 from flowactor.ports import RowReader, RowWrite
 
@@ -32,9 +34,21 @@ def history_start(rows: RowReader, run_id: RunId) -> int:
 
 
 def kept_rows(rows: RowReader, run_id: RunId) -> list[tuple[Any, ...]]:
-    """All rows of a history, except the obsolete ones."""
+    """All rows of a history, except the obsolete ones, with their shared values in place."""
     obsolete = range(2, history_start(rows, run_id))
-    return [row for row in rows.scan(HISTORY.name, (run_id,)) if row[1] not in obsolete]
+    found = rows.scan(HISTORY.name, (run_id,))
+    return [whole_row(rows, row) for row in found if row[1] not in obsolete]
+
+
+def whole_row(rows: RowReader, row: tuple[Any, ...]) -> tuple[Any, ...]:
+    """A history row with its shared values in place. Its data is None if they were deleted."""
+    data = restored(row[-1], partial(_stored, rows, row[0]))
+    return row if data is row[-1] else (*row[:-1], data)
+
+
+def _stored(rows: RowReader, run_id: RunId, number: int) -> bytes | None:
+    values = rows.get(HISTORY.name, (run_id, number))
+    return None if values is None else values[-1]
 
 
 def first_input(rows: RowReader, run_id: RunId) -> bytes | None:
@@ -94,6 +108,19 @@ class HistoryRows:
         number: int = self._rows().page(HISTORY.name, (run_id,), 2, 1)[0][1]
         return number
 
+    def stored(self, run_id: RunId, number: int) -> bytes | None:
+        """The stored bytes of a row, if it exists."""
+        return _stored(self._rows(), run_id, number)
+
+    def row_from(self, run_id: RunId, number: int) -> tuple[int, bytes] | None:
+        """The number and the stored bytes of the first row from ``number`` that is not obsolete."""
+        rows = self._rows()
+        number = max(number, history_start(rows, run_id))
+        if (data := _stored(rows, run_id, number)) is not None:
+            return number, data
+        page = rows.page(HISTORY.name, (run_id,), number, 1)
+        return (page[0][1], page[0][-1]) if page else None
+
     def started(self, run_id: RunId) -> RunStarted | None:
         """The first event of a workflow's current history. Only an imported run can lack it."""
         return _started(self._rows(), run_id)
@@ -116,7 +143,7 @@ class HistoryRows:
         rows, number = self._rows(), run.history_length
         first = history_start(rows, run.run_id)
         while number >= first and (row := rows.get(HISTORY.name, (run.run_id, number))):
-            yield records.decode(row[-1])
+            yield records.decode(whole_row(rows, (run.run_id, *row))[-1])
             number -= 1
 
     def delayed_timeout_ns(self, run_id: RunId) -> int:

@@ -31,6 +31,7 @@ from flowactor.machine.history import Arrived, Closed, HistoryRecord
 from flowactor.machine.level import SIGNALS_BEFORE_THE_END
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.rows.history import kept_rows
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Cancel, Signal
 from flowactor.workflow import App, RunInfo, Signature, WorkflowDefinition, activations, replay
@@ -83,7 +84,7 @@ def check_deliveries(
             raise CheckFailed("I43", f"{_told(acts[0])} was acknowledged, but there is no such run")
         definition = app.find(run.workflow_type, run.version)
         if definition is not None and run.version != ACTOR_VERSION:  # for actors see I72
-            rows = group.state.scan("history", (run.run_id,))
+            rows = kept_rows(group.state, run.run_id)
             history = [records.decode(row[-1]) for row in rows]
             if rows[-1][1] == len(rows):  # otherwise it has continued as new
                 check_run(definition, run, acts, history, level_of(run.run_id))

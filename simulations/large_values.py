@@ -1,0 +1,77 @@
+"""A workload that passes large values from step to step, so that its activations share them.
+
+The run continues as new a few times, and at node depth its hash slot migrates meanwhile.
+"""
+
+from random import Random
+from typing import Final
+
+from attrs import evolve
+
+import flowactor as fa
+from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.scenario import Depth, Scenario, Start
+from flowactor.simulation.world import World
+from simulations.families import moves_near
+
+NAME: Final = "documents"
+ROUNDS: Final = 3
+TEXT: Final = ",".join(map(str, range(100)))
+
+
+@fa.step
+async def revise(text: str) -> str:
+    """Change the middle of a text, and keep its length and both ends."""
+    return _revised(text)
+
+
+@fa.step
+async def differences(first: str, second: str) -> int:
+    return sum(one != other for one, other in zip(first, second, strict=True))
+
+
+def _revised(text: str) -> str:
+    middle = len(text) // 2
+    return text[:middle] + chr(ord(text[middle]) + 1) + text[middle + 1 :]
+
+
+@fa.workflow
+class Document:
+    """Passes on its input, the latest result, an earlier result, and a changed result."""
+
+    async def run(self, text: str, rounds: int) -> str:
+        first = await revise(text)
+        second = await revise(first)
+        await fa.sleep(fa.random().choice((0, 0.1, 0.8)))
+        counts = await fa.gather(
+            differences(first, second), differences(second, second), differences(text, first)
+        )
+        third = await revise(_revised(second))
+        if list(counts) != [1, 0, 1]:
+            return f"the steps found {counts} differences"
+        return fa.continue_as_new(self.run, third, rounds - 1) if rounds > 1 else third
+
+
+WORKFLOWS: Final = (Document,)
+
+
+def check_documents(world: World) -> None:
+    """Every step has received exactly the text that the code gave it."""
+    expected = TEXT
+    for _ in range(4 * ROUNDS):
+        expected = _revised(expected)
+    if (outcome := world.results.get(NAME, expected)) != expected:
+        raise CheckFailed("results", f"{NAME} ended with {outcome!r}, not with {expected!r}")
+
+
+def with_documents(scenario: Scenario, depth: Depth) -> Scenario:
+    """Add this workload to a scenario."""
+    rng = Random(f"documents {scenario.seed}")
+    start = Start(round(rng.uniform(0, scenario.seconds / 3), 3), "Document", NAME, (TEXT, ROUNDS))
+    moves = moves_near(rng, [start], scenario.seconds) if depth is Depth.NODE else ()
+    return evolve(
+        scenario,
+        acts=tuple(sorted((*scenario.acts, start), key=lambda act: act.at)),
+        invariants=(*scenario.invariants, check_documents),
+        changes=(*scenario.changes, *moves),
+    )
