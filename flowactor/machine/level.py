@@ -198,6 +198,11 @@ with the start. Older runs parse their workflow id.
 REPEATABLE_SIGNALS: Final = 6
 """From this level on, a signal can have an id, and repeating it has no effect."""
 
+BACKUPS: Final = 6
+"""Nodes that support this level answer the requests that make a backup. No replicated rule changes,
+so a backup also works while these nodes keep their cluster at a lower level.
+"""
+
 RUN_QUERIES: Final = 6
 """In runs and messages that begin at this level or a later one, ``RunHandle.query`` queries another
 run. Older ones get ``WorkflowMisuse``.
