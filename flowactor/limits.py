@@ -298,6 +298,18 @@ SNAPSHOT_WINDOW_BYTES_MAX: Final = 1024 * 1024
 """Unacknowledged bytes of a snapshot to one follower. Where an answer takes longer than a tick, the
 window shrinks to one chunk.
 """
+BACKUP_HOLD_SECONDS: Final = 0.2
+"""The longest that a leader holds back writes for the cut of a backup. With the commit that
+follows, a write waits for at most 250 ms. The usual hold is one round trip between nodes.
+"""
+BACKUP_CUTS_MAX: Final = 10
+"""Attempts to cut the logs before a backup fails. Each of them may pause writes."""
+BACKUP_IDLE_SECONDS: Final = 30.0
+"""A node deletes the copy for a backup when the client has been silent for this long."""
+BACKUP_COPIES_MAX: Final = 4
+"""Concurrent backups of one group on one node. Each needs as much disk space as the state."""
+BACKUP_CHUNK_BYTES: Final = 256 * 1024
+"""One answer with log entries or a part of a copy. Heartbeats on the same link wait for it."""
 SNAPSHOT_RECEIVERS_MAX: Final = 4
 """Followers that receive a snapshot at the same time; others wait. Bounds the memory for
 sending.
