@@ -43,6 +43,7 @@ class StateFiles:
         self._generation = generation
         self._current = self._open()
         self._copy: SnapshotFile | None = None
+        self._cancel_copy: Callable[[], None] = lambda: None
         self._incoming: IncomingSnapshot | None = None
 
     def _open(self) -> StateStore:
@@ -72,11 +73,11 @@ class StateFiles:
                 self._copy = outcome
             done(outcome)
 
-        self._current.snapshot(made)
+        self._cancel_copy = self._current.snapshot(made)
 
     def drop_copy(self) -> None:
         """Delete the copy. If it is still being made, cancel that; ``done`` is not called then."""
-        self._current.cancel_snapshot()
+        self._cancel_copy()
         if self._copy is not None:
             self._copy.discard()
             self._copy = None
@@ -111,6 +112,7 @@ class StateFiles:
     def stop(self) -> None:
         """Cancel long jobs. Call it before the worker is closed."""
         self.drop_copy()
+        self._current.cancel_snapshot()
 
     def close(self) -> None:
         """Close all files. Close the worker before. Raises like ``StateStore.close``."""

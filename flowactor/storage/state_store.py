@@ -94,7 +94,7 @@ class StateStore:
         self._disk: Final = disk
         self._where: Final = f"{disk.describe()}/{name}"
         self._copy_names: Final = (copy_file(group, generation, number) for number in count(1))
-        self._copying: Slices[SnapshotFile] | None = None
+        self._copying: Final[list[Slices[SnapshotFile]]] = []
         self._converting: Slices[None] | None = None
         self._large: Final = [table for table in tables if table.large]
         self._worker: Final = worker
@@ -294,8 +294,8 @@ class StateStore:
         if self._discarded:
             return
         assert not self._busy, "close the worker first"
-        if self._copying is not None:
-            self._copying.end()
+        for copying in self._copying:
+            copying.end()
         try:
             if self._failure is None:
                 if self.dirty:
@@ -316,33 +316,40 @@ class StateStore:
     @property
     def is_copying(self) -> bool:
         """Whether a ``snapshot`` is being made."""
-        return self._copying is not None
+        return bool(self._copying)
 
-    def snapshot(self, done: Callable[[SnapshotFile | WorldError], None]) -> None:
+    def snapshot(self, done: Callable[[SnapshotFile | WorldError], None]) -> Callable[[], None]:
         """Copy the flushed state, in small steps between writes. ``done`` is called on the event
         loop with the copy. Its index is between ``applied_index`` at the start and at the end.
 
-        Only one copy can be in progress. Errors (``StorageFull``, ``StorageCorrupt``,
+        Several copies can be in progress. Errors (``StorageFull``, ``StorageCorrupt``,
         ``StoragePoisoned``) affect only the copy. It is as large as the state, so the caller must
         ``discard`` it.
+
+        Returns: a function that cancels this copy, unless ``done`` has been called already.
         """
-        assert not self.is_copying, "one copy at a time"
 
         def finished(outcome: SnapshotFile | WorldError) -> None:
-            self._copying = None
+            self._copying.remove(copying)
             done(outcome)
 
+        def cancel() -> None:
+            if copying in self._copying:
+                self._copying.remove(copying)
+                copying.cancel()
+
         work = copy_state(self._disk, next(self._copy_names), self._writer, self._worker)
-        self._copying = Slices(self._worker, work, finished)
-        self._copying.begin()
+        copying = Slices(self._worker, work, finished, SnapshotFile.discard)
+        self._copying.append(copying)
+        copying.begin()
+        return cancel
 
     def cancel_snapshot(self) -> None:
-        """Cancel the copy in progress, if there is one. Its ``done`` is not called. Call this
-        before closing the worker, which would otherwise wait for the whole copy.
+        """Cancel all copies in progress. Their ``done`` is not called. Call this before closing the
+        worker, which would otherwise wait for them.
         """
-        if self._copying is not None:
-            self._copying.cancel()
-            self._copying = None
+        while self._copying:
+            self._copying.pop().cancel()
 
     def discard(self, done: Callable[[StorageError | None], None]) -> None:
         """Close this state, which another generation has replaced, and delete its file. Then
@@ -350,9 +357,8 @@ class StateStore:
         """
         self._discarded = True
         self.cancel_conversion()
-        copying, self._copying = self._copying, None
-        if copying is not None:
-            copying.cancel()
+        copying = list(self._copying)
+        self.cancel_snapshot()
         if self._reader is not self._writer:
             self._reader.close()
         delete = partial(ask, self._worker, lambda: self._delete(copying), done)
@@ -430,9 +436,9 @@ class StateStore:
 
     # -- in the worker ----------------------------------------------------------------------------
 
-    def _delete(self, copying: Slices[SnapshotFile] | None) -> None:
-        if copying is not None:
-            copying.end()
+    def _delete(self, copying: Sequence[Slices[SnapshotFile]]) -> None:
+        for each in copying:
+            each.end()
         with translated(self._where):
             self._writer.close()
         remove_database(self._disk, self._name)
