@@ -339,7 +339,7 @@ def restore(disks: Mapping[NodeId, Disk], plan: Plan, done: Callable[[NodeId], N
             disk.remove(MARKS_FILE)
             restored = evolve(identities[node], addresses=addresses, disks=disk_ids)
             remember(disk, identity_facts(restored))
-            change_cluster(disk, plan.cluster, (RESTORING, OUTDATED))
+            change_cluster(disk, plan.cluster, node, (RESTORING, OUTDATED))
         done(node)
     return lost_slots
 

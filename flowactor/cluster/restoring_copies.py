@@ -30,7 +30,6 @@ from flowactor.storage import (
     remember,
     state_file,
 )
-from flowactor.storage.identity_file import _opened
 from flowactor.transport import reachable
 
 SLICE_BYTES: Final = 1024 * 1024
@@ -120,9 +119,7 @@ def finish_directory(disk: Disk, *, cluster: ClusterId, disk_id: str, address: s
                 stored.save()
     identity = NodeIdentity(cluster, node, disk_id, {node: address}, disks={node: disk_id})
     remember(disk, identity_facts(identity))
-    with _opened(disk) as connection:
-        connection.execute("UPDATE identity SET value = ? WHERE key = 'node'", (node,))
-    change_cluster(disk, cluster, (RESTORING,))
+    change_cluster(disk, cluster, node, (RESTORING,))
     return node
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.cluster.group.replicas import _machine_factory
+from flowactor.cluster.group.replicas import machine_factory
 from flowactor.cluster.group.state_machine import apply_entry
 from flowactor.codec.records import encode
 from flowactor.errors import StorageError
@@ -97,7 +97,7 @@ class StoredGroup:
         )
         try:
             rest = log.recover(group, self._state.applied_index, cache_bytes_max=0)
-            create = ManagementMachine if is_management else _machine_factory(rest, LEVEL)
+            create = ManagementMachine if is_management else machine_factory(rest, LEVEL)
             self.machine: Final[Any] = create(self._state)
             for entry in rest.entries:
                 apply_entry(self.machine, entry, {})

@@ -129,10 +129,11 @@ def raise_storage_version(disk: Disk) -> None:
         )
 
 
-def change_cluster(disk: Disk, cluster: ClusterId, forgotten: Iterable[str]) -> None:
-    """Assign the directory to another cluster and delete these facts, in one transaction."""
+def change_cluster(disk: Disk, cluster: ClusterId, node: NodeId, forgotten: Iterable[str]) -> None:
+    """Assign the directory to a node of another cluster and delete these facts, atomically."""
     with _opened(disk) as connection, transaction(connection):
-        connection.execute("UPDATE identity SET value = ? WHERE key = 'cluster'", (cluster,))
+        changes = [(cluster, "cluster"), (node, "node")]
+        connection.executemany("UPDATE identity SET value = ? WHERE key = ?", changes)
         connection.executemany("DELETE FROM fact WHERE key = ?", [(key,) for key in forgotten])
 
 

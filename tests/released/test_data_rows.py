@@ -2,7 +2,7 @@
 
 import pytest
 
-from flowactor.cluster.group.replicas import _machine_factory
+from flowactor.cluster.group.replicas import machine_factory
 from flowactor.codec import records
 from flowactor.identity import GroupId
 from flowactor.limits import LEVEL
@@ -33,7 +33,7 @@ def test_the_same_log_leaves_the_same_rows(tmp_path, group, cluster):
     now = states_of(DirectoryDisk(tmp_path / "new"), GroupId(group), tables)
     restored = LogStore.open(disk).recover(GroupId(group), 0, 0)
     machine = (
-        ManagementMachine if group == MANAGEMENT_GROUP else _machine_factory(restored, LEVEL)
+        ManagementMachine if group == MANAGEMENT_GROUP else machine_factory(restored, LEVEL)
     )(now)
     for entry in restored.entries[: then.applied_index]:
         if entry.kind is EntryKind.PAYLOAD:

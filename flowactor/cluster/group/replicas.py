@@ -280,7 +280,7 @@ class Replicas:
         cache_bytes_max = context.compaction.cache_bytes_max
         restored = self._store.recover(group, states.current.applied_index, cache_bytes_max)
         restore = (
-            ManagementMachine if management else _machine_factory(restored, self._context.level)
+            ManagementMachine if management else machine_factory(restored, self._context.level)
         )
         machine = restore(states.current)
         config = context.raft(
@@ -418,7 +418,7 @@ def _tell(promise: Promise[object], outcome: object) -> None:
     promise.set(outcome)
 
 
-def _machine_factory(restored: Restored, level: int) -> Callable[[RowReader], Machine]:
+def machine_factory(restored: Restored, level: int) -> Callable[[RowReader], Machine]:
     """Returns a function that makes the machine of an execution group from its rows. The initial
     state matters only while there are no rows yet, and until then nothing is compacted.
     """
