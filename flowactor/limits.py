@@ -273,6 +273,24 @@ UNCOMMITTED_BYTES_MAX: Final = 64 * 1024 * 1024
 """A leader refuses proposals while its uncommitted entries exceed this: memory must not grow
 without a quorum.
 """
+LARGE_BYTES_MIN: Final = 32 * 1024
+"""From this size on, requests and operations are limited by their bytes instead of their number."""
+LARGE_IN_FLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Large values that a node works on at once for one group, in each stage: requests, activations,
+and operations on their way to the log. Applying this much takes less than a tick.
+"""
+UNSTORED_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Applied entries whose rows are not in the state file yet. Beyond it, the log waits."""
+RESEND_BYTES: Final = 1024 * 1024
+"""The wait before something is sent again grows by its own length for each so many bytes."""
+CHANGES_WAITING_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Large changes that wait for their turn on one node. Further ones get ``Overloaded``."""
+CLIENT_CHANGE_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Large changes that a client has sent without an answer. More wait in the client."""
+RESULTS_WAITING_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Results of steps that wait for the log of a group. Beyond it, no further step starts."""
+INBOX_VALUE_BYTES_MAX: Final = 1024
+"""Larger arguments of an event that waits in an inbox are kept on disk only."""
 LOG_CACHE_BYTES_MAX: Final = 32 * 1024 * 1024
 """Applied entries that a group keeps in memory for lagging followers. Older ones are read from
 disk.
@@ -517,8 +535,20 @@ UPDATE_TURN_SECONDS: Final = 0.5
 round trip to the client. A shorter limit would cause more retries when clients are busy.
 """
 
-CLIENT_REQUESTS_MAX: Final = 1024
-"""Concurrent requests of one client connection. More wait unread in its socket."""
+CHANGES_ACTIVE_MAX: Final = 256
+"""Small changes that a node works on at once for one group. They fill a log entry well, and leave
+the event loop time for heartbeats.
+"""
+CHANGES_WAITING_MAX: Final = 4096
+"""Changes that wait for their turn behind them. Further ones get ``Overloaded``."""
+OVERLOAD_REPORT_SECONDS: Final = 10.0
+"""The shortest interval between two log records about refused changes."""
+CLIENT_CHANGES_MAX: Final = 512
+"""Small changes that a client has sent without an answer. More wait in the client."""
+CLIENT_REQUESTS_MAX: Final = SESSION_REPLIES_MAX + 1024
+"""Concurrent requests of one client connection. More wait unread in its socket. Older clients send
+up to ``SESSION_REPLIES_MAX`` changes at once, which must leave room for their reads.
+"""
 CLIENT_WAITS_MAX: Final = 16_384
 """Requests of one client connection that wait for something, such as the end of a run, without
 counting as concurrent requests. Those beyond it do count.
@@ -593,6 +623,7 @@ assert BLOCKED_REPORT_SECONDS < CODE_CPU_SECONDS <= CODE_SECONDS
 assert SUSPICION_TRIED < SUSPICION_MAX
 assert HELLO_BYTES_MAX <= FRAME_BYTES_TARGET <= FRAME_BYTES_MAX <= LINK_QUEUE_BYTES_MAX
 assert PAYLOAD_BYTES_MAX * 2 <= FRAME_BYTES_MAX, "a message with a payload fits a frame"
+assert HELD_BYTES_MAX <= LARGE_BYTES_MIN, "a large operation is never held for the next entry"
 assert APPEND_BYTES_MAX <= INFLIGHT_BYTES_MAX <= UNCOMMITTED_BYTES_MAX
 assert 2 * ACTIVATION_BYTES_MAX + 3 * PAYLOAD_BYTES_MAX <= OPERATION_BYTES_MAX, (
     "an activation fits: its first result, the payload it was cut after, and the run's own result"

@@ -5,6 +5,7 @@ For the tasks of one Trio event loop:
 - ``Mailbox``: many writers, and one reader that takes all queued messages at once.
 - ``TURN``: handles all consequences of one input before the event loop continues.
 - ``Promise``: a result that is set once, for any number of waiting tasks.
+- ``window.Window``: limits the total size of work in progress, and queues the rest.
 - ``supervise``: restarts a task that crashes, up to a limit.
 - ``single_error``: raises a single error without the exception groups of nurseries.
 

@@ -65,9 +65,10 @@ def postpone(live: LiveState, run: RunState, message: Postpone, digest: bytes) -
         hold.until_ns and isinstance(first, RunStarted) and message.version in (0, run.version)
     ):
         return False
-    if first.arguments != message.arguments:
+    changed = evolve(first, arguments=message.arguments)
+    if changed != live.inbox.event(run, 1):
         run.input_digest = digest
-        live.enqueue(run, evolve(first, arguments=message.arguments), instead_of=1)
+        live.enqueue(run, changed, instead_of=1)
     until_ns = min(live.clock_ns + message.delay_ns, INTEGER_MAX)
     timeout_ns = max(run.deadline_ns - hold.until_ns, 0)
     if timeout_ns:

@@ -213,6 +213,11 @@ PARKED_RUNS_RECOVER: Final = 6
 taken over by any node whose code does match. Runs that were parked earlier wait for an operator.
 """
 
+OVERLOAD_RETRIES: Final = 6
+"""From this level on, clients know ``Rejected.try_again``, and send a change again if a node was
+too busy for it. This concerns only the protocol, not the replicated state.
+"""
+
 CONTINUE_IN_NEW_VERSION: Final = 6
 """From this level on, continue-as-new can move a run to a newer version of its workflow. Runs
 that started below this level can move too, and record a patch mark when they do.

@@ -49,7 +49,7 @@ from flowactor.machine.rows.run_records import RunRecords
 from flowactor.machine.rows.tables import OPEN_RUNS, RUNS, WORKFLOWS
 from flowactor.machine.runs.counters import RefusedEnds, Suspicion
 from flowactor.machine.runs.holds import Holds
-from flowactor.machine.runs.inbox import Inboxes, waiting_signals
+from flowactor.machine.runs.inbox import INBOX, Inboxes, waiting_signals
 from flowactor.machine.runs.part import RunPart
 from flowactor.machine.runs.steps import PendingSteps
 from flowactor.machine.runs.timers import Timers
@@ -119,7 +119,7 @@ class LiveState:
         self.nodes = Nodes(rows)
         self._holds = Holds(self.records)
         self.hold_of = self._holds.of
-        self.inbox = Inboxes()
+        self.inbox = Inboxes(rows)
         self.steps = PendingSteps(self.due, self._holds, self.progress)
         self.timers = Timers(self.due)
         self.refused_ends = RefusedEnds()
@@ -156,7 +156,7 @@ class LiveState:
                 self.frozen[run_id] = self._read_run(run_id)
         for table in (*self._parts, *self.records.resident):
             if table != RUN_VARIABLES.name:  # the only one that has rows of closed runs too
-                for row in rows.scan(table):
+                for row in self.inbox.stored_rows() if table == INBOX.name else rows.scan(table):
                     self._attach(table, row)
         for run in (*self.open.values(), *self.frozen.values()):
             for row in rows.scan(RUN_VARIABLES.name, (run.run_id,)):

@@ -157,6 +157,7 @@ class Machine:
         self.candidate_process = self._ownership.candidate_process
         self.may_recover = self._ownership.may_recover
         self.hold_of = self._live.hold_of
+        self.inbox_event = self._live.inbox.event
         self.history_row_from = self._live.history.row_from
         self.nodes: Mapping[NodeId, RegisteredNode] = MappingProxyType(self._live.nodes)
         """The announcement of each node, read-only."""

@@ -73,6 +73,8 @@ _ALL: Final = (
     _gauge("flowactor_disk_size_bytes", "Size of that disk."),
     _gauge("flowactor_peer_connected", "1 if there is a connection to the node.", "peer"),
     _gauge("flowactor_client_connections", "Clients connected to this node."),
+    _gauge("flowactor_requests_waiting", "Changes that wait because the node is busy."),
+    _counter("flowactor_requests_refused_total", "Changes refused as Overloaded.", "reason"),
     _gauge("flowactor_certificate_expiry_timestamp_seconds", "When the node's certificate ends."),
     _counter("flowactor_cpu_starved_seconds_total", "Time with work to do and no CPU to do it."),
     _gauge("flowactor_backup_age_seconds", "Age of the newest backup of the cluster."),

@@ -16,6 +16,7 @@ from attrs import frozen
 
 from flowactor.client.backup_age import unprotected_since_ns
 from flowactor.cluster.acceptor import ConnectionAcceptor
+from flowactor.cluster.api.admission import Admission
 from flowactor.cluster.bootstrap import NodeIdentity
 from flowactor.cluster.group.replicas import Replica, Replicas
 from flowactor.cluster.peers.connections import PeerConnections
@@ -87,6 +88,7 @@ class NodeMetrics:
     Attributes:
         is_stopping: the node waits for its last steps, so it is not ready.
         is_elsewhere: the node is shared, and this process does not run it.
+        admission: counts the changes that wait or were refused.
     """
 
     def __init__(self, clock: Clock, data: Path) -> None:
@@ -104,6 +106,7 @@ class NodeMetrics:
         for name in _SNAPSHOTS.values():
             self._snapshots.add(name, amount=0)
         self.is_stopping = self.is_elsewhere = False
+        self.admission: Admission | None = None
         self._expiry: Sample = {}
         self._parts: _Parts | None = None
 
@@ -226,6 +229,10 @@ class NodeMetrics:
             },
             **{name: {(): value} for name, value in single.items()},
         }
+        if self.admission is not None:
+            refused = self.admission.refused.items()
+            readings["flowactor_requests_refused_total"] = {(why,): n for why, n in refused}
+            readings["flowactor_requests_waiting"] = {(): self.admission.waiting}
         for replica in replicas:
             for name, labels, value in _group_readings(replica):
                 readings.setdefault(name, {})[labels] = value

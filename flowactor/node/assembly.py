@@ -276,6 +276,7 @@ class Assembly:
             tokens=self._tokens,
             audits_all=self._config.audit is not None,
         )
+        self.metrics.admission = router.admission
         self.metrics.attach(identity, replicas, links, acceptor, self.steps, self._code, home)
         self._acceptor.set(acceptor)
         return home
@@ -375,6 +376,7 @@ class Assembly:
             inspector=open_inspector(self.node_id, release, self._config, self._world, closing),
             peers=links,
             reach=links.check_reachable,
+            observer=self._observe,
         )
 
     async def _start_groups(self) -> None:

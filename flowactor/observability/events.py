@@ -344,6 +344,18 @@ class RequestFailed:
 
 
 @frozen
+class NodeOverloaded:
+    """The node has refused a change with ``Overloaded``. ``waiting`` changes are queued, and it has
+    ``refused`` this many since it started. Reported at most every 10 seconds.
+    """
+
+    group: GroupId
+    reason: str
+    waiting: int
+    refused: int
+
+
+@frozen
 class StorageFailed:
     error: str
 
@@ -385,6 +397,7 @@ ObservedEvent = (
     | StepBlocked
     | ActorFailed
     | RequestFailed
+    | NodeOverloaded
     | StorageFailed
     | WorkflowBlocked
 )

@@ -79,6 +79,8 @@ class WebSocketConnection:
 
     Args:
         random_masks: see ``WebSocketTransport``.
+        large_frames: shared by the connections of a server, which take turns to unmask and decode
+            large frames. All at once, they would block the event loop for seconds.
 
     Attributes:
         account: whom the other side's certificate names; None without TLS.
@@ -92,7 +94,9 @@ class WebSocketConnection:
         *,
         is_client: bool,
         random_masks: bool = True,
+        large_frames: trio.Lock | None = None,
     ) -> None:
+        self._large_frames: Final = large_frames
         tls = stream if isinstance(stream, TlsStream) else None
         wire = stream if tls is None else tls.wire
         self.account: Final = None if tls is None else tls.certificate.account
@@ -175,6 +179,9 @@ class WebSocketConnection:
         await trio.lowlevel.checkpoint_if_cancelled()
         waited = False
         while self._receive_end is None:
+            if self._large_frames is not None and self._reader.has_large_frame:
+                async with self._large_frames:
+                    await trio.lowlevel.checkpoint()
             try:
                 item = self._reader.next()
             except ProtocolViolation as violation:
@@ -332,6 +339,7 @@ class WebSocketTransport:
         self._observe: Final = observe
         self._connections_max: Final = connections_max
         self._connections = 0
+        self._large_frames: Final = trio.Lock()
 
     async def dial(self, address: str) -> WebSocketConnection:
         """Connect to ``HOST:PORT`` or ``[IPV6]:PORT`` within ``CONNECT_TIMEOUT_SECONDS``.
@@ -440,7 +448,9 @@ class WebSocketTransport:
                 return
             with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                 leftover = await accept_handshake(stream, remote)
-            connection = WebSocketConnection(stream, leftover, remote, is_client=False)
+            connection = WebSocketConnection(
+                stream, leftover, remote, is_client=False, large_frames=self._large_frames
+            )
             await self._handle(handler, connection)
         finally:
             self._connections -= 1

@@ -29,6 +29,7 @@ ZERO_MASK: Final = bytes(4)
 CONTROL_BYTES_MAX: Final = 125
 _TABLES_FROM_BYTES: Final = 400
 """From this size on, masking with translation tables is faster than with long integers."""
+_LARGE_FRAME_BYTES: Final = 256 * 1024
 REASON_BYTES_MAX: Final = 120
 """123 bytes fit; ``ports.Connection`` promises this many."""
 
@@ -125,6 +126,17 @@ class FrameReader:
             self._buffer = buffer
         self._at = 0
 
+    @property
+    def has_large_frame(self) -> bool:
+        """True if the next frame is complete, and so large that unmasking it takes milliseconds.
+        Frames of nodes, whose mask is zero, do not count.
+        """
+        buffer, at = self._buffer, self._at
+        if len(buffer) - at < _LARGE_FRAME_BYTES or buffer[at + 1] != MASKED | 127:
+            return False
+        length = int.from_bytes(buffer[at + 2 : at + 10])
+        return len(buffer) >= at + 14 + length and buffer[at + 10 : at + 14] != ZERO_MASK
+
     def next(self) -> bytes | Ping | Close | None:
         """The next message or control frame, or None if more bytes are needed.
 
@@ -175,6 +187,8 @@ class FrameReader:
             payload = buffer[begin:end]
         else:
             payload = bytes(memoryview(buffer)[begin:end])
+            if end == len(buffer):  # an idle connection must not keep its last large frame
+                self._buffer, self._at = b"", 0
         return first, payload if mask == ZERO_MASK else bytes(_apply_mask(payload, mask))
 
     def _check(self, first: int, second: int, length: int) -> None:

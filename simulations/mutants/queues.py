@@ -56,8 +56,8 @@ def debounce_keeps_the_first_arguments(
     original: Original, live: Any, run: Any, message: Any, digest: bytes
 ) -> Any:
     """The run is delayed anew, but keeps its first arguments."""
-    if first := run.inbox.get(1):
-        message = evolve(message, arguments=first.arguments)
+    if 1 in run.inbox:
+        message = evolve(message, arguments=live.inbox.event(run, 1).arguments)
     return original(live, run, message, digest)
 
 

@@ -193,7 +193,7 @@ async def test_unexpected_error_fails_one_request(autojump_clock):
         (InternalError.__name__, True)
     ] * 2
     assert [event.request for event in events] == ["DescribeCluster"] * 2
-    assert "KeyError: 'a bug'" in events[0].error
+    assert any("KeyError: 'a bug'" in event.error for event in events)
 
 
 # -- who is asked --------------------------------------------------------------------------------
@@ -441,13 +441,13 @@ async def test_client_that_does_not_read_has_limited_requests(autojump_clock):
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(serve_client, pipe, serve)
-        for frame in range(4):
+        for frame in range(6):
             pipe.feed(*(ask(frame * 1000 + number) for number in range(1000)))
         await trio.testing.wait_all_tasks_blocked()
         assert len(served) == CLIENT_REQUESTS_MAX
         pipe.reads.set()
         await trio.testing.wait_all_tasks_blocked()
-        assert sorted(r.number for r in answers_of(pipe)) == list(range(4000))
+        assert sorted(r.number for r in answers_of(pipe)) == list(range(6000))
         nursery.cancel_scope.cancel()
 
 

@@ -47,7 +47,9 @@ Dial = Callable[[str], Awaitable[Connection]]
 """Connects to an address and exchanges hellos. Raises ``Unavailable`` or ``Refused``."""
 
 LATE_SECONDS: Final = 1.0
-"""If an answer is this late, the node or the network path is considered frozen."""
+"""If an answer is this late, and no other has arrived meanwhile, the node or the network path is
+considered frozen.
+"""
 
 CUT_OFF: Final = (Unavailable.__name__, DeadlineExceeded.__name__)
 """Rejection codes of a node that is cut off from its cluster. Another node may be able to help."""
@@ -56,7 +58,8 @@ CUT_OFF: Final = (Unavailable.__name__, DeadlineExceeded.__name__)
 @attrs.define(eq=False)
 class _Pending:
     """An unanswered request. ``link`` is the connection it is assigned to, if any, and ``sent`` is
-    the number of nodes that may have received it.
+    the number of nodes that may have received it. ``answers_before`` is the link's count of answers
+    when it got the request.
     """
 
     request: Request
@@ -64,6 +67,7 @@ class _Pending:
     answer: Promise[Answer]
     link: "_Link | None" = None
     sent: int = 0
+    answers_before: int = 0
 
 
 class _Link:
@@ -73,6 +77,7 @@ class _Link:
         outbox: the requests that have not been written yet.
         unanswered: all requests assigned to this link, including the ones in ``outbox``.
         needs_replacement: set when the connection has broken or its node is cut off.
+        answered: the number of answers that have arrived.
     """
 
     def __init__(self, address: str, connection: Connection) -> None:
@@ -83,11 +88,11 @@ class _Link:
         self.filled: Final = trio.lowlevel.ParkingLot()
         self.scope: Final = trio.CancelScope()
         self.needs_replacement: Final = trio.Event()
-        self.answered = False
+        self.answered = 0
         self._replaced = False
 
     def add(self, pending: _Pending) -> None:
-        pending.link = self
+        pending.link, pending.answers_before = self, self.answered
         self.unanswered[pending] = None
         self.outbox.append(pending)
         self.filled.unpark_all()
@@ -257,7 +262,8 @@ class RemoteChannel(Channel):
         while True:
             while not link.outbox:
                 await link.filled.park()
-            batch, link.outbox = link.outbox, []
+            batch = [pending for pending in link.outbox if pending in link.unanswered]
+            link.outbox = []
             for pending in batch:
                 pending.sent += 1
             for frame in frames.pack([pending.data for pending in batch]):
@@ -296,7 +302,7 @@ class RemoteChannel(Channel):
     # -- answers ----------------------------------------------------------------------------------
 
     def _resolve(self, link: _Link, response: Response) -> None:
-        link.answered = True
+        link.answered += 1
         pending = self._pending.get(response.number)
         if pending is None:
             return  # its caller has given up
@@ -312,8 +318,11 @@ class RemoteChannel(Channel):
         what = type(request.body).__name__
         if not pending.sent:
             return Unavailable(f"{what}: no node can be reached ({self.describe_errors()})")
-        if pending.link is not None:
-            pending.link.scope.cancel()  # frozen: even a rejection would have arrived by now
+        if (link := pending.link) is not None:
+            if link.answered == pending.answers_before:
+                link.scope.cancel()  # frozen: even a rejection would have arrived by now
+            elif len(self._addresses) > 1:
+                link.needs_replacement.set()  # it may just be slow, so other requests stay on it
             return DeadlineExceeded(f"{what}: no answer in time")
         error = Unavailable(f"{what}: the connection was lost ({self.describe_errors()})")
         error.outcome_unknown = True

@@ -4,6 +4,9 @@ Each call has a single deadline, and every attempt of a change carries the same 
 pair, so the cluster applies the change at most once. A call ends in one of three ways: it succeeds,
 it is refused, or its outcome is unknown.
 
+Only a limited number of changes are sent at a time. The others wait here, where they cost the node
+nothing and do not delay reads on the same connection.
+
 This module also creates the tracing span of a request, and has a fast path for variable writes from
 a client in the node's own process (``DirectChange``).
 """
@@ -13,6 +16,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
+from zlib import crc32
 
 import attrs
 import trio
@@ -30,19 +34,29 @@ from flowactor.cluster.protocol.requests import (
     Request,
     SessionOpened,
 )
+from flowactor.cluster.protocol.sizes import size_of
 from flowactor.codec.escaping import escaped
 from flowactor.concurrency.bridge import Call, Home
+from flowactor.concurrency.window import Window
 from flowactor.errors import (
     DeadlineExceeded,
     FlowactorError,
     MalformedDataError,
+    Overloaded,
     SessionExpired,
     Unavailable,
     UpdateFailed,
     by_code,
 )
 from flowactor.identity import SessionId
-from flowactor.limits import REQUEST_TIMEOUT_SECONDS, SESSION_EXPIRY_SECONDS
+from flowactor.limits import (
+    CLIENT_CHANGE_BYTES_MAX,
+    CLIENT_CHANGES_MAX,
+    LARGE_BYTES_MIN,
+    REQUEST_TIMEOUT_SECONDS,
+    RESEND_BYTES,
+    SESSION_EXPIRY_SECONDS,
+)
 from flowactor.machine.failures import Failure
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
@@ -66,6 +80,9 @@ SESSION_IDLE_SECONDS_MAX: Final = SESSION_EXPIRY_SECONDS / 2
 
 NO_SESSION: Final = SessionId("")
 _DIRECT: Final = (WriteVariable, CompareAndSetVariable)
+_BUSY_AND_UNKNOWN: Final = (
+    "no outcome in time, because the node is overloaded; an earlier attempt may still be applied"
+)
 _NO_SPAN: Final = nullcontext("")
 _ATTRIBUTES: Final = {
     "workflow_id": "flowactor.workflow.id",
@@ -122,6 +139,10 @@ class RequestSender:
         self._management: ClientSession | None = None
         self._opening = trio.Lock()
         self._updaters: dict[str, _Updaters] = {}
+        self._small, self._large = Window(CLIENT_CHANGES_MAX), Window(CLIENT_CHANGE_BYTES_MAX)
+        self._answered_changes = 0
+        # A change is not sent with less time left, because its outcome would probably be unknown.
+        self._reserve_seconds = attempt_seconds / 2
 
     async def run(
         self,
@@ -232,9 +253,10 @@ class RequestSender:
                 applied.
             SessionExpired: the session expired between two attempts, and the first one may have
                 been applied.
+            Overloaded: the cluster had no room for it in time. It was not applied.
             FlowactorError: the change was refused and not applied.
         """
-        if self._direct is not None and self._home is not None and isinstance(body, _DIRECT):
+        if self._direct is not None and self._home is not None and _is_small_write(body):
             answer: Answer = await self._home.ask(self._change_directly, body)
             return answer
         with request_span(body, self.entropy) as trace:
@@ -299,12 +321,36 @@ class RequestSender:
         self, session: ClientSession, body: Mutation, deadline: float, trace: str = ""
     ) -> Answer:
         session.used_at = trio.current_time()
-        sequence = await session.begin()
-        request = self._request(session, sequence, body, trace)
+        key, size = object(), size_of(body)
+        window, weight = (self._small, 1) if size < LARGE_BYTES_MIN else (self._large, size)
+        sequence = 0
         try:
+            must_wait = not isinstance(body, ManagementBody) and not window.try_enter(key, weight)
+            if must_wait:
+                await self._wait_for_turn(window, key, weight, deadline)
+            sequence = await session.begin()
+            request = self._request(session, sequence, body, trace)
+            if must_wait:
+                request = _within(request, deadline - trio.current_time())
             return await self._send_until_answered(request, deadline)
         finally:
-            session.end(sequence)
+            if sequence:
+                session.end(sequence)
+            window.leave(key)
+
+    async def _wait_for_turn(self, window: Window, key: object, size: int, deadline: float) -> None:
+        answered = self._answered_changes
+        if await window.wait_to_enter(key, size, deadline - self._reserve_seconds):
+            return
+        if answered == self._answered_changes:
+            raise Unavailable(
+                "this request was not sent, because the cluster has not answered the earlier"
+                " changes of this client: check that a majority of its nodes can be reached"
+            )
+        raise Overloaded(
+            "this client sends changes faster than the cluster can record them. This request was"
+            " not sent; retry it later, send fewer requests at once, or raise request_timeout"
+        )
 
     def _request(
         self, session: ClientSession, sequence: int, body: Mutation, trace: str
@@ -359,21 +405,46 @@ class RequestSender:
         unknown = False
         pause = PAUSE_SECONDS_MIN
         while True:
+            is_busy = False
             try:
                 answer, first = first or await self._channel.request(request), None
                 if not isinstance(answer, Rejected):
+                    self._answered_changes += request.sequence > 0
                     return answer
+                is_busy = answer.try_again
+                self._answered_changes += is_busy
                 raise _to_error(answer)
             except FlowactorError as error:
                 unknown = error.outcome_unknown = unknown or error.outcome_unknown
-                left = deadline - trio.current_time() - pause
-                if left <= 0 or not isinstance(error, Unavailable | DeadlineExceeded):
+                seconds = _pause_when_busy(request, pause) if is_busy else pause
+                left = deadline - trio.current_time() - seconds
+                if is_busy and left < self._reserve_seconds:
+                    if unknown:  # ``Overloaded`` would say that nothing has happened
+                        raise DeadlineExceeded(_BUSY_AND_UNKNOWN) from None
                     raise
-            await trio.sleep(pause)
+                if left <= 0 or not (is_busy or isinstance(error, Unavailable | DeadlineExceeded)):
+                    raise
+            await trio.sleep(seconds)
             pause = min(pause * 2, PAUSE_SECONDS_MAX)
-            request = attrs.evolve(
-                request, timeout_ms=math.ceil(min(request.timeout_ms, left * 1000))
-            )
+            request = _within(request, left)
+
+
+def _is_small_write(body: Mutation) -> bool:
+    return isinstance(body, _DIRECT) and len(body.value or b"") < LARGE_BYTES_MIN
+
+
+def _within(request: Request, seconds: float) -> Request:
+    """Return the request with a timeout of at most ``seconds``."""
+    timeout_ms = math.ceil(min(request.timeout_ms, max(seconds, 0) * 1000))
+    return attrs.evolve(request, timeout_ms=timeout_ms)
+
+
+def _pause_when_busy(request: Request, pause: float) -> float:
+    """Return a longer pause for a larger request, which costs the node more to refuse. Requests
+    that were refused together get different pauses.
+    """
+    jitter = 1 + crc32(f"{request.session} {request.sequence} {pause}".encode()) / 2**32
+    return pause * jitter * (1 + size_of(request.body) / RESEND_BYTES)
 
 
 @runtime_checkable

@@ -2,7 +2,8 @@
 
 The number of requests in progress is limited, and a request counts until its answer is sent. If a
 client does not read its answers, the node stops receiving from it, and TCP applies back-pressure.
-Other clients are not affected.
+Other clients are not affected. Otherwise the node keeps reading, and refuses what it cannot take on
+(see ``admission``), because a client cannot tell a node that does not read from one that is frozen.
 """
 
 from typing import Any, Final
@@ -10,11 +11,11 @@ from typing import Any, Final
 import trio
 from attrs import evolve
 
-from flowactor.cluster.protocol.requests import Ended, Request, Response
+from flowactor.cluster.protocol.requests import Answer, Ended, Request, Response
 from flowactor.cluster.protocol.run_views import RunView, StepView
 from flowactor.cluster.protocol.validation import Serve, respond
 from flowactor.codec.cbor import has_too_many_collections
-from flowactor.errors import MalformedDataError
+from flowactor.errors import MalformedDataError, Unavailable
 from flowactor.limits import (
     CLIENT_ANSWER_BYTES_MAX,
     CLIENT_REQUESTS_MAX,
@@ -22,12 +23,16 @@ from flowactor.limits import (
     FRAME_BYTES_MAX,
     LEVEL,
 )
-from flowactor.machine.level import TRACEBACKS
+from flowactor.machine.level import OVERLOAD_RETRIES, TRACEBACKS
+from flowactor.machine.replies import Rejected
 from flowactor.observability.events import Observer, ignore
 from flowactor.ports import Connection
 from flowactor.transport import Outbox, pump
 from flowactor.transport import message_batches as frames
 from flowactor.workflow import without_traceback
+
+_REQUESTS_AT_ONCE: Final = 1024
+"""Requests of one connection that begin in one pass of the event loop."""
 
 
 async def serve_client(
@@ -43,12 +48,27 @@ async def serve_client(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pump, connection, client.outbox, client.sent)
         while True:
-            for request in _requests_in(await connection.receive()):
-                if client.begin_wait(request):
-                    nursery.start_soon(client.wait_and_answer, request)
-                else:
-                    await client.capacity.acquire()
-                    nursery.start_soon(client.answer, request)
+            await _begin_all(_requests_in(await connection.receive()), client, nursery)
+
+
+async def _begin_all(
+    requests: list[Request], client: "ClientConnection", nursery: trio.Nursery
+) -> None:
+    """Start a task for each request. A pass of a busy event loop takes milliseconds, so yielding
+    after each request would leave a burst unread until its client has given up.
+    """
+    for count, request in enumerate(requests, 1):
+        if client.begin_wait(request):
+            nursery.start_soon(client.wait_and_answer, request)
+        else:
+            if client.capacity.value and not client.is_full:
+                client.capacity.acquire_nowait()
+            else:
+                await client.wait_for_room()
+                await client.capacity.acquire()
+            nursery.start_soon(client.answer, request)
+        if not count % _REQUESTS_AT_ONCE:
+            await trio.lowlevel.checkpoint()
 
 
 def _requests_in(frame: bytes) -> list[Request]:
@@ -69,7 +89,7 @@ class ClientConnection:
         # The limit is checked before an answer is added, so the last answer may exceed it.
         self.outbox: Final = Outbox(CLIENT_ANSWER_BYTES_MAX + FRAME_BYTES_MAX)
         self.capacity: Final = trio.Semaphore(CLIENT_REQUESTS_MAX)
-        self._serve: Final = serve
+        self._serve: Final = serve if level >= OVERLOAD_RETRIES else _RetriesOfOldClient(serve)
         self._observer: Final = observer
         self._level: Final = level
         self._unsent_bytes = 0
@@ -91,7 +111,7 @@ class ClientConnection:
             answer = await self._respond(request)
         finally:
             self._waits -= 1
-        if self.capacity.value and not self._is_full:
+        if self.capacity.value and not self.is_full:
             self.capacity.acquire_nowait()
             self._put(answer)
             return
@@ -109,12 +129,12 @@ class ClientConnection:
         would need too much memory.
         """
         answer = await self._respond(request)
-        if self._is_full:
+        if self.is_full:
             del answer
             async with self._retry_lock:
-                await self._wait_for_room()
+                await self.wait_for_room()
                 answer = await self._respond(request)
-                await self._wait_for_room()
+                await self.wait_for_room()
                 self._put(answer)
         else:
             self._put(answer)
@@ -141,16 +161,39 @@ class ClientConnection:
         self._waiting.unpark_all()
 
     @property
-    def _is_full(self) -> bool:
+    def is_full(self) -> bool:
+        """True if no more answers may be queued."""
         return self._unsent_bytes >= CLIENT_ANSWER_BYTES_MAX
 
-    async def _wait_for_room(self) -> None:
-        while self._is_full:
+    async def wait_for_room(self) -> None:
+        """Wait until an answer may be queued."""
+        while self.is_full:
             await self._waiting.park()
 
     def _put(self, answer: bytes) -> None:
         self._unsent_bytes += len(answer)
         self.outbox.put(answer)
+
+
+class _RetriesOfOldClient:
+    """Makes an older client wait for a busy node, although it does not know ``try_again``.
+
+    Such a client raises ``Overloaded`` at once, but retries after ``Unavailable``. So it gets
+    ``Unavailable`` until its deadline is near, which shows in a shorter timeout than usual.
+    """
+
+    def __init__(self, serve: Serve) -> None:
+        self._serve: Final = serve
+        self._usual_ms = 0
+
+    async def __call__(self, request: Request) -> Answer:
+        if request.sequence:
+            self._usual_ms = max(self._usual_ms, request.timeout_ms)
+        answer = await self._serve(request)
+        if isinstance(answer, Rejected) and answer.try_again:
+            has_time = request.timeout_ms >= self._usual_ms
+            return Rejected(Unavailable.__name__ if has_time else answer.code, answer.message)
+        return answer
 
 
 def _without_traceback(step: StepView) -> StepView:

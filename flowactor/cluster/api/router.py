@@ -13,6 +13,7 @@ from typing import Final, get_args
 import trio
 from attrs import evolve
 
+from flowactor.cluster.api.admission import CHANGES, Admission
 from flowactor.cluster.api.cluster_status import ClusterStatus
 from flowactor.cluster.api.direct import VariableChange, begin_change
 from flowactor.cluster.api.event_feed import EventFeed
@@ -56,6 +57,7 @@ from flowactor.machine.requests import (
     WriteVariable,
 )
 from flowactor.machine.sessions import is_expired
+from flowactor.observability.events import Observer, ignore
 from flowactor.placement import MANAGEMENT_GROUP, Topology
 from flowactor.placement.operations import AdmitNode, ManagementBody, ManagementRequest
 
@@ -86,6 +88,10 @@ class Router:
         service: returns one of them.
         overview: builds views of the cluster.
         reach: raises ``Refused`` if this node cannot connect to an address.
+        observer: told when the node is overloaded.
+
+    Attributes:
+        admission: limits the changes that are in progress.
     """
 
     def __init__(
@@ -101,7 +107,9 @@ class Router:
         inspector: Inspector,
         peers: Peers,
         reach: Callable[[str], Awaitable[None]],
+        observer: Observer = ignore,
     ) -> None:
+        self.admission: Final = Admission(observer, self._why_stuck)
         self._reach: Final = reach
         self._node: Final = node
         self._topology: Final = topology
@@ -154,7 +162,7 @@ class Router:
         if handler := self._CLUSTER_HANDLERS.get(type(body)):
             return await handler(self, request, body)
         if isinstance(body, _FREQUENT) and self._founded.done and name_of(body):
-            return await self._ask(request, self._group_of(request))
+            return await self._admit_and_ask(request)
         with trio.fail_after(request.timeout_ms / 1000):
             await self._founded.wait()
             if isinstance(body, requests.ListRuns) and not request.group:
@@ -167,7 +175,19 @@ class Router:
                 return await self._find(request)
             if isinstance(body, ImportRun) and (refusal := await self._id_taken(request, body)):
                 return refusal
-        return await self._ask(request, self._group_of(request))
+        return await self._admit_and_ask(request)
+
+    def _admit_and_ask(self, request: Request) -> Awaitable[Answer]:
+        """A relayed change was admitted by the client's node. If it had to wait here as well, two
+        nodes could wait for each other.
+        """
+        if type(request.body) in CHANGES and not request.hops:
+            return self.admission.answer(request, self._group_of(request), self._ask)
+        return self._ask(request, self._group_of(request))
+
+    def _why_stuck(self, group: GroupId) -> str:
+        service = self._service(group)
+        return "" if service is None or service.group.leader else service.explain_timeout(0)
 
     def _group_of(self, request: Request) -> GroupId:
         if request.group:

@@ -17,6 +17,7 @@ from flowactor.cluster.group.batching import BatchStamps, DeferredEntries, NextE
 from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.group.compaction import Compaction
 from flowactor.cluster.group.flushes import Flushes
+from flowactor.cluster.group.large_operations import LargeOperations, UnstoredEntries
 from flowactor.cluster.group.log_clock import LogClock
 from flowactor.cluster.group.messages import (
     Alarm,
@@ -56,7 +57,13 @@ from flowactor.codec.records import encode
 from flowactor.concurrency import Mailbox, Promise
 from flowactor.errors import Overloaded, StorageError, StoragePoisoned, Unavailable
 from flowactor.identity import GroupId, NodeId
-from flowactor.limits import ELECTION_TICKS_MAX, MAILBOX_MESSAGES_MAX, NANOSECONDS, RESEND_SECONDS
+from flowactor.limits import (
+    ELECTION_TICKS_MAX,
+    LARGE_BYTES_MIN,
+    MAILBOX_MESSAGES_MAX,
+    NANOSECONDS,
+    RESEND_SECONDS,
+)
 from flowactor.machine import Machine
 from flowactor.machine.operations import Advance
 from flowactor.observability.events import LeaderChanged, Observer, SnapshotInstalled
@@ -80,6 +87,7 @@ from flowactor.raft import (
     Tick,
     TransferLeadership,
     WakeGroup,
+    WritePersisted,
 )
 
 _PROPOSAL_TOKEN: Final = 0
@@ -174,6 +182,9 @@ class GroupActor(Generic[M]):
         self._proposals: Final = Proposals()
         self._reads: Final = Reads()
         self._next = NextEntry(clock)
+        self._large = LargeOperations(clock)
+        self._unstored: Final = UnstoredEntries()
+        self._withheld: Final[list[RaftEvent]] = []
         self._deferred_entries: Final = DeferredEntries(partial(self.defer, self._apply_committed))
         self._stamps: Final = BatchStamps(self.clock)
         self._flushes: Final = Flushes(clock)
@@ -319,7 +330,12 @@ class GroupActor(Generic[M]):
         """Write the applied state to the state file, in the background."""
         if self.state.applied_index < self.applied:
             self.hand_over_rows()
-            self.state.flush(self._flushes.ended)
+            self.state.flush(self._flushed)
+
+    def _flushed(self) -> None:
+        self._flushes.ended()
+        if self._unstored.is_full:
+            self.wake()
 
     async def next_flush(self) -> None:
         """Wait for the next completed write of the state file. Starts one if rows are pending."""
@@ -368,6 +384,8 @@ class GroupActor(Generic[M]):
                 self._retry_overdue(batch, 0)
             else:
                 assert_never(message)
+        if self._unstored.entries or self._withheld:
+            self._wait_for_state(batch)
         ticked = self.ticking.is_due()
         if ticked:
             if not self.status.quiet:
@@ -389,6 +407,20 @@ class GroupActor(Generic[M]):
             if self._flushes.take_due(for_compaction=awaits_flush):
                 self.flush()
         self._set_alarm()
+
+    def _wait_for_state(self, batch: BatchInput) -> None:
+        """Keep the log from outrunning the state file, whose rows would pile up in memory.
+
+        A leader holds back large operations. A follower acknowledges its writes later, as if its
+        disk were slow, and so the leader sends no more entries. It still answers heartbeats.
+        """
+        self._unstored.stored(self.state.applied_index)
+        if self._unstored.is_full and self.status.role is Role.FOLLOWER:
+            self._withheld.extend(e for e in batch.events if isinstance(e, WritePersisted))
+            batch.events = [e for e in batch.events if not isinstance(e, WritePersisted)]
+        elif self._withheld:
+            batch.events[:0] = self._withheld
+            self._withheld.clear()
 
     def _sort_peer_message(self, batch: BatchInput, sender: NodeId, envelope: GroupMessage) -> None:
         match envelope:
@@ -434,13 +466,16 @@ class GroupActor(Generic[M]):
         is one. A node that does not lead drops operations of other nodes, which will retry.
         """
         if self.is_leader:
+            self._large.exchange(batch, may_send=not self._unstored.is_full)
             self._next.exchange(batch, self.applied)
             operations = batch.operations + batch.forwarded
             due_ns = self._stamps.next_due_ns(self.machine, self.applied)
             if operations or self._stamps.is_due(due_ns):
                 payloads = self._stamps.encode(operations, self.machine.clock_ns)
                 batch.events.append(Propose(_PROPOSAL_TOKEN, payloads))
-        elif batch.operations and self.leader:
+        elif self.leader and (batch.operations or self._large):
+            batch.forwarded = []
+            self._large.exchange(batch, may_send=True)
             for chunk in chunks(batch.operations):
                 self._send(self.leader, Forward(self.group, tuple(chunk)))
 
@@ -450,6 +485,7 @@ class GroupActor(Generic[M]):
         for token, _, _, last in effects.accepted:
             if token == _PROPOSAL_TOKEN:
                 self._next.appended(last, batch)
+                self._large.appended(last)
         for token, reason in effects.refused:
             self._refused(token, reason, batch)
         for token, index in effects.reads:
@@ -494,6 +530,7 @@ class GroupActor(Generic[M]):
             self._answer_reads(self._reads.refuse(token), -1)
         elif token == _PROPOSAL_TOKEN:
             self._stamps.forget()
+            self._large.refused()
             self._proposals.refused(reason, frozenset(batch.operations))
 
     def _answer_reads(self, remote: list[RemoteRead], index: int) -> None:
@@ -513,6 +550,7 @@ class GroupActor(Generic[M]):
         self._observer(SnapshotInstalled(self.group, snapshot.index))
         self._reads.applied(self.applied)
         self._proposals.skipped_entries()
+        self._large = LargeOperations(self._clock)
         self._flushes.ended()  # waiters for a flush of the old state continue with the new one
         self.mailbox.put_always(RetryPending())
         self._callbacks.restored(before)
@@ -534,12 +572,21 @@ class GroupActor(Generic[M]):
                         busy = nodes_with_work(self.machine, outcome.notices, self.leader)
                         share.update(dict.fromkeys(busy))
             self.applied = entry.index
+            if len(entry.data) >= LARGE_BYTES_MIN or self._large:
+                self._applied_large(entry)
             for sender in self._next.applied(entry.index):
                 share[sender] = None
         self._reads.applied(self.applied)
         if not self.is_leader:
             self.clock.follow(self.machine.clock_ns)
         return tuple(share)
+
+    def _applied_large(self, entry: Entry) -> None:
+        self._large.applied(entry)
+        if len(entry.data) >= LARGE_BYTES_MIN and self._unstored.add(entry):
+            self.defer(self.flush)
+        if self._large:
+            self.wake()
 
     def _status_changed(self) -> None:
         before, self.status = self.status, self._driver.core.status()
@@ -553,6 +600,7 @@ class GroupActor(Generic[M]):
         self._observer(LeaderChanged(self.group, self.status.term, self.status.leader))
         self._stamps.forget()
         self._next = NextEntry(self._clock)  # senders repeat what was held
+        self._large = LargeOperations(self._clock)
         if self.status.leader:
             self.mailbox.put_always(RetryPending())
         self._callbacks.leader()
@@ -567,7 +615,7 @@ class GroupActor(Generic[M]):
 
     def _may_rest(self) -> bool:
         """True if nothing here needs ticks. Due timers have their own alarm."""
-        if not self.status.quiet or len(self._proposals) or self._reads.is_waiting:
+        if not self.status.quiet or len(self._proposals) or self._reads.is_waiting or self._large:
             return False
         return self.state.applied_index == self.applied and not self._callbacks.is_busy()
 

@@ -1,11 +1,19 @@
 """Chooses the events and the time of a run's next activation, and checks its outcome."""
 
+from collections.abc import Callable
 from typing import Final
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.user_code import Activate, Activated
 from flowactor.identity import StepKey
-from flowactor.limits import ACTIVATION_BYTES_MAX, ACTOR_MESSAGES_MAX, LEVEL, OPERATION_BYTES_MAX
+from flowactor.limits import (
+    ACTIVATION_BYTES_MAX,
+    ACTOR_MESSAGES_MAX,
+    LARGE_BYTES_MIN,
+    LARGE_IN_FLIGHT_BYTES_MAX,
+    LEVEL,
+    OPERATION_BYTES_MAX,
+)
 from flowactor.machine.advance import level_of
 from flowactor.machine.commands import FailRun
 from flowactor.machine.events import Reminder, RunEvent, StepCompleted, TimerFired, is_actor_message
@@ -28,8 +36,9 @@ def next_activation(
     *,
     continues: bool,
     singly: bool,
+    may_take: Callable[[RunState, int], bool],
 ) -> Activate | None:
-    """Return the request with all that is new, or None if the code has nothing to do.
+    """Return the request with all that is new, or None if the code has nothing to do or must wait.
 
     Args:
         group: has the run.
@@ -38,10 +47,16 @@ def next_activation(
         continues: the code needs no event to go on.
         singly: the code has blocked or killed a process. A keyed actor then gets one message at a
             time, so that it is parked at the message that is to blame.
+        may_take: asked before a large number of bytes is passed to the code.
     """
     completed = _next_results(run, results)
+    size = 0
+    for result in completed:
+        size += len(result.result)
     if not run.inbox:  # the usual case
-        if not completed and not continues:
+        if (not completed and not continues) or (
+            size >= LARGE_BYTES_MIN and not may_take(run, size)
+        ):
             return None
         return Activate(max(group.clock.now_ns(), run.now_ns), completed, completed)
     numbers = sorted(run.inbox)
@@ -50,12 +65,30 @@ def next_activation(
         numbers = sorted(run.inbox.keys() - messages)
         if actor.current is None or (not singly and (numbers or completed or continues)):
             numbers += messages[: 1 if singly else ACTOR_MESSAGES_MAX]
-    events = [*map(run.inbox.__getitem__, numbers), *completed]
+    # A run can end only in an activation that has all its signals.
+    takes_all = bool(run.refused_ends) or group.machine.may_leave_signals
+    count, inbox_size = _fitting(run, numbers, takes_all=takes_all)
+    if count < len(numbers):
+        numbers, completed, size = numbers[:count], (), 0  # results must not overtake the rest
+    if size + inbox_size >= LARGE_BYTES_MIN and not may_take(run, size + inbox_size):
+        return None
+    events = [*[group.machine.inbox_event(run, number) for number in numbers], *completed]
     if not events and not continues:
         return None
     consumed: tuple[Consumed, ...] = (*map(InboxRef, numbers), *completed)
     now_ns = _activation_time(group, run, events)
     return Activate(now_ns, consumed, tuple(events), level=group.machine.level)
+
+
+def _fitting(run: RunState, numbers: list[int], *, takes_all: bool) -> tuple[int, int]:
+    """Return how many of these inbox events fit into one activation, and their size."""
+    size = 0
+    for count, number in enumerate(numbers):
+        more = len(getattr(run.inbox[number], "arguments", b""))
+        if count and size + more > LARGE_IN_FLIGHT_BYTES_MAX and not takes_all:
+            return count, size
+        size += more
+    return len(numbers), size
 
 
 def _next_results(

@@ -10,6 +10,7 @@ from typing import Final
 
 from attrs import define
 
+from flowactor.cluster.group.proposals import DOUBLINGS_MAX
 from flowactor.limits import NANOSECONDS
 from flowactor.ports import Clock
 
@@ -18,6 +19,7 @@ from flowactor.ports import Clock
 class _Proposal:
     operation: bytes
     at_ns: int
+    doublings: int = 0
 
 
 class PendingProposals:
@@ -57,15 +59,16 @@ class PendingProposals:
         return list(self._proposals)
 
     def repeat(self, older_than_seconds: float) -> None:
-        """Propose again all operations that were last proposed at least this long ago.
-        ``RESEND_SECONDS`` is longer than an outcome takes. Pass 0 after a change of leader, when
-        all of them may be lost.
+        """Propose again all operations that were last proposed at least this long ago. The
+        interval doubles with each repetition, to spare a slow cluster. Pass 0 after a change of
+        leader, when all of them may be lost.
         """
         if not self._proposals:
             return
-        latest_ns = self._clock.monotonic_ns() - int(older_than_seconds * NANOSECONDS)
+        now_ns, age_ns = self._clock.monotonic_ns(), int(older_than_seconds * NANOSECONDS)
         for proposal in self._proposals.values():
-            if proposal.at_ns <= latest_ns:
+            if now_ns - proposal.at_ns >= age_ns << proposal.doublings:
+                proposal.doublings = min(proposal.doublings + 1, DOUBLINGS_MAX) if age_ns else 0
                 self._send(proposal)
 
     def _send(self, proposal: _Proposal) -> None:

@@ -27,6 +27,7 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.runs.code_session import CodeSession, QueryRequest
 from flowactor.cluster.runs.direct_attempt import DirectAttempt
+from flowactor.cluster.runs.large_values import LargeValuesOfRun
 from flowactor.cluster.runs.next_activation import next_activation, why_unrecordable
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.replay_history import replay_of, source_of, with_state
@@ -48,6 +49,7 @@ from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, describe_k
 from flowactor.limits import (
     CODE_TRIES_MAX,
     INSTANCE_MESSAGES_MAX,
+    LARGE_BYTES_MIN,
     RESEND_SECONDS,
 )
 from flowactor.machine.advance import Terminal, is_overtaken, leaves_signals
@@ -157,6 +159,7 @@ class RunActor:
         self._steps: Final = StepReports(steps, self._proposals)
         self._queries: Final[list[QueryRequest]] = []
         self._has_left = False
+        self._large: LargeValuesOfRun | None = None
 
     def tell(self, message: RunActorMessage) -> None:
         """Queue a message. Never raises. If the mailbox refuses a query, the query fails at once.
@@ -245,6 +248,9 @@ class RunActor:
     def close(self) -> None:
         """Discard the interpreter and fail all waiting queries."""
         self._discard_code()
+        if self._large is not None:
+            self._large.close()
+            self._large = None
         for query in self._queries:
             query.promise.fail(
                 Unavailable("the run's actor stopped on this node while a query waited")
@@ -275,6 +281,9 @@ class RunActor:
             self._discard_code()
         self._catch_up(run)
         self._perform(run, tasks)
+        if self._large is not None:
+            is_ahead = self._proposed is not None or self._code.activating is not None
+            self._large.update(run.position if is_ahead else None, self._results.values())
         self.after_turn(self)
         return True
 
@@ -472,10 +481,23 @@ class RunActor:
         assert self._followed == run.position, "an interpreter behind its history must not continue"
         singly = bool(self._blocked or run.suspicion)
         request = next_activation(
-            self._group, run, self._results, continues=self._code.continues, singly=singly
+            self._group,
+            run,
+            self._results,
+            continues=self._code.continues,
+            singly=singly,
+            may_take=self._may_take,
         )
         if request is not None:
             self._code.activate(run, request)
+
+    def _may_take(self, run: RunState, size: int) -> bool:
+        return self._large_values().may_activate(run.position, size)
+
+    def _large_values(self) -> LargeValuesOfRun:
+        if self._large is None:
+            self._large = LargeValuesOfRun(self._steps.runner.large_values, self.wake)
+        return self._large
 
     def on_activated(self, ticket: Ticket, request: Activate, outcome: Activated) -> None:
         """Propose the outcome of an activation, unless the run has changed meanwhile."""
@@ -582,6 +604,8 @@ class RunActor:
         outcome = outcome_at_level(outcome, self._group.machine.level)
         if isinstance(outcome, bytes):
             self._results[step] = StepCompleted(step, attempt, outcome)
+            if len(outcome) >= LARGE_BYTES_MIN:
+                self._large_values().count_results(self._results.values())
         else:
             epoch, _ = self._ownership
             failed = FailAttempt(self.run_id, epoch, step, attempt, outcome)

@@ -17,6 +17,7 @@ from flowactor.cluster.runs.builtin_steps import ENGINE_STEPS, run_in_engine
 from flowactor.cluster.runs.crash_isolation import Trial
 from flowactor.cluster.runs.crash_tracking import TrackedCalls
 from flowactor.cluster.runs.flight_recorder import HARDLY
+from flowactor.cluster.runs.large_values import LargeValues
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut
@@ -73,6 +74,9 @@ class StepRunner:
         spans: gives each attempt a span.
         serve: answers the requests of ``builtin_steps``.
         client: returns the client that bodies may use.
+
+    Attributes:
+        large_values: no step starts while too many bytes of results wait here.
     """
 
     def __init__(
@@ -85,6 +89,7 @@ class StepRunner:
         serve: Serve | None = None,
         client: Callable[[], object] | None = None,
     ) -> None:
+        self.large_values: Final = LargeValues()
         self._group: Final = group
         self._observer: Final = observer
         self._client: Final = client
@@ -145,6 +150,7 @@ class StepRunner:
             or _is_at_most_once(call, pending)
             or call.name.startswith("flowactor.")
             or run.suspicion
+            or not self.large_values.has_room_for_results
             or (self._spans is not None and self._spans.is_on)
         )
         return None if needs_task else self._slots.take(call.slots)
@@ -186,6 +192,10 @@ class StepRunner:
         self, call: StepCall, due: Callable[[], DueAttempt | None]
     ) -> tuple[RunState, PendingStep, TakenSlots] | None:
         taken = await self._slots.acquire(call.slots)
+        while not self.large_values.has_room_for_results:
+            taken.release()
+            await self.large_values.wait_for_room()
+            taken = await self._slots.acquire(call.slots)
         attempt = due()
         if attempt is None:
             taken.release()

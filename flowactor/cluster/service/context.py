@@ -12,6 +12,7 @@ A handler is a function ``async def name(context, request, body) -> Answer``. Th
 """
 
 from collections.abc import Awaitable, Callable, Iterable
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, TypeVar, get_args, get_type_hints
 
@@ -30,6 +31,7 @@ from flowactor.cluster.service.queries import RunQueries
 from flowactor.cluster.service.queued_starts import wait_until_queued
 from flowactor.cluster.user_code import UserCode, has_plain_types
 from flowactor.codec.payloads import at_level
+from flowactor.concurrency.window import Window
 from flowactor.errors import (
     FlowactorError,
     NotFound,
@@ -43,6 +45,7 @@ from flowactor.identity import (
     describe_types,
     describe_version,
 )
+from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import (
@@ -70,6 +73,11 @@ T = TypeVar("T")
 
 HOPS_MAX: Final = 2
 """How often a request may be relayed: to a node with the group, and then to one with the code."""
+
+ADMITTED: Final[ContextVar[tuple[Window, object] | None]] = ContextVar("admitted", default=None)
+"""The place of the current request among the node's small changes, if it has one. The request
+gives it up once it is committed, because it may then wait for a run or a queue.
+"""
 
 _BARRIER_SHARE: Final = 0.9
 """The share of a request's timeout that the barrier may use. The rest leaves time to return an
@@ -139,6 +147,8 @@ class RequestContext:
                 reply = await self._submit(operation, seconds)
         if isinstance(reply, Moved):
             raise WrongGroup(reply)
+        if admitted := ADMITTED.get():
+            admitted[0].leave(admitted[1])
         start = body if isinstance(body, StartRun) else getattr(body, "start", None)
         if start and start.place and not isinstance(reply, Rejected):
             await wait_until_queued(self.group, start.workflow_id)
@@ -232,13 +242,19 @@ class RequestContext:
         """
         validation.check_level(body, self.group.machine.level, self.group.name)
 
-    async def validate(self, signature: Signature, check: Callable[[], T]) -> T:
-        """Call ``check``, on the workflow side if ``signature`` involves users' classes."""
-        return check() if has_plain_types(signature) else await self.code.call(check)
+    async def validate(
+        self, signature: Signature, check: Callable[[], T], given: bytes | str = b""
+    ) -> T:
+        """Call ``check``. That happens on the workflow side if ``signature`` involves users'
+        classes, or if the ``given`` arguments are so large that decoding would stall the engine.
+        """
+        is_quick = len(given) < LARGE_BYTES_MIN and has_plain_types(signature)
+        return check() if is_quick else await self.code.call(check)
 
     async def payload(self, given: bytes | str, signature: Signature) -> bytes:
         """Validate arguments, which are a payload or JSON, and return them as a payload."""
-        return await self.validate(signature, partial(validation.checked_payload, given, signature))
+        check = partial(validation.checked_payload, given, signature)
+        return await self.validate(signature, check, given)
 
     # -- code on other nodes ----------------------------------------------------------------------
 

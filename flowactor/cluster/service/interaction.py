@@ -107,7 +107,7 @@ async def with_start(
     if definition is None:
         return await context.relay(request, start.workflow_type, version)
     check = partial(validation.checked_start, start, definition, context.node)
-    start = await context.validate(definition.run, check)
+    start = await context.validate(definition.run, check, start.arguments)
     if run is not None and run.status.is_open:
         if isinstance(body, UpdateRun):
             return await _update_existing(context, request, evolve(body, start=start))

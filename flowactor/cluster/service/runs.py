@@ -51,9 +51,8 @@ async def start(context: RequestContext, request: Request, body: StartRun | Star
     definition = context.app.find(body.workflow_type, version)
     if definition is None:
         return await context.relay(request, body.workflow_type, version)
-    checked = await context.validate(
-        definition.run, partial(validation.checked_start, body, definition, context.node)
-    )
+    check = partial(validation.checked_start, body, definition, context.node)
+    checked = await context.validate(definition.run, check, body.arguments)
     await context.leases.announced()
     context.check_level(checked)
     answer = await context.change(request, checked)
@@ -79,7 +78,7 @@ async def signal(context: RequestContext, request: Request, body: SignalRun | Si
         return await context.relay(request, run.workflow_type, run.version)
     signature = definition.signal_named(body.name).signature
     check = partial(validation.checked_signal, body, definition)
-    return await context.change(request, await context.validate(signature, check))
+    return await context.change(request, await context.validate(signature, check, body.arguments))
 
 
 async def control(context: RequestContext, request: Request, body: RunControl) -> Answer:
@@ -111,7 +110,7 @@ async def query(context: RequestContext, request: Request, body: Query | QueryJs
             raise
     signature = definition.query_named(body.name).signature
     check = partial(validation.checked_query, body, definition)
-    arguments = await context.validate(signature, check)
+    arguments = await context.validate(signature, check, body.arguments)
     context.find(run.workflow_id, run.run_id)  # it may have been deleted in the meantime
     has_interpreter = run.status.is_open
     if has_interpreter and definition.standby == "cold" and run.owner != context.node:

@@ -250,7 +250,7 @@ class KeyedActors:
         current = self.active[run.run_id].current
         for end in advance.commands if self._live.level >= FAILED_MESSAGES else ():
             if isinstance(end, EndMessage) and end.failure is not None:
-                event = run.inbox.get(end.number)
+                event = self._live.inbox.event(run, end.number) if end.number in run.inbox else None
                 if current is not None and current.number == end.number:
                     event = current.event
                 if event is not None:  # otherwise the activation is stale, and will be refused
@@ -336,7 +336,8 @@ class KeyedActors:
         message = state.current
         if message is None and run.status is RunStatus.PARKED:
             waiting = (item for item in sorted(run.inbox.items()) if is_actor_message(item[1]))
-            message = next((BeginMessage(*item) for item in waiting), None)
+            inbox = self._live.inbox
+            message = next((BeginMessage(key, inbox.event(run, key)) for key, _ in waiting), None)
         if message is None:
             return False
         consumed = () if state.current else (InboxRef(message.number),)

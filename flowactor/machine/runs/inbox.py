@@ -1,19 +1,43 @@
-"""The inboxes of runs: the events that have arrived and that the code has not consumed yet."""
+"""The inboxes of runs: the events that have arrived and that the code has not consumed yet.
+
+An event may wait for long, for example the start of a queued run. So once its row is written, large
+arguments leave memory, and are read from that row when they are needed.
+"""
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, cast
+
+from attrs import evolve, frozen
 
 from flowactor.codec import records
 from flowactor.identity import RunId
-from flowactor.machine.events import RunEvent, SignalReceived
+from flowactor.limits import INBOX_VALUE_BYTES_MAX
+from flowactor.machine.events import RunEvent, RunStarted, SignalReceived, UpdateReceived
 from flowactor.machine.rows.schema import RUN_ID, declare_table
 from flowactor.machine.runs.part import RunLookup
 from flowactor.machine.state import RunState
-from flowactor.ports import RowWrite
+from flowactor.ports import RowReader, RowWrite
 
 INBOX: Final = declare_table(
     "inbox", (RUN_ID, ("number", "INTEGER")), (("kind", "TEXT"), ("event", "BLOB")), order=14
 )
+
+
+_WITH_ARGUMENTS: Final = (RunStarted, SignalReceived, UpdateReceived)
+_PAGE_ROWS: Final = 8
+"""Rows that are loaded at once. Each may have megabytes."""
+
+
+@frozen
+class StoredArguments:
+    """Stands for the arguments of an event in ``RunState.inbox`` that are only in its row. It is
+    deliberately not ``bytes``, so that it cannot be mistaken for a value.
+    """
+
+    size: int
+
+    def __len__(self) -> int:
+        return self.size
 
 
 class Inboxes:
@@ -25,7 +49,8 @@ class Inboxes:
 
     table: Final = INBOX
 
-    def __init__(self) -> None:
+    def __init__(self, rows: RowReader) -> None:
+        self._rows: Final = rows
         self.grew: Final[dict[RunId, None]] = {}
         self._had_row: Final[dict[tuple[RunId, int], bool]] = {}
 
@@ -40,38 +65,73 @@ class Inboxes:
         self.grew[run.run_id] = None
         return number
 
+    def event(self, run: RunState, number: int) -> RunEvent:
+        """Return an event with its arguments, which ``run.inbox`` may lack."""
+        event = run.inbox[number]
+        if type(getattr(event, "arguments", None)) is StoredArguments:
+            row = self._rows.get(INBOX.name, (run.run_id, number))
+            assert row is not None, f"event {number} of run {run.run_id} has no row"
+            event = records.decode(row[1])
+        return event
+
     def take(self, run: RunState, number: int) -> RunEvent:
         """Remove an event and return it."""
+        event = self.event(run, number)
+        self._remove(run, number)
+        return event
+
+    def _remove(self, run: RunState, number: int) -> None:
         self._had_row.setdefault((run.run_id, number), True)
-        return run.inbox.pop(number)
+        del run.inbox[number]
 
     def clear(self, run: RunState) -> None:
         """Remove all events of a run."""
         for number in list(run.inbox):
-            self.take(run, number)
+            self._remove(run, number)
+
+    def stored_rows(self) -> Iterator[tuple[Any, ...]]:
+        """Return the rows of all inboxes, reading only a few at a time."""
+        start = ""
+        while page := self._rows.page(INBOX.name, (), start, _PAGE_ROWS):
+            run_id = page[-1][0]
+            while page:
+                yield from page
+                page = self._rows.page(INBOX.name, (run_id,), page[-1][1] + 1, _PAGE_ROWS)
+            start = f"{run_id}\0"
 
     def load(self, run: RunState, row: tuple[Any, ...]) -> None:
         _, number, _, event = row
-        run.inbox[number] = records.decode(event)
+        run.inbox[number] = _without_large_arguments(records.decode(event))
 
     def take_writes(self, run_of: RunLookup) -> Iterator[RowWrite]:
         for key, had_row in self._had_row.items():
-            event = run_of(key[0]).inbox.get(key[1])
+            inbox = run_of(key[0]).inbox
+            event = inbox.get(key[1])
             if event is not None or had_row:
                 yield RowWrite(INBOX.name, key, None if event is None else _values(event))
+            if event is not None:
+                inbox[key[1]] = _without_large_arguments(event)
         self._had_row.clear()
 
     def digestible(self, run: RunState) -> list[object]:
-        return [[(number, _values(event)) for number, event in sorted(run.inbox.items())]]
+        return [[(number, _values(self.event(run, number))) for number in sorted(run.inbox)]]
 
 
 def waiting_signals(run: RunState) -> dict[int, SignalReceived]:
-    """The signals in a run's inbox by number, in order of arrival."""
+    """The signals in a run's inbox by number, in order of arrival. Their arguments may be
+    ``StoredArguments``.
+    """
     return {
         number: event
         for number, event in sorted(run.inbox.items())
         if isinstance(event, SignalReceived)
     }
+
+
+def _without_large_arguments(event: RunEvent) -> RunEvent:
+    if isinstance(event, _WITH_ARGUMENTS) and len(event.arguments) > INBOX_VALUE_BYTES_MAX:
+        return evolve(event, arguments=cast("bytes", StoredArguments(len(event.arguments))))
+    return event
 
 
 def _values(event: RunEvent) -> tuple[str, bytes]:

@@ -457,3 +457,17 @@ async def test_a_lazy_client_starts_while_the_cluster_is_down(
             await client._sender.read(ReadVariable("x"))
         node.accept = accept
         assert (await client._sender.read(ReadVariable("x"))).name == "x"
+
+
+async def test_one_late_answer_does_not_end_a_busy_connection(
+    make_node, dialled, nursery, autojump_clock
+):
+    """A node that answers other requests is slow, not frozen, so its connection is kept."""
+    node = make_node("a:1", lambda request: None if request.body.name == "late" else tell(request))
+    await nursery.start(node.run)
+    channel = await dialled("a:1")
+    nursery.start_soon(channel.request, ask("other"))
+    with pytest.raises(DeadlineExceeded):
+        await channel.request(ask("late"))
+    await channel.request(ask("next"))
+    assert node.connections == 1

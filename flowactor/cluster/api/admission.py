@@ -1,0 +1,120 @@
+"""Admission control: limits the changes that a node works on at once.
+
+A change that does not fit waits for its turn, for at most half of its timeout. It is refused with
+``Overloaded`` after that time, or at once if too much is waiting already. A refused change has had
+no effect, so the client sends it again until its own deadline.
+
+Each group has separate limits, so a group without a majority does not block the others. Small and
+large changes have separate limits too. Reads and requests about the cluster never wait here.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from typing import Final, get_args
+
+import trio
+from attrs import evolve
+
+from flowactor.cluster.protocol.requests import Answer, Mutation, Request
+from flowactor.cluster.protocol.sizes import size_of
+from flowactor.cluster.service.context import ADMITTED
+from flowactor.concurrency.window import Window
+from flowactor.errors import Overloaded, Unavailable
+from flowactor.identity import GroupId
+from flowactor.limits import (
+    CHANGES_ACTIVE_MAX,
+    CHANGES_WAITING_BYTES_MAX,
+    CHANGES_WAITING_MAX,
+    LARGE_BYTES_MIN,
+    LARGE_IN_FLIGHT_BYTES_MAX,
+    OVERLOAD_REPORT_SECONDS,
+)
+from flowactor.machine.operations import OpenSession
+from flowactor.machine.replies import Rejected
+from flowactor.observability.events import NodeOverloaded, Observer
+
+CHANGES: Final = frozenset(get_args(Mutation)) - {OpenSession}
+"""The requests that need admission. Sessions are small, and a client opens only one."""
+
+_WAIT_SHARE: Final = 0.5
+"""The share of its timeout that a change may wait. The rest is for committing it."""
+
+REASONS: Final = {
+    "count": f"{CHANGES_WAITING_MAX} changes are waiting",
+    "bytes": f"{CHANGES_WAITING_BYTES_MAX // 2**20} MiB of changes are waiting",
+    "timeout": "changes arrive faster than it can record them",
+}
+"""Why a change was refused, by the label of its metric."""
+
+
+class Admission:
+    """The changes of this node's clients that are in progress or waiting.
+
+    Args:
+        observer: told of refusals, at most once in ``OVERLOAD_REPORT_SECONDS``.
+        why_stuck: explains why a group cannot commit anything. Empty if it has a leader.
+
+    Attributes:
+        refused: the number of refusals for each of ``REASONS``.
+    """
+
+    def __init__(self, observer: Observer, why_stuck: Callable[[GroupId], str]) -> None:
+        self._observer: Final = observer
+        self._why_stuck: Final = why_stuck
+        self._windows: Final[dict[tuple[GroupId, bool], Window]] = {}
+        self._reported_at = -math.inf
+        self.refused: Final = Counter(dict.fromkeys(REASONS, 0))
+
+    @property
+    def waiting(self) -> int:
+        """The number of changes that wait for their turn."""
+        return sum(window.waiting for window in self._windows.values())
+
+    async def answer(
+        self,
+        request: Request,
+        group: GroupId,
+        ask: Callable[[Request, GroupId], Awaitable[Answer]],
+    ) -> Answer:
+        """Call ``ask`` when it is the request's turn, or refuse the request."""
+        size = size_of(request.body)
+        is_large = size >= LARGE_BYTES_MIN
+        window = self._windows.get((group, is_large))
+        if window is None:
+            window = Window(LARGE_IN_FLIGHT_BYTES_MAX if is_large else CHANGES_ACTIVE_MAX)
+            self._windows[group, is_large] = window
+        key, weight = object(), size if is_large else 1
+        token = ADMITTED.set(None if is_large else (window, key))
+        try:
+            if not window.try_enter(key, weight):
+                if is_large and self._waiting_bytes() + size > CHANGES_WAITING_BYTES_MAX:
+                    return self._refusal(group, "bytes")
+                if window.waiting >= CHANGES_WAITING_MAX:
+                    return self._refusal(group, "count")
+                began, seconds = trio.current_time(), request.timeout_ms / 1000
+                if not await window.wait_to_enter(key, weight, began + seconds * _WAIT_SHARE):
+                    return self._refusal(group, "timeout")
+                left = max(seconds - (trio.current_time() - began), 0)
+                request = evolve(request, timeout_ms=math.ceil(left * 1000))
+            return await ask(request, group)
+        finally:
+            window.leave(key)
+            ADMITTED.reset(token)
+
+    def _waiting_bytes(self) -> int:
+        return sum(each.waiting_size for (_, is_large), each in self._windows.items() if is_large)
+
+    def _refusal(self, group: GroupId, reason: str) -> Rejected:
+        if stuck := self._why_stuck(group):
+            return Rejected(Unavailable.__name__, stuck)
+        self.refused[reason] += 1
+        if trio.current_time() >= self._reported_at + OVERLOAD_REPORT_SECONDS:
+            self._reported_at = trio.current_time()
+            event = NodeOverloaded(group, REASONS[reason], self.waiting, self.refused.total())
+            self._observer(event)
+        message = (
+            f"the node is overloaded: {REASONS[reason]}. This request had no effect; retry it"
+            " later, send fewer requests at once, or raise request_timeout"
+        )
+        return Rejected(Overloaded.__name__, message, try_again=True)
