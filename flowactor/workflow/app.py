@@ -1,7 +1,7 @@
 """The registry of workflow types and versions that a node can run."""
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any, Final, Protocol, runtime_checkable
 
 from flowactor.codec.declared_classes import declare
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
@@ -39,6 +39,26 @@ def _declare_values(values: object) -> None:
         declare(cls)
 
 
+@runtime_checkable
+class ScheduledBackups(Protocol):
+    """What an app needs of ``Backups``, which belongs to a higher layer."""
+
+    @property
+    def workflow(self) -> WorkflowType: ...
+
+    @property
+    def schedule(self) -> Schedule: ...
+
+
+def _checked_backups(backups: object) -> ScheduledBackups:
+    if not isinstance(backups, ScheduledBackups):
+        # The value is not shown, because it may be a URL with credentials.
+        raise InvalidInput(
+            f"backups is a {type(backups).__name__}: write backups=fa.Backups(url, cron=...)"
+        )
+    return backups
+
+
 class App:
     """The workflows, queues and schedules that a service runs.
 
@@ -60,6 +80,7 @@ class App:
             made at runtime.
         values: additional classes that callers may pass even though no type hint mentions them. A
             node never runs the constructor or validators of any other class on behalf of a caller.
+        backups: a ``Backups`` object, to back up the cluster on a schedule.
 
     Raises:
         ConfigurationError: ``workflows`` is not a list, a class is not a workflow, a (type,
@@ -78,6 +99,7 @@ class App:
         schedules: Iterable[Schedule] = (),
         release: int = 0,
         values: Iterable[type] = (),
+        backups: ScheduledBackups | None = None,
     ) -> None:
         given: object = workflows
         if isinstance(given, type) or not isinstance(given, Iterable):
@@ -98,6 +120,9 @@ class App:
         try:
             self.keep = encode_retention(retention)
             self.queues, self.schedules = listed(queues, Queue), listed(schedules, Schedule)
+            if backups is not None:
+                workflows = [*workflows, _checked_backups(backups).workflow]
+                self.schedules = listed([*self.schedules, backups.schedule], Schedule)
             self.declarations = tuple(declarations_of(self.queues, self.schedules, release))
         except InvalidInput as error:
             raise ConfigurationError(f"App: {error}") from None
