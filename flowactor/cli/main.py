@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 
 COMMAND_PATHS: Final = {
+    "backup": "commands.backup:backup",
     "cert": "commands.cert:cert",
     "check": "commands.check:check",
     "debounce": "commands.debounce:debounce",

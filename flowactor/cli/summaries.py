@@ -6,6 +6,7 @@ A test compares them with the commands' docstrings.
 from typing import Final
 
 SUMMARIES: Final = {
+    "backup": "Create, list, verify and restore backups of a running cluster.",
     "bulk": "Wait for a bulk operation to finish, and print its report.",
     "cancel": "Request the cancellation of a run.",
     "cert": "Create and renew certificates for TLS.",

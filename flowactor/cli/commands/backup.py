@@ -1,0 +1,246 @@
+"""``backup``: creates, lists, verifies and restores backups."""
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import click
+from rich.filesize import decimal
+
+from flowactor.backups.catalog import find_backup, list_backups
+from flowactor.backups.manifest import Backup
+from flowactor.backups.restore import not_empty, restore_backup
+from flowactor.backups.verify import verify_backup
+from flowactor.cli.exit_codes import Exit
+from flowactor.cli.options import (
+    DEFAULT_ADDRESS,
+    call_to_exit,
+    check_address,
+    client_command,
+    json_option,
+)
+from flowactor.cli.output import Output, is_terminal
+from flowactor.client import Client
+from flowactor.client.connection.system import SystemEntropy
+from flowactor.client.views.starting import time_text
+from flowactor.cluster.system_clock import SystemClock
+from flowactor.errors import ConfigurationError, StorageCorrupt
+from flowactor.storage import DirectoryDisk
+from flowactor.storage.directory import LOCK_FILE
+from flowactor.stores import Store, open_store
+
+
+def _store(_: click.Context, __: click.Parameter, url: str) -> Store:
+    try:
+        return open_store(url)
+    except ConfigurationError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+store_argument = click.argument("store", metavar="URL", callback=_store)
+name_argument = click.argument("name", required=False)
+
+
+@click.group()
+def backup() -> None:
+    """Create, list, verify and restore backups of a running cluster.
+
+    URL is a directory or s3://BUCKET/PREFIX. For S3, install 'flowactor[objects]' and set
+    AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and AWS_ENDPOINT_URL for other
+    providers.
+    """
+
+
+@backup.command()
+@store_argument
+@click.option(
+    "--keep",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Afterwards, delete this cluster's backups except for the newest N.",
+)
+@client_command
+async def create(client: Client, output: Output, store: Store, keep: int | None) -> None:
+    """Back up one instant of the whole cluster while it keeps running.
+
+    This command reads the data from the nodes and writes it to URL. It needs the role admin.
+    """
+    with _progress_bar(output, "backing up") as progress:
+        made = await client.backup(store, keep=keep, progress=progress)
+    if output.as_json:
+        output.document({**_document(made), "deleted": made.deleted, "warning": made.warning})
+        return
+    output.text(f"created {made.name} ({decimal(made.size_bytes)}) in {store.where}")
+    for name in made.deleted:
+        output.text(f"deleted {name}")
+    if made.warning:
+        output.complain(f"warning: {made.warning}")
+
+
+@backup.command("list")
+@store_argument
+@json_option
+def list_command(store: Store, as_json: bool) -> None:
+    """List the backups at URL, oldest first."""
+    output = Output(as_json)
+
+    def body() -> Exit:
+        catalog = list_backups(store)
+        if as_json:
+            output.document(
+                {
+                    "backups": list(map(_document, catalog.backups)),
+                    "unreadable": list(catalog.unreadable),
+                    "incomplete": catalog.incomplete,
+                }
+            )
+            return Exit.OK
+        rows = [
+            (each.name, time_text(each.time), each.cluster, decimal(each.size_bytes))
+            for each in catalog.backups
+        ]
+        if rows:
+            output.table("", ("name", "time", "cluster", "size"), rows)
+        else:
+            output.text(f"no backups in {store.where}")
+        for error in catalog.unreadable.values():
+            output.complain(f"warning: {error}")
+        for name in catalog.incomplete:
+            output.complain(f"{name} is in progress or was interrupted")
+        return Exit.OK
+
+    call_to_exit(body, output)
+
+
+@backup.command()
+@store_argument
+@name_argument
+@json_option
+def verify(store: Store, name: str | None, as_json: bool) -> None:
+    """Check that the backup NAME, or the newest one, can be restored.
+
+    This restores the backup into a temporary directory, so TMPDIR needs room for it. No workflow
+    code runs. The exit code is 1 if the backup is damaged.
+    """
+    output = Output(as_json)
+
+    def body() -> Exit:
+        try:
+            found = find_backup(store, name)
+            with (
+                TemporaryDirectory(prefix="flowactor-verify-") as folder,
+                closing(DirectoryDisk(folder)) as disk,
+                _progress_bar(output, "verifying") as progress,
+            ):
+                content = verify_backup(store, found, disk, progress)
+        except StorageCorrupt as error:
+            output.error(error)
+            return Exit.RUN_ENDED_BADLY
+        if as_json:
+            output.document({**_document(found), "runs": content.runs, "actors": content.actors})
+        else:
+            runs = ", ".join(f"{count} {status}" for status, count in content.runs.items())
+            output.text(f"{found.name} is intact ({decimal(found.size_bytes)})")
+            output.text(f"runs: {runs or 'none'}; actors: {content.actors}")
+        return Exit.OK
+
+    call_to_exit(body, output)
+
+
+@backup.command()
+@store_argument
+@name_argument
+@click.option(
+    "--data",
+    required=True,
+    type=click.Path(path_type=Path, file_okay=False),
+    metavar="DIR",
+    help="Data directory of the new node. It must be empty or not exist.",
+)
+@click.option(
+    "--listen",
+    "--advertise",
+    "address",
+    default=DEFAULT_ADDRESS,
+    show_default=True,
+    callback=check_address,
+    metavar="HOST:PORT",
+    help="Address at which others will reach the new node.",
+)
+@json_option
+def restore(store: Store, name: str | None, data: Path, address: str, as_json: bool) -> None:
+    """Restore the backup NAME, or the newest one, as a new cluster with one node.
+
+    Stop all nodes of the old cluster before you start the new node. Other nodes can then join it,
+    in any number and at any address.
+    """
+    output = Output(as_json)
+
+    def body() -> Exit:
+        _check_empty(data)
+        found = find_backup(store, name)
+        with closing(DirectoryDisk(data)) as disk, _progress_bar(output, "restoring") as progress:
+            new = restore_backup(
+                store,
+                found,
+                disk,
+                address=address,
+                entropy=SystemEntropy(),
+                now_ns=SystemClock().now_ns(),
+                progress=progress,
+            )
+        if as_json:
+            place = {"address": address, "data": str(data)}
+            output.document(
+                {"backup": _document(found), "cluster": new.cluster, "node": new.node, **place}
+            )
+        else:
+            output.text(f"restored cluster {found.cluster} as of {time_text(found.time)}")
+            output.text(f"{data} is now node {new.node} of the new cluster {new.cluster}")
+            output.text(f"Start the node at {address}, and let other nodes --join it.")
+        return Exit.OK
+
+    call_to_exit(body, output)
+
+
+def _check_empty(data: Path) -> None:
+    """Check the directory before it is opened, which would create a file in it."""
+    if any(path.name not in (LOCK_FILE, "lost+found") for path in data.glob("*")):
+        raise not_empty(str(data))
+
+
+def _document(found: Backup) -> dict[str, Any]:
+    return {
+        "name": found.name,
+        "time": time_text(found.time),
+        "cluster": found.cluster,
+        "level": found.level,
+        "groups": [copy.group for copy in found.groups],
+        "size_bytes": found.size_bytes,
+    }
+
+
+@contextmanager
+def _progress_bar(output: Output, action: str) -> Iterator[Callable[[int, int], None] | None]:
+    """Show a bar on stderr if that is a terminal. Yields the function that advances it."""
+    if output.as_json or not is_terminal(sys.stderr):
+        yield None
+        return
+    from rich import progress
+    from rich.console import Console
+
+    columns = (
+        progress.SpinnerColumn(finished_text=" "),
+        progress.TextColumn(action),
+        progress.BarColumn(),
+        progress.DownloadColumn(),
+        progress.TransferSpeedColumn(),
+        progress.TimeRemainingColumn(),
+    )
+    console = Console(stderr=True, force_terminal=True)
+    with progress.Progress(*columns, console=console, transient=True) as bar:
+        task = bar.add_task(action, total=None)
+        yield lambda done, total: bar.update(task, completed=done, total=total)
