@@ -55,7 +55,7 @@ def find_backup(store: Store, name: str | None = None) -> Backup:
         newest = catalog.backups[-1] if catalog.backups else None
         known = backup_name(newest.cluster, newest.time_ns, "") if newest else ""
         newer = [each for each in catalog.unreadable if cluster_in_name(each) and each > known]
-        name = max(newer, default=newest and newest.name)
+        name = max(newer, default=newest.name if newest else None)
     if name is None:
         raise NotFound(
             f"there is no complete backup in {store.where}: give the location that was used to"

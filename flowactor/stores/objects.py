@@ -27,6 +27,8 @@ _SECRET_CHARACTERS_MIN: Final = 4
 """Shorter values of settings are flags, and hiding them would garble a message."""
 _IS_ENDPOINT: Final = re.compile(r"endpoint(?:_url)?(?:_s3)?$", re.IGNORECASE)
 _ENDPOINT: Final = re.compile(r"https?://[!-~]+")
+_PANIC: Final = "PanicException"
+_REFUSALS: Final = ("PermissionDeniedError", "UnauthenticatedError", "FileNotFoundError", _PANIC)
 _REFUSED: Final = re.compile(r"status code: (?:30\d|40[0-7])|redirect|builder error")
 
 
@@ -121,7 +123,10 @@ class ObjectStore:
             if self._opened is None:
                 self._opened = self._open(obstore)
             return request(self._opened)
-        except Exception as error:  # noqa: BLE001  # obstore raises many built-in types too
+        except BaseException as error:
+            # obstore raises many built-in types too, and panics if it cannot build a request.
+            if not isinstance(error, Exception) and type(error).__name__ != _PANIC:
+                raise
             translated = self._translate(error, action, key)
         # This is outside the handler, because the original error may contain credentials.
         raise translated
@@ -172,13 +177,12 @@ class ObjectStore:
         inherited = {name: value for name, value in os.environ.items() if name.startswith(provider)}
         return {**inherited, **self._options}
 
-    def _translate(self, error: Exception, action: str, key: str) -> FlowactorError:
+    def _translate(self, error: BaseException, action: str, key: str) -> FlowactorError:
         reason = self._reason(str(error))
         if isinstance(error, FileNotFoundError) and action == "read" and "Bucket" not in reason:
             return missing(self, key)
         what = f"cannot {action} {f'{self.where}/{key}'.rstrip('/')} ({reason})"
-        is_denied = type(error).__name__ in ("PermissionDeniedError", "UnauthenticatedError")
-        is_refused = is_denied or isinstance(error, FileNotFoundError) or _REFUSED.search(reason)
+        is_refused = type(error).__name__ in _REFUSALS or _REFUSED.search(reason)
         if self._opened is None or (is_refused and "RequestTimeout" not in reason):
             return ConfigurationError(
                 f"{what}: check the bucket, the endpoint, the region, the credentials and their"

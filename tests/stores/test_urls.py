@@ -114,9 +114,10 @@ def test_a_url_overrides_the_environment(s3, monkeypatch):
         ("s3://BUCKET", {"AWS_ACCESS_KEY_ID": "hunter2\n"}, "AWS_ACCESS_KEY_ID contains a line"),
         ("s3://BUCKET?pasword=hunter2", {}, "pasword"),
         ("s3://BUCKET?endpoint=hunter2 b", {}, "endpoint"),
+        ("s3://BUCKET?endpoint=http://127.0.0.1:99999", {}, "InvalidPort"),
         ("s3://no-such-bucket", {}, "NoSuchBucket"),
     ],
-    ids=["secret", "key", "line break", "option", "endpoint", "bucket"],
+    ids=["secret", "key", "line break", "option", "endpoint", "port", "bucket"],
 )
 def test_a_wrong_setting_is_reported_without_credentials(s3, monkeypatch, url, environment, reason):
     """Every method reports a configuration error, and not a missing object."""
