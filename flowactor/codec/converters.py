@@ -4,7 +4,7 @@ import sys
 from collections.abc import Callable
 from typing import TypeVar
 
-from flowactor.codec import payload_decoder, payload_encoder
+from flowactor.codec import payload_decoder, payload_encoder, payload_readers, payload_writers
 from flowactor.codec.declared_classes import declare
 from flowactor.codec.payload_converters import Converter, add_converter
 from flowactor.codec.value_classes import announce
@@ -38,8 +38,8 @@ def register_converter(cls: type[T], *, encode: Callable[[T], S], decode: Callab
     """
     converter = Converter(cls, encode, decode)
     add_converter(converter)
-    payload_encoder.use_new_converters()
-    payload_decoder.use_new_converters()
+    for module in (payload_encoder, payload_decoder, payload_writers, payload_readers):
+        module.use_new_converters()
     declare(cls)
     if _belongs_to_program(cls, sys._getframe(1).f_globals.get("__name__", "")):  # noqa: SLF001
         announce(converter.cls)

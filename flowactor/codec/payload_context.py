@@ -21,6 +21,11 @@ CONVERTER_ADVICE: Final = 6
 suggests a converter. Workflow code can observe that message, so older runs keep the earlier text.
 """
 
+COMPACT_VALUES: Final = 6
+"""Runs that start at this level or a later one record the arguments and results of their steps, and
+their own result, in the form of ``compact_form``.
+"""
+
 
 class _Active(threading.local):
     scheduler: Any = None

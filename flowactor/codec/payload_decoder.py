@@ -742,6 +742,11 @@ def use_new_converters() -> None:
         reader.converter.register_structure_hook_factory(has_converter, reader.converted)
 
 
+def decoder_of(hint: Any, strict: bool) -> Callable[[Any], Any]:
+    """The function that decodes a part of a CBOR payload. It may raise any exception."""
+    return (_STRICT_READER if strict else _READER).decoder_of(hint)
+
+
 def from_wire(plain: Any, hint: Any, json: bool = False, strict: bool = False) -> Any:
     """Decode ``plain`` as a value of type ``hint``. For ``json`` and ``strict`` see ``_Reader``.
 

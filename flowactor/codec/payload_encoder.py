@@ -166,7 +166,7 @@ def _builtin_encoder(cls: type) -> Encode:
         if kind is cls:
             return value
         if isinstance(value, enum.Enum) and isinstance(value, cls):
-            return annotated(_findable(kind), _encode_any(value.value))
+            return annotated(findable(kind), _encode_any(value.value))
         if isinstance(value, cls) and kind is not bool:
             return _with_class(value, cls, _atom(value, cls))
         if cls is float and kind is int:
@@ -234,7 +234,7 @@ def _encode_path(value: Any) -> Any:
     raise unstorable(value) or expected("pathlib.Path", value)
 
 
-def _findable(cls: type) -> str:
+def findable(cls: type) -> str:
     """The name by which other processes find this class."""
     if "<locals>" in cls.__qualname__:
         raise TypeMismatch(
@@ -249,7 +249,7 @@ def _findable(cls: type) -> str:
 
 def _named(cls: type, plain: Any) -> CBORTag:
     """An object with its type name. If it has an annotation, the first form gets the name."""
-    name = _findable(cls)
+    name = findable(cls)
     if is_annotated(plain) and plain.value[0] == name:
         _, first, rest = plain.value
         return annotated(name, _tagged(name, first), rest)
@@ -301,7 +301,7 @@ def _encode_other(value: Any) -> Any:
     if converter := converter_of(kind):
         return _convert(value, converter)
     if kind in KINDS or is_model(kind):
-        _findable(kind)
+        findable(kind)
         return to_wire(kind)(value)
     if is_url(kind):
         return annotated(type_name(kind), NO_FIRST_FORM, str(value))
@@ -493,7 +493,7 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
             raise unstorable(value) or expected(type_name(cls), value)
         if (has_content and value) or (is_deque and value and _is_faithful()):
             raise _has_fields_and_content(cls)
-        if layout.is_plain and not (has_code and _is_undeclared_in_request(cls)):
+        if layout.is_plain and not (has_code and is_undeclared_in_request(cls)):
             try:
                 return write(value)
             except TypeMismatch:
@@ -506,7 +506,7 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
     return encode
 
 
-def _is_undeclared_in_request(cls: type) -> bool:
+def is_undeclared_in_request(cls: type) -> bool:
     """True if the node will have to rebuild objects of this class without running its code."""
     return CALL.is_request and not is_declared(cls)
 
@@ -559,7 +559,7 @@ def _constructed_attributes(value: Any, layout: Layout) -> list[Any]:
             f" accept its own fields again ({first_mismatch(error)}): declare them as fields",
             unencodable=True,
         ) from error
-    if _is_undeclared_in_request(cls):
+    if is_undeclared_in_request(cls):
         with suppress(TypeMismatch, RecursionError):  # the node asks for a declaration
             return [_encode_any({k: x for k, x in vars(made).items() if k not in layout.names})]
     return []
@@ -606,7 +606,7 @@ def _model_encoder(cls: Any, _: Any) -> Encode:
         if kind is not cls:
             if kind in CONVERTERS:
                 return _convert(value, CONVERTERS[kind])
-            _findable(kind)
+            findable(kind)
         return annotated(type_name(kind), NO_FIRST_FORM, model_parts(value, to_wire))
 
     return encode

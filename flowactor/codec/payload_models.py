@@ -22,7 +22,7 @@ _EXTRA: Final = "__pydantic_extra__"
 _PRIVATE: Final = "__pydantic_private__"
 
 
-def _declared(cls: Any) -> dict[str, Any]:
+def declared_fields(cls: Any) -> dict[str, Any]:
     """The fields of a model by name.
 
     Raises:
@@ -44,7 +44,7 @@ def _declared(cls: Any) -> dict[str, Any]:
 
 def model_fields(model: Any) -> Iterator[tuple[str, Any, Any]]:
     """Name, value and type of everything that a model contains."""
-    declared = _declared(type(model))
+    declared = declared_fields(type(model))
     for name, value in model.__dict__.items():
         if name in declared:
             yield name, value, declared[name].annotation
@@ -55,7 +55,7 @@ def model_fields(model: Any) -> Iterator[tuple[str, Any, Any]]:
 
 def model_parts(model: Any, to_wire: Hook) -> list[Any]:
     """The fields, the names of those that were given, extra fields, and private attributes."""
-    declared, any_to_wire = _declared(type(model)), to_wire(Any)
+    declared, any_to_wire = declared_fields(type(model)), to_wire(Any)
 
     def encode(value: Any, annotation: Any) -> Any:
         try:
@@ -83,7 +83,7 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
         TypeMismatch: a required field is missing, or a value does not match its type.
     """
     plain, given, extra, private = parts
-    declared, any_from_wire = _declared(cls), from_wire(Any)
+    declared, any_from_wire = declared_fields(cls), from_wire(Any)
     values: dict[str, Any] = {}
     for name, field in declared.items():
         if name not in plain:
@@ -125,7 +125,7 @@ def with_decoded_fields(
     """Prepare the wire form of JSON for ``model_from_input``. Fields whose type ``is_chosen`` are
     decoded first, because Pydantic would not know how.
     """
-    declared = _declared(cls)
+    declared = declared_fields(cls)
     if isinstance(plain, CBORTag) and not cls.__pydantic_root_model__:
         plain = plain.value[1]
     if cls.__pydantic_root_model__ and is_chosen(hint := declared["root"].annotation):
@@ -151,7 +151,7 @@ def model_from_input(cls: Any, value: Any) -> Any:
     Raises:
         TypeMismatch: with the path of the first field that is invalid.
     """
-    _declared(cls)
+    declared_fields(cls)
     if cls.__pydantic_root_model__ and isinstance(value, dict) and set(value) == {"root"}:
         value = value["root"]  # as it is shown
     check_model_input(cls, value)

@@ -1,22 +1,23 @@
 """The codec of user values: inputs, results, signals, variables, fields of exceptions.
 
 ``payload_types`` defines the wire form; ``payload_encoder`` and ``payload_decoder`` convert to and
-from it. The functions here add error messages that name the place. Equal values of one type have
-equal bytes on every node, whatever its hash seed (rule *canonical_bytes*), because standbys compare
-bytes.
+from it, and ``payload_writers`` and ``payload_readers`` do the same faster for ordinary values. The
+functions here add error messages that name the place. Equal values of one type have equal bytes on
+every node, whatever its hash seed (rule *canonical_bytes*), because standbys compare bytes.
 """
 
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 import cbor2
 
 from flowactor.codec.cbor import count_opening_bytes, has_too_many_collections, load_one
+from flowactor.codec.compact_form import expanded, may_have_short_models
 from flowactor.codec.declared_classes import declare
-from flowactor.codec.payload_context import ACTIVE, CALL, FAITHFUL_VALUES
+from flowactor.codec.payload_context import ACTIVE, CALL, COMPACT_VALUES, FAITHFUL_VALUES
 from flowactor.codec.payload_decoder import from_wire
 from flowactor.codec.payload_encoder import locate, to_wire
 from flowactor.codec.payload_forms import (
@@ -30,7 +31,9 @@ from flowactor.codec.payload_forms import (
 )
 from flowactor.codec.payload_guard import from_caller
 from flowactor.codec.payload_json import from_json_form, to_json_form
+from flowactor.codec.payload_readers import reader_of
 from flowactor.codec.payload_types import TypeMismatch
+from flowactor.codec.payload_writers import head, writer_of
 from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, UnencodableValue
 from flowactor.limits import COLLECTIONS_MAX, LEVEL, PAYLOAD_BYTES_MAX
@@ -40,7 +43,9 @@ Ts = TypeVarTuple("Ts")
 
 LEFT_OUT: Final = object()
 """An argument that was left out, although a later one is given."""
+_ARRAY: Final = 0x80
 _DEFAULT: Final = "default"
+_LEFT_OUT_BYTES: Final = cbor2.dumps(annotated(_DEFAULT, NO_FIRST_FORM))
 _TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
 _TOO_MANY: Final = (
     f"it has more than {COLLECTIONS_MAX} lists, maps and objects: pass it as bytes, or store it"
@@ -50,7 +55,9 @@ _JSON_STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 _FLAT: Final = frozenset({str, int, bool, bytes, type(None)})
 
 
-def encode_payload(value: Any, hint: Any, where: str, *, level: int = LEVEL) -> bytes:
+def encode_payload(
+    value: Any, hint: Any, where: str, *, level: int = LEVEL, compact: bool = False
+) -> bytes:
     """Encode ``value`` canonically.
 
     Args:
@@ -59,6 +66,7 @@ def encode_payload(value: Any, hint: Any, where: str, *, level: int = LEVEL) -> 
         where: describes the value in error messages: ``"result of step charge_card"``.
         level: that at which the run started. Below ``EXACT_VALUES`` the payload has the form of the
             first release.
+        compact: use the form of ``compact_form`` if the level allows it.
 
     Raises:
         UnencodableValue: a part of it cannot be stored; names the type and the path.
@@ -69,6 +77,8 @@ def encode_payload(value: Any, hint: Any, where: str, *, level: int = LEVEL) -> 
         return _write(value, where)
     if hint is None:
         hint = Any
+    if data := _write_quickly(b"", ((value, hint),), level, compact):
+        return data
     return _write(_encode_value(value, hint, "$", where, level), where, level)
 
 
@@ -98,7 +108,8 @@ def decode_payload(data: bytes, hint: Any, where: str, *, is_from_caller: bool =
     if kind in _FLAT and (hint is kind or hint is None or hint is Any):
         return plain
     source = "cbor" if is_from_caller else ""
-    return _decode_value(plain, Any if hint is None else hint, "$", where, source)
+    short = not source and _allows_short_models(data)
+    return _decode_value(plain, Any if hint is None else hint, "$", where, source, short=short)
 
 
 def decode_untyped(data: bytes) -> Any:
@@ -108,7 +119,7 @@ def decode_untyped(data: bytes) -> Any:
     Raises:
         InvalidInput: the bytes are not a payload.
     """
-    return _untyped(_read(data, "payload"))
+    return _untyped(_read_expanded(data, "payload"))
 
 
 def _untyped(plain: Any) -> Any:
@@ -129,7 +140,7 @@ def decode_fields(data: bytes, where: str) -> dict[str, Any]:
     Raises:
         InvalidInput: the bytes are not a payload of fields.
     """
-    plain = _read(data, where)
+    plain = _read_expanded(data, where)
     with suppress(TypeMismatch):
         fields: dict[str, Any] = from_wire(plain, dict[str, Any])
         return fields
@@ -150,11 +161,23 @@ def _readable(plain: Any) -> Any:
 
 
 def encode_arguments(
-    values: Sequence[Any], hints: Mapping[str, Any], where: str, *, level: int = LEVEL
+    values: Sequence[Any],
+    hints: Mapping[str, Any],
+    where: str,
+    *,
+    level: int = LEVEL,
+    compact: bool = False,
 ) -> bytes:
     """Encode the arguments of a call as an array. ``hints`` are the types by parameter name, in
-    order; there may be fewer values than parameters. For ``level`` see ``encode_payload``.
+    order; there may be fewer values than parameters. For ``level`` and ``compact`` see
+    ``encode_payload``.
     """
+    if not _FLAT.issuperset(map(type, values)):
+        before = head(_ARRAY, min(len(values), len(hints)))
+        if data := _write_quickly(
+            before, zip(values, hints.values(), strict=False), level, compact
+        ):
+            return data
     plain: list[Any] = []
     for value, (name, hint) in zip(values, hints.items(), strict=False):
         if type(value) in _FLAT and hint is type(value):
@@ -179,7 +202,11 @@ def decode_arguments(
     """
     if strict:
         check_collections(data, where)
-    return _arguments(_read(data, where), hints, required, where, strict=strict)
+    plain = _read(data, where)
+    if type(plain) is list and _are_flat(plain, hints):
+        return tuple(plain)
+    short = not strict and _allows_short_models(data)
+    return _arguments(plain, hints, required, where, strict=strict, short=short)
 
 
 def check_collections(data: bytes, where: str) -> None:
@@ -242,7 +269,7 @@ def payload_to_json(data: bytes) -> Any:
     Raises:
         InvalidInput: the bytes are not a payload.
     """
-    return _to_json(_read(data, "payload"))
+    return _to_json(_read_expanded(data, "payload"))
 
 
 def _to_json(plain: Any) -> Any:
@@ -283,9 +310,8 @@ def _arguments(
     *,
     from_json: bool = False,
     strict: bool = False,
+    short: bool = False,
 ) -> tuple[Any, ...]:
-    if type(plain) is list and not from_json and _are_flat(plain, hints):
-        return tuple(plain)
     if not isinstance(plain, list | tuple):
         raise InvalidInput(f"{where}: expected an array of arguments, got {shown(plain)}")
     if plain and not hints:
@@ -300,9 +326,32 @@ def _arguments(
         if type(item) in _FLAT and hint is type(item) and not from_json
         else LEFT_OUT
         if is_annotated(item) and item.value[0] == _DEFAULT
-        else _decode_value(item, hint, f"$.{name}", where, source, strict=strict)
+        else _decode_value(item, hint, f"$.{name}", where, source, strict=strict, short=short)
         for item, (name, hint) in zip(plain, hints.items(), strict=False)
     )
+
+
+def _write_quickly(
+    before: bytes, values: Iterable[tuple[Any, Any]], level: int, compact: bool
+) -> bytes | None:
+    """Encode values with their hints by generated code. None if the reference has to do it."""
+    if level < EXACT_VALUES:
+        return None
+    out, depth, outer = bytearray(before), 1 if before else 0, CALL.level
+    compact = compact and level >= COMPACT_VALUES
+    if level < FAITHFUL_VALUES:
+        CALL.level = level
+    try:
+        for value, hint in values:
+            if value is LEFT_OUT and before:
+                out += _LEFT_OUT_BYTES
+            else:
+                writer_of(hint, compact)(value, out, depth)
+    except Exception:  # noqa: BLE001  # the reference finds the message and the path
+        return None
+    finally:
+        CALL.level = outer
+    return bytes(out) if len(out) <= PAYLOAD_BYTES_MAX else None
 
 
 def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> Any:
@@ -330,13 +379,30 @@ def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> A
 
 
 def _decode_value(
-    plain: Any, hint: Any, root: str, where: str, source: str, *, strict: bool = False
+    plain: Any,
+    hint: Any,
+    root: str,
+    where: str,
+    source: str,
+    *,
+    strict: bool = False,
+    short: bool = False,
 ) -> Any:
-    """Decode a wire form. ``source`` is as in ``from_caller``, or empty for a recorded value."""
+    """Decode a wire form. ``source`` is as in ``from_caller``, or empty for a recorded value.
+    ``short`` is true if it may contain short models.
+    """
+    if source:
+        declare(hint)
     try:
         if not source:
-            return from_wire(plain, hint)
-        declare(hint)
+            return reader_of(hint, False, short)(plain)
+        if source == "cbor":
+            return from_caller(source, reader_of(hint, strict, False), plain)
+    except Exception:  # noqa: BLE001, S110  # the reference finds the message and the path
+        pass
+    try:
+        if not source:
+            return from_wire(expanded(plain) if short else plain, hint)
         return from_caller(source, from_wire, plain, hint, source == "json", strict)
     except TypeMismatch as error:
         raise InvalidInput(f"{where}: {root}{error.path}: {error.text}") from error.__cause__
@@ -348,7 +414,7 @@ def _write(plain: Any, where: str, level: int = LEVEL) -> bytes:
             plain = first_form_of(plain)
         data = cbor2.dumps(plain, canonical=True)
     except (cbor2.CBORError, ValueError, TypeError, RecursionError) as error:
-        path = _path_to_text(plain) if isinstance(error, UnicodeEncodeError) else ""
+        path = _path_to_text(plain, level) if isinstance(error, UnicodeEncodeError) else ""
         at = f"${path}: " if path else ""
         raise UnencodableValue(f"{where}: {at}cannot be stored: {error}") from error
     except LookupError as error:
@@ -373,17 +439,29 @@ def _may_be_too_deep(data: bytes) -> bool:
     return count_opening_bytes(data) >= DEPTH_MAX
 
 
-def _path_to_text(plain: Any) -> str | None:
+def _path_to_text(plain: Any, level: int) -> str | None:
     """The path of the first text that has no UTF-8 form; None if there is none."""
     if isinstance(plain, str):
         return None if plain.encode("utf-8", "ignore").decode() == plain else ""
     if isinstance(plain, cbor2.CBORTag):
-        return _path_to_text(plain.value[1])
+        return _path_to_text(plain.value[1], level)
+    if level >= FAITHFUL_VALUES and not isinstance(plain, Mapping | list | tuple):
+        return None  # older runs get the ``TypeError`` of ``enumerate``
     items = plain.items() if isinstance(plain, Mapping) else enumerate(plain)
     for key, item in items if isinstance(plain, Mapping | list | tuple) else ():
-        if (path := _path_to_text(item)) is not None:
+        if (path := _path_to_text(item, level)) is not None:
             return f"[{key!r}]{path}"
     return None
+
+
+def _allows_short_models(data: bytes) -> bool:
+    """Callers never send short models, which would evade the limit on the number of collections."""
+    return may_have_short_models(data) and not CALL.source
+
+
+def _read_expanded(data: bytes, where: str) -> Any:
+    plain = _read(data, where)
+    return expanded(plain) if _allows_short_models(data) else plain
 
 
 def _read(data: bytes, where: str) -> Any:
