@@ -7,7 +7,6 @@ spec:
   replicas: 3
   serviceName: flowactor-nodes
   podManagementPolicy: Parallel # no node is ready without the others
-  minReadySeconds: 20 # time to catch up before the next pod restarts
   selector:
     matchLabels: {app: flowactor}
   template:
@@ -16,7 +15,7 @@ spec:
     spec:
       serviceAccountName: flowactor
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 360 # --leave-seconds, --drain, and 15 s more at least
+      terminationGracePeriodSeconds: 360 # --leave-seconds or --wait-seconds, plus --drain and 15 s
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -38,6 +37,7 @@ spec:
             - --service=flowactor:7400
             - --founders=3
             - --leave-seconds=300
+            - --wait-seconds=300
             - --account=/var/run/secrets/kubernetes.io/serviceaccount
             - --data=/data/node
             # The others are options of "flowactor node".
@@ -63,7 +63,7 @@ spec:
             httpGet: {path: /health, port: metrics}
             timeoutSeconds: 10
             failureThreshold: 6
-          readinessProbe:
+          readinessProbe: # passes once the node has caught up, so an update waits for that
             httpGet: {path: /ready, port: metrics}
             timeoutSeconds: 10
             periodSeconds: 5

@@ -1,7 +1,8 @@
 """Runs ``flowactor node`` as a pod of a StatefulSet. Unknown options are passed on to it.
 
 All pods have one command line, and get the same SIGTERM for a restart and for a scale-down. This
-script decides whether the node founds or joins the cluster, and whether it stops or leaves.
+script decides whether the node founds or joins the cluster, and whether it stops or leaves. It
+delays a stop while the other nodes would lose their majority.
 """
 
 import argparse
@@ -17,6 +18,7 @@ from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 
 FLOWACTOR = [sys.executable, "-m", "flowactor"]
+NOT_SAFE = 6  # the exit code of "flowactor health --safe-to-stop"
 
 
 def parse_options() -> tuple[argparse.Namespace, list[str]]:
@@ -27,6 +29,7 @@ def parse_options() -> tuple[argparse.Namespace, list[str]]:
     add("--service", required=True, help="HOST:PORT of the pods that are ready")
     add("--founders", required=True, type=int, help="number of pods that found the cluster")
     add("--leave-seconds", required=True, type=float, help="time to hand over all data")
+    add("--wait-seconds", default=0, type=float, help="time to wait until it is safe to stop")
     add("--account", required=True, type=Path, help="directory of the service account")
     add("--data", required=True, type=Path, help="data directory, below the root of the volume")
     pod, others = parser.parse_known_args()
@@ -94,6 +97,28 @@ def leave(pod: argparse.Namespace, node: subprocess.Popen) -> None:
             node.wait(deadline - time.monotonic() if is_leaving else 2)
 
 
+def is_shutting_down(pod: argparse.Namespace) -> bool:
+    """True if the StatefulSet was deleted, or scaled down so far that the cluster stops anyway."""
+    try:
+        return replicas(pod) < max(pod.founders, 3)
+    except HTTPException:  # the API no longer knows the StatefulSet, or its service account
+        return True
+    except (OSError, KeyError, ValueError):
+        return False
+
+
+def wait_until_safe(pod: argparse.Namespace) -> None:
+    """Keep the node running while its groups need it. A node that does not answer is of no use."""
+    deadline = time.monotonic() + pod.wait_seconds
+    check = [*FLOWACTOR, "health", "--safe-to-stop", "--connect", pod.own]
+    while time.monotonic() < deadline and not is_shutting_down(pod):
+        done = subprocess.run(check, capture_output=True, text=True, check=False)  # noqa: S603
+        if done.returncode != NOT_SAFE:
+            return
+        log(done.stdout.strip())
+        time.sleep(2)
+
+
 def main() -> int:
     signals = []
     signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
@@ -106,6 +131,8 @@ def main() -> int:
         leave(pod, node)
         if node.poll() == 0:  # a later pod with this volume joins as a new node
             pod.data.rename(f"{pod.data}.left-{time.time_ns()}")
+    elif signals:
+        wait_until_safe(pod)
     node.terminate()
     code = node.wait()
     return code if code >= 0 else 128 - code

@@ -6,6 +6,7 @@ from typing import Literal
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.connection.slot_moves import move_slots
 from flowactor.cluster.protocol.inspection import DescribeHosts, Hosts, HostView
+from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop, NodeCheck
 from flowactor.cluster.protocol.requests import DescribeCluster, TransferLead
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.identity import GroupId, NodeId, Slot
@@ -53,6 +54,20 @@ class Cluster:
         others about their groups, for at most a second.
         """
         return expect(await self._sender.read(DescribeCluster(everywhere)), ClusterView)
+
+    async def check_ready(self) -> NodeCheck:
+        """Check that the contacted node has caught up with its groups, and that they can commit. It
+        is ready if the result has no ``reasons``. This can take two seconds.
+        """
+        return expect(await self._sender.read(CheckReady()), NodeCheck)
+
+    async def check_safe_to_stop(self) -> NodeCheck:
+        """Check that every group keeps a majority of up-to-date voters without the contacted node.
+        It is safe to stop if the result has no ``reasons``. This can take three seconds.
+
+        The answer reserves nothing, so check and stop one node at a time.
+        """
+        return expect(await self._sender.read(CheckSafeToStop()), NodeCheck)
 
     # -- nodes ------------------------------------------------------------------------------------
 

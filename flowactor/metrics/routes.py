@@ -1,5 +1,6 @@
-"""``/metrics``, ``/health`` and ``/ready`` over HTTP. No answer has values of users."""
+"""``/metrics``, ``/health``, ``/ready`` and ``/safe-to-stop``. No answer has values of users."""
 
+from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
 import anyio
@@ -11,7 +12,9 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from flowactor.client import Client
-from flowactor.client.views.health import node_health
+from flowactor.client.views.health import node_health, stop_safety
+from flowactor.client.views.json_shapes import Json
+from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.errors import FlowactorError
 from flowactor.metrics.node_metrics import NodeMetrics, Readings
 
@@ -42,7 +45,7 @@ def probe_site(node: MeasuredNode) -> ASGIApp:
 
 
 def routes(node: MeasuredNode) -> tuple[Route, ...]:
-    """The three routes of a node."""
+    """The routes of a node."""
 
     async def metrics(_: Request) -> Response:
         if node.metrics.is_elsewhere:
@@ -54,23 +57,36 @@ def routes(node: MeasuredNode) -> tuple[Route, ...]:
         return PlainTextResponse(text, media_type=_METRICS_TYPE)
 
     async def health(_: Request) -> Response:
-        return await _judged(node.client, must_be_ready=False)
+        return await _judged(node.client.cluster.check_ready, node_health, "ready", failed=200)
 
     async def ready(_: Request) -> Response:
         if node.metrics.is_stopping:
             return JSONResponse({"ready": False, "error": "the node is stopping"}, 503)
-        return await _judged(node.client, must_be_ready=True)
+        return await _judged(node.client.cluster.check_ready, node_health, "ready")
 
-    return Route("/metrics", metrics), Route("/health", health), Route("/ready", ready)
+    async def safe_to_stop(_: Request) -> Response:
+        return await _judged(node.client.cluster.check_safe_to_stop, stop_safety, "safe_to_stop")
+
+    return (
+        Route("/metrics", metrics),
+        Route("/health", health),
+        Route("/ready", ready),
+        Route("/safe-to-stop", safe_to_stop),
+    )
 
 
-async def _judged(client: Client, *, must_be_ready: bool) -> Response:
-    """200 if the node answers and, if it must, is ready. Otherwise 503."""
+async def _judged(
+    check: Callable[[], Awaitable[NodeCheck]],
+    show: Callable[[NodeCheck], Json],
+    key: str,
+    failed: int = 503,
+) -> Response:
+    """200 if the check passes, ``failed`` if it does not, and 503 if the node does not answer."""
     error = f"the node did not answer within {_ANSWER_SECONDS:g} s"
     try:
         with anyio.move_on_after(_ANSWER_SECONDS):
-            shown = node_health(await client.status())
-            return JSONResponse(shown, 200 if shown["ready"] or not must_be_ready else 503)
+            result = await check()
+            return JSONResponse(show(result), failed if result.reasons else 200)
     except FlowactorError as trouble:
         error = str(trouble)
-    return JSONResponse({"ready": False, "error": error}, 503)
+    return JSONResponse({key: False, "error": error}, 503)

@@ -372,6 +372,7 @@ class Node:
             await self._shared.withdraw()
             return
         membership = self._assembly.membership
+        self._assembly.checks.is_stopping = True
         if self.config.leave:
             membership.leaving = trio.CancelScope()
         if self.config.drain:

@@ -22,6 +22,7 @@ from flowactor.client import Client
 from flowactor.client.in_steps import inline_client
 from flowactor.cluster.acceptor import ConnectionAcceptor
 from flowactor.cluster.api.cluster_status import ClusterStatus
+from flowactor.cluster.api.node_checks import NodeChecks
 from flowactor.cluster.api.router import Router
 from flowactor.cluster.controller import NodeController
 from flowactor.cluster.discovery import hears_leader
@@ -81,6 +82,7 @@ class Assembly:
     controller: NodeController
     replicas: Replicas
     router: Router
+    checks: NodeChecks
     steps: StepExecutor
     _step_client: Client
     _nursery: trio.Nursery
@@ -184,7 +186,7 @@ class Assembly:
         Raises:
             DeadlineExceeded: that took longer than ``seconds``.
         """
-        self.metrics.is_stopping = True
+        self.metrics.is_stopping = self.checks.is_stopping = True
         with trio.move_on_after(seconds):
             await self.steps.slots.drain()
             await trio.sleep(LOOK_SECONDS)  # lets the run actors receive the last outcomes
@@ -197,6 +199,7 @@ class Assembly:
 
     async def hand_over(self) -> None:
         """Let other nodes take over the leadership and the runs of this node, if they can."""
+        self.checks.is_stopping = True
         self._recorder.close()
         if self.gone is None:
             groups = self.replicas.groups
@@ -358,6 +361,11 @@ class Assembly:
     def _create_router(self, closing: ExitStack) -> Router:
         membership, replicas, links = self.membership, self.replicas, self._links
         controller, release = self.controller, version("flowactor")
+
+        def groups() -> dict[GroupId, GroupActor[Any]]:
+            return {key: replica.group for key, replica in replicas.replicas.items()}
+
+        self.checks = NodeChecks(membership.identity.cluster, self.node_id, groups, links)
         return Router(
             node=self.node_id,
             topology=lambda: controller.topology,
@@ -371,9 +379,11 @@ class Assembly:
                 version=release,
                 nodes=lambda: (membership.identity.addresses, membership.identity.disks),
                 connected=links.connected,
-                groups=lambda: {key: replica.group for key, replica in replicas.replicas.items()},
+                groups=groups,
             ),
-            inspector=open_inspector(self.node_id, release, self._config, self._world, closing),
+            inspector=open_inspector(
+                self.node_id, release, self._config, self._world, self.checks, closing=closing
+            ),
             peers=links,
             reach=links.check_reachable,
             observer=self._observe,

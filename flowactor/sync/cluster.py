@@ -9,6 +9,7 @@ from typing import Literal
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.connection.slot_moves import move_slots
 from flowactor.cluster.protocol.inspection import DescribeHosts, Hosts, HostView
+from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop, NodeCheck
 from flowactor.cluster.protocol.requests import DescribeCluster, TransferLead
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.identity import GroupId, NodeId, Slot
@@ -57,6 +58,20 @@ class Cluster:
         others about their groups, for at most a second.
         """
         return expect(self._sender.read(DescribeCluster(everywhere)), ClusterView)
+
+    def check_ready(self) -> NodeCheck:
+        """Check that the contacted node has caught up with its groups, and that they can commit. It
+        is ready if the result has no ``reasons``. This can take two seconds.
+        """
+        return expect(self._sender.read(CheckReady()), NodeCheck)
+
+    def check_safe_to_stop(self) -> NodeCheck:
+        """Check that every group keeps a majority of up-to-date voters without the contacted node.
+        It is safe to stop if the result has no ``reasons``. This can take three seconds.
+
+        The answer reserves nothing, so check and stop one node at a time.
+        """
+        return expect(self._sender.read(CheckSafeToStop()), NodeCheck)
 
     # -- nodes ------------------------------------------------------------------------------------
 

@@ -116,7 +116,9 @@ def test_a_container_and_two_units_make_a_cluster(hosts, admin):
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_a_stateful_set_is_founded_restarted_and_scaled(hosts, admin):
-    """A restart keeps a member, a scale-down removes it, and a lost volume makes a new one."""
+    """A restart keeps a member, a scale-down removes it, and a lost volume makes a new one. A pod
+    that its groups need keeps running until another is back.
+    """
 
     def members_are(*wanted):
         hosts.until(lambda: tuple(node.node for node in admin.status().nodes) == wanted)
@@ -137,7 +139,17 @@ def test_a_stateful_set_is_founded_restarted_and_scaled(hosts, admin):
         hosts.stop(0)
         shutil.rmtree(hosts.path(0, "/data"))
         hosts.until(lambda: admin.status().nodes[0].liveness != "alive")
-        start_pods(hosts, api, 0)
+        hosts.processes[2].terminate()
+        hosts.until(lambda: "is not safe to stop" in (hosts.folder / "2.log").read_text())
+        api.replicas = 4
+        assert hosts.passes(2, "/ready")
+        needed = hosts.processes.pop(2)
+        try:
+            start_pods(hosts, api, 0)
+        finally:
+            hosts.processes[2] = needed
+        hosts.stop(2)
+        start_pods(hosts, api, 2)
         start_pods(hosts, api, 3)  # with the volume that it left behind
         api.replicas = 0
         hosts.stop(3)
@@ -157,7 +169,8 @@ def test_the_files_agree_with_each_other():
     for probe in (value for key, value in CONTAINER.items() if key.endswith("Probe")):
         assert OPTIONS["--metrics"].endswith(f":{ports[probe['httpGet']['port']]}")
     stop = int(OPTIONS["--drain"]) + STOP_SECONDS
-    assert POD["terminationGracePeriodSeconds"] > int(OPTIONS["--leave-seconds"]) + stop
+    for wait in ("--leave-seconds", "--wait-seconds"):
+        assert POD["terminationGracePeriodSeconds"] > int(OPTIONS[wait]) + stop
     assert int(UNIT["TimeoutStopSec"]) > stop
     for sources in re.findall(r"^COPY (\w.*) \S+$", DOCKERFILE, re.MULTILINE):
         assert all((ROOT / source).exists() for source in sources.split())

@@ -97,7 +97,7 @@ async def printed(data: Path) -> dict[str, object]:
             | {"history": [run_views.event(event) for event in await handle.history(5)]},
             "events": run_views.event(event),
             "status": cluster_views.cluster(await client.status()),
-            "health": node_health(await client.status()),
+            "health": node_health(await client.cluster.check_ready()),
         }
 
 

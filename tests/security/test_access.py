@@ -66,7 +66,7 @@ def access(node: fa.Node, observer=ignore, account=CLERK) -> Access:
 async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock):
     """Each kind is tried, by workflow id and by run id, on a node that must relay it."""
     filtered = {"FollowEvents", "SelectRuns"}
-    harmless = {"OpenSession", "DescribeCluster", "DescribeHosts"}
+    harmless = {"OpenSession", "DescribeCluster", "DescribeHosts", "CheckReady", "CheckSafeToStop"}
     async with cluster(tmp_path, APP, 4) as group:
         admin = group.client(1)
         target = await admin.cluster.create([1, 3, 4])

@@ -1,18 +1,28 @@
-"""The health and readiness of a node, as ``flowactor health`` and ``/ready`` report them."""
+"""The checks of a node, as ``flowactor health`` and the probes report them."""
 
 from flowactor.client.views.group_health import health_of_groups
 from flowactor.client.views.json_shapes import Json
+from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.cluster.protocol.views import ClusterView
 
 
-def node_health(view: ClusterView) -> Json:
-    """The health of the node that produced this view."""
-    stopped = groups_that_wait(view)
-    shown = {"node": view.node, "cluster": view.cluster}
-    return shown | {"ready": not stopped, "waiting_groups": stopped}
+def node_health(check: NodeCheck) -> Json:
+    """The result of ``check_ready``."""
+    shown: Json = {"node": check.node, "cluster": check.cluster, "ready": not check.reasons}
+    return shown | {"waiting_groups": list(check.groups), "reasons": list(check.reasons)}
 
 
-def groups_that_wait(view: ClusterView) -> list[int]:
-    """The groups on the answering node that have no leader, or no majority."""
+def stop_safety(check: NodeCheck) -> Json:
+    """The result of ``check_safe_to_stop``."""
+    shown: Json = {"node": check.node, "cluster": check.cluster, "safe_to_stop": not check.reasons}
+    return shown | {"groups_at_risk": list(check.groups), "reasons": list(check.reasons)}
+
+
+def readiness_of_old_node(view: ClusterView) -> NodeCheck:
+    """A node below level 6 cannot check itself. It is ready if its groups can commit."""
     healthy = {number for number, each in health_of_groups(view).items() if each.has_majority}
-    return [each.group for each in view.groups if not each.leader or each.group not in healthy]
+    groups = tuple(
+        each.group for each in view.groups if not each.leader or each.group not in healthy
+    )
+    reasons = tuple(f"group {group} has no leader or no majority" for group in groups)
+    return NodeCheck(view.cluster, view.node, reasons, groups)

@@ -1,4 +1,4 @@
-"""Collects what each node knows by itself: the log lines of runs, its clock and its disk."""
+"""Collects what each node knows by itself: its runs' log lines, its clock, disk and readiness."""
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -7,7 +7,16 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from flowactor.cluster.protocol.inspection import Hosts, HostView, Inspection, ReadLogs, RunLogs
+from flowactor.cluster.api.node_checks import NodeChecks
+from flowactor.cluster.protocol.inspection import (
+    DescribeHosts,
+    Hosts,
+    HostView,
+    Inspection,
+    ReadLogs,
+    RunLogs,
+)
+from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.cluster.protocol.peers import Peers
 from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.runs.recent_logs import RecentLogs
@@ -36,17 +45,23 @@ class Inspector:
         clock: Clock,
         logs: RecentLogs,
         disk: Callable[[], tuple[int, int, int]] | None,
+        checks: NodeChecks,
     ) -> None:
         self._node: Final = node
         self._version: Final = version
         self._clock: Final = clock
         self._logs: Final = logs
         self._disk: Final = disk
+        self._checks: Final = checks
 
     async def answer(
         self, request: Request, body: Inspection, nodes: Iterable[NodeId], peers: Peers
     ) -> Answer:
         """Join the answers of this node and, if the request wants that, of all ``nodes``."""
+        if isinstance(body, CheckReady):
+            return await self._checks.ready()
+        if isinstance(body, CheckSafeToStop):
+            return await self._checks.safe_to_stop()
         answers: dict[NodeId, Answer] = {}
         asked = sorted({self._node, *(nodes if body.everywhere else ())})
         onward = evolve(request, body=evolve(body, everywhere=False))
@@ -68,7 +83,7 @@ class Inspector:
             return _joined_logs(found)
         return Hosts(tuple(h for _, each in found if isinstance(each, Hosts) for h in each.hosts))
 
-    async def _own(self, body: Inspection) -> Answer:
+    async def _own(self, body: ReadLogs | DescribeHosts) -> Answer:
         if isinstance(body, ReadLogs):
             return RunLogs(self._logs.of(body.run_id, body.workflow_type))
         sizes = (0, 0, 0)

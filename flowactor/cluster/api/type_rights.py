@@ -15,6 +15,7 @@ from flowactor.cluster.api.run_lists import join_pages
 from flowactor.cluster.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
 from flowactor.cluster.protocol.calls import CheckCall, GetUpdate
 from flowactor.cluster.protocol.inspection import DescribeHosts, ReadLogs
+from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.cluster.protocol.requests import (
     Answer,
     Body,
@@ -44,7 +45,7 @@ from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import ForkRun, ImportRun, SignalRun, StartRun, UpdateRun
 from flowactor.security import Account, Role
 
-_OF_NO_TYPE: Final = (OpenSession, DescribeCluster, DescribeHosts)
+_OF_NO_TYPE: Final = (OpenSession, DescribeCluster, DescribeHosts, CheckReady, CheckSafeToStop)
 """Requests that concern no workflow type, and that every account may send."""
 _BY_TYPE: Final = (SelectRuns, ListRuns, CheckCall, FollowEvents)
 """Requests without a run's ids that ``TypeRights.request`` checks or filters by type."""

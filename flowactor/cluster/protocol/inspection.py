@@ -5,6 +5,7 @@ The node that gets one with ``everywhere`` asks all others, and joins the answer
 
 from attrs import frozen
 
+from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
 from flowactor.security import Role
@@ -95,4 +96,4 @@ class Hosts:
     hosts: tuple[HostView, ...]
 
 
-Inspection = ReadLogs | DescribeHosts
+Inspection = ReadLogs | DescribeHosts | CheckReady | CheckSafeToStop

@@ -21,6 +21,7 @@ from flowactor.cluster.protocol.calls import (
     UpdateRunJson,
 )
 from flowactor.cluster.protocol.inspection import Hosts, Inspection, RunLogs
+from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
@@ -582,6 +583,7 @@ Answer = (
     | Started
     | Written
     | Received
+    | NodeCheck
     | Rejected
     | PayloadAnswer
     | Ended

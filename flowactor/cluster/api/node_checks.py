@@ -1,0 +1,218 @@
+"""Answers whether this node is ready, and whether it is safe to stop it.
+
+Both checks compare a replica with what its group had committed when the check began. A healthy
+replica gets there in a moment however busy the group is, whereas its lag in entries is never zero.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from math import inf
+from typing import Any, Final
+
+import trio
+
+from flowactor.cluster.group.actor import GroupActor
+from flowactor.cluster.protocol.node_checks import CheckReady, NodeCheck
+from flowactor.cluster.protocol.peers import Peers
+from flowactor.cluster.protocol.requests import Answer, Body, DescribeReplicas, Request
+from flowactor.cluster.protocol.views import GroupView, ReplicasView
+from flowactor.errors import FlowactorError, Unavailable
+from flowactor.identity import ClusterId, GroupId, NodeId, SessionId
+from flowactor.placement import MANAGEMENT_GROUP, Liveness, NodeState, Topology
+
+CATCH_UP_SECONDS: Final = 2.0
+"""A replica has caught up if it can apply all committed entries in this time. It is longer than an
+election, and shorter than the timeout of a probe."""
+SLOW_SECONDS: Final = 15.0
+"""A replica that has caught up stays ready for this long, unless its group loses its majority. So
+a burst of work does not take all nodes out of a load balancer."""
+_POLL_SECONDS: Final = 0.1
+_STOPPING: Final = "the node is stopping"
+
+
+class NodeChecks:
+    """The checks of one node.
+
+    Args:
+        groups: returns the groups with a replica here, including the management group.
+
+    Attributes:
+        is_stopping: set by the node once it drains or shuts down.
+    """
+
+    def __init__(
+        self,
+        cluster: ClusterId,
+        node: NodeId,
+        groups: Callable[[], Mapping[GroupId, GroupActor[Any]]],
+        peers: Peers,
+    ) -> None:
+        self._cluster: Final = cluster
+        self._node: Final = node
+        self._groups: Final = groups
+        self._peers: Final = peers
+        self._caught_up_at: Final[dict[GroupId, float]] = {}
+        self._was_ready = False
+        self.is_stopping = False
+
+    @property
+    def _topology(self) -> Topology:
+        topology: Topology = self._groups()[MANAGEMENT_GROUP].machine.topology
+        return topology
+
+    def _result(self, problems: Mapping[GroupId, str], *others: str) -> NodeCheck:
+        groups = tuple(sorted(problems))
+        reasons = (*others, *(f"group {group} {problems[group]}" for group in groups))
+        return NodeCheck(self._cluster, self._node, reasons, groups, self.is_stopping)
+
+    def _assigned(self) -> Iterator[GroupId]:
+        """Yield the groups in which this node should be a voter."""
+        topology = self._topology
+        if (own := topology.nodes.get(self._node)) and own.voter:
+            yield MANAGEMENT_GROUP
+        yield from (group.id for group in topology.groups_in_order() if self._node in group.members)
+
+    def _voters(self, group: GroupId) -> set[NodeId]:
+        replica = self._groups().get(group)
+        return set() if replica is None else set(replica.status.configuration.voters)
+
+    # -- ready ------------------------------------------------------------------------------------
+
+    async def ready(self) -> NodeCheck:
+        """Check that the node has caught up with its groups, and that they can commit.
+
+        After a start, the node must also vote in all groups that it is assigned to. Later it stays
+        ready while it copies another group, because nothing depends on that copy yet.
+        """
+        if self.is_stopping:
+            await trio.lowlevel.checkpoint()
+            return self._result({}, _STOPPING)
+        problems: dict[GroupId, str] = {}
+        async with trio.open_nursery() as nursery:
+            for key, group in self._groups().items():
+                if self._is_needed(key):
+                    nursery.start_soon(self._check_replica, group, problems)
+        if not self._was_ready:
+            for key in self._assigned():
+                if self._node not in self._voters(key) or key not in self._caught_up_at:
+                    problems.setdefault(key, "is still being copied to this node")
+            own = self._topology.nodes.get(self._node)
+            if own is None or own.state is NodeState.JOINING or own.liveness is not Liveness.ALIVE:
+                problems.setdefault(MANAGEMENT_GROUP, "has not registered this node's start yet")
+            self._was_ready = not problems
+        return self._result(problems)
+
+    def _is_needed(self, group: GroupId) -> bool:
+        """True if the node's readiness depends on its replica of the group."""
+        if group == MANAGEMENT_GROUP:
+            return True
+        is_in_use = group in self._topology.slots or not self._was_ready
+        return is_in_use and self._node in self._voters(group)
+
+    async def _check_replica(self, group: GroupActor[Any], problems: dict[GroupId, str]) -> None:
+        key, status = group.group, group.progress()
+        voters = self._voters(key)
+        reached = [each for each in voters if each == self._node or self._peers.connected(each)]
+        if voters and 2 * len(reached) <= len(voters):
+            problems[key] = "has no majority that this node can reach"
+            return
+        try:
+            # A group becomes quiet only when its members have everything. A probe must not wake it.
+            if not (
+                status.quiet and key in self._caught_up_at and group.applied >= status.last_index
+            ):
+                await group.barrier(CATCH_UP_SECONDS)
+        except Unavailable:
+            if not group.leader:
+                problems[key] = "has no leader"
+            elif trio.current_time() - self._caught_up_at.get(key, -inf) > SLOW_SECONDS:
+                problems[key] = "is ahead of this node, which is still catching up"
+        else:
+            self._caught_up_at[key] = trio.current_time()
+
+    # -- safe to stop -----------------------------------------------------------------------------
+
+    async def safe_to_stop(self) -> NodeCheck:
+        """Check that each group of this node has a majority of other voters that are running, have
+        caught up, and are not stopping. A vote that this node is about to get counts as its own.
+        """
+        assigned, groups = set(self._assigned()), self._groups()
+        electorates = {
+            key: [{*voters, self._node} for voters in (known.voters, known.outgoing) if voters]
+            for key, group in groups.items()
+            for known in (group.status.configuration,)
+            if key in assigned or self._node in (*known.voters, *known.outgoing)
+        }
+        others = {node for sets in electorates.values() for voters in sets for node in voters}
+        committed = {key: groups[key].progress().commit_index for key in electorates}
+        obstacles: dict[NodeId, dict[GroupId, str]] = {}
+        async with trio.open_nursery() as nursery:
+            for peer in sorted(others - {self._node}):
+                shared = [key for key, sets in electorates.items() if peer in set().union(*sets)]
+                obstacles[peer] = dict.fromkeys(shared, "does not answer")
+                nursery.start_soon(self._check_peer, peer, committed, obstacles[peer])
+        problems = {
+            key: problem
+            for key, sets in electorates.items()
+            for voters in sets
+            if (problem := _without(self._node, key, voters, obstacles))
+        }
+        return self._result(problems)
+
+    async def _check_peer(
+        self, peer: NodeId, committed: Mapping[GroupId, int], obstacles: dict[GroupId, str]
+    ) -> None:
+        """Remove from ``obstacles`` the groups that can rely on the peer, and describe the rest."""
+        shared = list(obstacles)
+        stopping: list[bool] = []
+        with trio.move_on_after(CATCH_UP_SECONDS + 1):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._ask_if_stopping, peer, stopping)
+                await self._await_peer(peer, committed, obstacles)
+        if any(stopping):
+            obstacles.update(dict.fromkeys(shared, "is stopping"))
+
+    async def _ask_if_stopping(self, peer: NodeId, answers: list[bool]) -> None:
+        answer = await self._ask(peer, CheckReady())  # a node below level 6 cannot tell
+        answers.append(isinstance(answer, NodeCheck) and answer.is_stopping)
+
+    async def _await_peer(
+        self, peer: NodeId, committed: Mapping[GroupId, int], obstacles: dict[GroupId, str]
+    ) -> None:
+        deadline = trio.current_time() + CATCH_UP_SECONDS
+        while isinstance(report := await self._ask(peer, DescribeReplicas()), ReplicasView):
+            replicas = {each.group: each for each in report.groups}
+            for key in list(obstacles):
+                if _has_reached(replicas.get(key), committed[key]):
+                    del obstacles[key]
+                else:
+                    obstacles[key] = "has not caught up"
+            if not obstacles or trio.current_time() >= deadline:
+                return
+            await trio.sleep(_POLL_SECONDS)
+
+    async def _ask(self, peer: NodeId, body: Body) -> Answer | None:
+        request = Request(0, int(CATCH_UP_SECONDS * 1000), SessionId(""), 0, 0, body)
+        with suppress(FlowactorError):
+            return await self._peers.relay(peer, request)
+        return None
+
+
+def _has_reached(replica: GroupView | None, index: int) -> bool:
+    """True if a replica follows a leader, and has applied the entry at ``index``."""
+    return replica is not None and bool(replica.leader) and replica.applied_index >= index
+
+
+def _without(
+    node: NodeId,
+    group: GroupId,
+    voters: set[NodeId],
+    obstacles: Mapping[NodeId, Mapping[GroupId, str]],
+) -> str:
+    """Return why these voters have no majority without ``node``, or an empty string."""
+    others = sorted(voters - {node})
+    unfit = [f"node {peer} {obstacles[peer][group]}" for peer in others if group in obstacles[peer]]
+    if 2 * (len(others) - len(unfit)) > len(voters):
+        return ""
+    few = f"it has only {len(voters)} of the 3 voters that it needs to tolerate a stop"
+    return f"would lose its majority: {', '.join(unfit) if len(voters) > 2 else few}"

@@ -1,0 +1,45 @@
+"""The questions of a rolling restart: is a node ready, and is it safe to stop it?"""
+
+from attrs import frozen
+
+from flowactor.codec.record_layouts import record
+from flowactor.identity import GroupId, NodeId
+from flowactor.security import Role
+
+
+@record(1230)
+@frozen
+class CheckReady:
+    """Ask the receiving node whether it has caught up with its groups."""
+
+    needs = Role.READER
+    level = 6
+    feature = "checking whether a node has caught up"
+
+
+@record(1231)
+@frozen
+class CheckSafeToStop:
+    """Ask the receiving node whether all its groups would keep a majority without it."""
+
+    needs = Role.READER
+    level = 6
+    feature = "checking whether a node is safe to stop"
+
+
+@record(1232)
+@frozen
+class NodeCheck:
+    """The result of a check. It has passed if there are no ``reasons``.
+
+    Attributes:
+        reasons: why the check has failed, as sentences for an operator.
+        groups: the groups that the reasons are about.
+        is_stopping: the node has been told to stop.
+    """
+
+    cluster: str
+    node: NodeId
+    reasons: tuple[str, ...]
+    groups: tuple[GroupId, ...]
+    is_stopping: bool = False

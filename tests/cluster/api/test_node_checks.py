@@ -1,0 +1,134 @@
+"""The checks of a rolling restart: whether a node is ready, and whether it is safe to stop."""
+
+import httpx
+import pytest
+import trio
+
+import flowactor as fa
+from flowactor.cluster.api.node_checks import SLOW_SECONDS
+from flowactor.cluster.group.compaction import Compaction
+from flowactor.cluster.group.snapshot_sender import TransferRate
+from flowactor.limits import LEVEL
+from tests.cluster.harness import cluster
+
+APP = fa.App([])
+SHORT_LOG = {"compaction": Compaction(entries_max=10, cache_bytes_max=0)}
+SLOW = TransferRate(chunk_bytes=64, window_bytes_max=64, tick_bytes_max=64)
+
+
+async def probe(c, number, path):
+    """Return the status code of a route, and its reasons as one string."""
+    site = httpx.ASGITransport(fa.metrics.asgi(c.node(number)))
+    async with httpx.AsyncClient(transport=site, base_url="http://node") as http:
+        answer = await http.get(path)
+    return answer.status_code, "; ".join(answer.json()["reasons"])
+
+
+async def until_ready(c, *numbers):
+    for number in numbers:
+        while (await c.client(number).cluster.check_ready()).reasons:  # noqa: ASYNC110
+            await trio.sleep(0.1)
+
+
+async def write(c, count):
+    for number in range(count):
+        await c.client(1).variable("x", int).set(number)
+
+
+@pytest.mark.long
+async def test_a_restarted_node_is_ready_once_it_has_caught_up(tmp_path, autojump_clock):
+    """While it receives a snapshot, it is not ready and no other node is safe to stop."""
+    async with cluster(tmp_path, APP, 3, **SHORT_LOG) as c:
+        await until_ready(c, 1, 2, 3)
+        assert await probe(c, 1, "/safe-to-stop") == (200, "")
+        await c.stop(3)
+        code, reasons = await probe(c, 1, "/safe-to-stop")
+        assert (code, reasons.count("would lose its majority: node 3 does not answer")) == (503, 2)
+        await write(c, 60)
+        await trio.sleep(10)
+        fast, c.pace = c.pace, SLOW
+        await c.start(3)
+        await trio.sleep(3)
+        assert c.node(3).group.leader
+        code, reasons = await probe(c, 3, "/ready")
+        assert (code, reasons) == (503, "group 1 is ahead of this node, which is still catching up")
+        assert (await probe(c, 3, "/health"))[0] == 200
+        code, reasons = await probe(c, 2, "/safe-to-stop")
+        assert (code, reasons) == (503, "group 1 would lose its majority: node 3 has not caught up")
+        assert await probe(c, 3, "/safe-to-stop") == (200, "")
+        c.pace = fast
+        await until_ready(c, 3)
+        assert c.node(3).group.applied >= 60
+        assert await probe(c, 2, "/safe-to-stop") == (200, "")
+
+
+@pytest.mark.long
+async def test_a_new_node_is_ready_once_it_votes(tmp_path, autojump_clock):
+    """The node that it joins stays ready meanwhile, and neither of the two is safe to stop."""
+    async with cluster(tmp_path, APP, 1, pace=SLOW, **SHORT_LOG) as c:
+        await write(c, 60)
+        await trio.sleep(10)
+        await until_ready(c, 1)
+        await c.join(APP)
+        await trio.sleep(3)
+        assert await probe(c, 2, "/ready") == (503, "group 1 is still being copied to this node")
+        assert await probe(c, 1, "/ready") == (200, "")
+        c.pace = TransferRate()
+        await until_ready(c, 2)
+        assert c.node(2).group.status.configuration.voters == (1, 2)
+        assert "only 2 of the 3 voters" in (await probe(c, 2, "/safe-to-stop"))[1]
+
+
+@pytest.mark.long
+async def test_ready_nodes_do_not_flap(tmp_path, autojump_clock):
+    """They stay ready through writes, a new group, and a change of leader."""
+    async with cluster(tmp_path, APP, 3) as c, trio.open_nursery() as nursery:
+        await until_ready(c, 1, 2, 3)
+
+        async def disturb():
+            await c.client(1).cluster.configure(slots_per_move=512)
+            await c.client(1).cluster.split(1)
+            for _ in range(5):
+                await write(c, 5)
+                await trio.sleep(0.3)
+            await c.client(1).cluster.transfer(1)
+            nursery.cancel_scope.cancel()
+
+        nursery.start_soon(disturb)
+        while True:
+            for number in (1, 2, 3):
+                assert (await c.client(number).cluster.check_ready()).reasons == ()
+            await trio.sleep(0.05)
+
+
+@pytest.mark.long
+async def test_a_draining_node_does_not_count(tmp_path, autojump_clock):
+    """It still votes, but will be gone in a moment."""
+    async with cluster(tmp_path, APP, 3) as c:
+        await until_ready(c, 1, 2, 3)
+        await c.node(2).drain()
+        assert "node 2 is stopping" in (await probe(c, 1, "/safe-to-stop"))[1]
+
+
+@pytest.mark.long
+async def test_the_checks_work_during_an_upgrade(tmp_path, autojump_clock):
+    """The first upgraded node can judge peers that do not know the checks."""
+    async with cluster(tmp_path, APP, 3, level=5) as c:
+        await c.stop(1)
+        c.members[1].level = LEVEL
+        await c.start(1)
+        await until_ready(c, 1)
+        assert await probe(c, 1, "/safe-to-stop") == (200, "")
+        await c.stop(2)
+        assert (await probe(c, 1, "/safe-to-stop"))[0] == 503
+
+
+@pytest.mark.long
+async def test_a_node_that_is_cut_off_is_not_ready(tmp_path, autojump_clock):
+    """Its connections stay open, and its groups were quiet."""
+    async with cluster(tmp_path, APP, 3) as c:
+        await until_ready(c, 1, 2, 3)
+        await trio.sleep(10)
+        c.isolate(3)
+        await trio.sleep(SLOW_SECONDS)
+        assert [(await probe(c, number, "/ready"))[0] for number in (1, 3)] == [200, 503]
