@@ -237,7 +237,6 @@ async def burst(name: str, members: list[Member], chosen: argparse.Namespace) ->
 
 
 def in_new_cluster(name: str, chosen: argparse.Namespace) -> dict[str, Any]:
-    progress(f"{name} ...")
     addresses, members = free_addresses(chosen.nodes), []
     with tempfile.TemporaryDirectory(prefix="flowactor-bench-") as data:
         try:
@@ -247,7 +246,9 @@ def in_new_cluster(name: str, chosen: argparse.Namespace) -> dict[str, Any]:
                 members.append(Member(spawn(command), address, command))
             for member in members:
                 member.answer()
-            return trio.run(burst, name, members, chosen)
+            row = trio.run(burst, name, members, chosen)
+            progress(json.dumps(row))
+            return row
         finally:
             for member in members:
                 member.process.kill()

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dis import opmap
 from functools import partial
-from threading import Lock, Thread
+from threading import Lock, Thread, get_ident
 from types import FrameType
 from typing import Final, NamedTuple, Self
 
@@ -270,6 +270,8 @@ class _GilWatch:
 
     def _trace_busy_threads(self, now: float, *, exempts: bool) -> None:
         frames = sys._current_frames()  # noqa: SLF001  # there is no other way
+        # With this frame in it, the dict would be a cycle that keeps the locals of all threads.
+        del frames[get_ident()]
         for thread in self._busy_threads():
             suspect = thread.suspect
             if now > suspect.traced_until:
