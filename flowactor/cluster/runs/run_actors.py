@@ -378,7 +378,9 @@ class RunActors:
             self._replace_actor(run_id)
         elif actor := self._actors.get(run_id):
             actor.tell(notice)
-        elif run_id not in self._young:
+        elif run_id in self._young:
+            self._young.advanced(notice.advance)
+        else:
             self._wake(run_id)
             self._tell(run_id, notice)
 

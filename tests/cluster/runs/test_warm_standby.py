@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.limits import WARM_SAMPLE_RUNS, WARM_SECONDS
+from flowactor.limits import WARM_LARGE_BYTES, WARM_RENEWALS_MAX, WARM_SAMPLE_RUNS, WARM_SECONDS
 from flowactor.observability.events import RunDiverged
 from tests.cluster.harness import OUTSIDE, Cluster, cluster
 from tests.cluster.runs.test_residency import Collects, in_memory
@@ -26,7 +26,21 @@ class Unsteady:
         return next(NUMBERS)
 
 
-APP = fa.App([Collects, Hot, Unsteady])
+@fa.step
+async def load_document() -> bytes:
+    return bytes(WARM_LARGE_BYTES)
+
+
+@fa.workflow
+class LoadsDocuments:
+    async def run(self, count: int) -> None:
+        for _ in range(count):
+            await load_document()
+            await fa.sleep(WARM_SECONDS * 0.8)
+        await fa.sleep(60)
+
+
+APP = fa.App([Collects, Hot, LoadsDocuments, Unsteady])
 NUMBERS = count()
 NEVER = 1e6
 
@@ -44,6 +58,20 @@ async def test_standbys_begin_after_a_second(tmp_path, autojump_clock):
         await trio.sleep(WARM_SECONDS / 2)
         assert in_memory(c) == [1, 0, 0]
         await trio.sleep(WARM_SECONDS)
+        assert in_memory(c) == [1, 1, 1]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("documents", "periods"), [(3, 3), (30, WARM_RENEWALS_MAX + 1)])
+async def test_standbys_wait_while_a_run_passes_large_values(
+    tmp_path, autojump_clock, documents, periods
+):
+    """They start once a period has passed without a large value, or the limit is reached."""
+    async with cluster(tmp_path, APP, warm_seconds=WARM_SECONDS) as c:
+        await c.client(1).start(LoadsDocuments.run, documents)
+        await trio.sleep(WARM_SECONDS * (periods - 0.5))
+        assert in_memory(c) == [1, 0, 0]
+        await trio.sleep(WARM_SECONDS * 2.5)
         assert in_memory(c) == [1, 1, 1]
 
 
