@@ -35,16 +35,20 @@ class _Analysis(NamedTuple):
     uses: Mapping[int, Use]
     drops: Container[int]
     losses: Mapping[int, bool]
+    code: CodeType
+    """Keeps the code alive, so that no other object gets its ``id``."""
 
 
-_ANALYSES: Final[dict[CodeType, _Analysis]] = {}
-"""Bounded by the functions of the program."""
+_ANALYSES: Final[dict[int, _Analysis]] = {}
+"""By the ``id`` of the code, because hashing a code object reads all of it. Bounded by the
+functions of the program.
+"""
 
 
 def use_at(frame: FrameType) -> Use | None:
     """The use of the call that the frame is making, or None if the bytecode does not tell."""
     code = frame.f_code
-    use = (_ANALYSES.get(code) or _analyze(code)).uses.get(frame.f_lasti)
+    use = (_ANALYSES.get(id(code)) or _analyze(code)).uses.get(frame.f_lasti)
     if use is _COLLECTED:
         return Use.UNREAD if frame.f_back and use_at(frame.f_back) is Use.UNREAD else None
     return use
@@ -56,7 +60,7 @@ _COLLECTED: Final = Use.COLLECTED  # slow to look up in Python 3.11
 def is_dropping(frame: FrameType) -> bool:
     """True if the frame is discarding a value that it has just computed, or testing its truth."""
     code = frame.f_code
-    return frame.f_lasti in (_ANALYSES.get(code) or _analyze(code)).drops
+    return frame.f_lasti in (_ANALYSES.get(id(code)) or _analyze(code)).drops
 
 
 def may_last(frame: FrameType) -> bool | None:
@@ -65,7 +69,7 @@ def may_last(frame: FrameType) -> bool | None:
     of an async function.
     """
     code = frame.f_code
-    return (_ANALYSES.get(code) or _analyze(code)).losses.get(frame.f_lasti)
+    return (_ANALYSES.get(id(code)) or _analyze(code)).losses.get(frame.f_lasti)
 
 
 def _analyze(code: CodeType) -> _Analysis:
@@ -86,7 +90,7 @@ def _analyze(code: CodeType) -> _Analysis:
         for offset in range(one.offset, following.offset, 2)
     }
     drops = {step.offset for at, step in enumerate(steps) if _drops(steps, at)}
-    analysis = _ANALYSES[code] = _Analysis(uses, drops, losses)
+    analysis = _ANALYSES[id(code)] = _Analysis(uses, drops, losses, code)
     return analysis
 
 

@@ -132,6 +132,10 @@ _HARMLESS: Final = frozenset(
 _BUILT_IN: Final = frozenset(f"flowactor.library.{x}" for x in ("queues", "schedules", "debounce"))
 """The actors in these modules run no user code."""
 _NOTHING: Final = nullcontext()
+_EVENTS_PER_ACTIVATION: Final = 2000
+"""An activation counts once more for every so many calls and returns. Otherwise the hook would slow
+down a workflow with large values for many seconds.
+"""
 _LEFT: Final[dict[type, int]] = {}
 """How many more activations of each class are watched. Bounded by the workflow classes of the
 program.
@@ -147,11 +151,12 @@ def warn_of_calls(cls: type) -> AbstractContextManager[object]:
     if cls.__module__ in _BUILT_IN:
         return _NOTHING
     _LEFT[cls] = _LEFT.get(cls, NOTICED_ACTIVATIONS) - 1
-    return _Watch()
+    return _Watch(cls)
 
 
 class _Watch:
-    def __init__(self) -> None:
+    def __init__(self, cls: type) -> None:
+        self._cls: Final = cls
         self._events = 0
 
     def __enter__(self) -> None:
@@ -159,6 +164,7 @@ class _Watch:
 
     def __exit__(self, *_: object) -> None:
         sys.setprofile(None)
+        _LEFT[self._cls] -= self._events // _EVENTS_PER_ACTIVATION
 
     def _look(self, frame: FrameType, event: str, called: Any) -> None:
         self._events += 1

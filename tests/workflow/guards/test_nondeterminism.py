@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import flowactor as fa
-from flowactor.limits import NOTICED_ACTIVATIONS
+from flowactor.limits import NOTICED_ACTIVATIONS, NOTICED_CALLS
 from flowactor.workflow.guards import nondeterminism
 from tests.workflow.driver import Driver
 from tests.workflow.flows import echo
@@ -45,6 +45,10 @@ class Asks:
 
     def process(self) -> None:
         subprocess.run(["true"], check=True)  # here
+
+    def busy(self) -> None:
+        for number in range(NOTICED_CALLS):
+            abs(number)
 
     def nothing(self) -> None:
         sorted([2, 1])
@@ -99,4 +103,13 @@ def test_only_the_first_activations_are_watched(caplog):
         assert sys.getprofile() is profile
     finally:
         sys.setprofile(None)
+    assert caplog.messages == []
+
+
+@pytest.mark.long
+def test_busy_activations_end_the_watch_sooner(caplog):
+    """The hook costs time for every call, so code with many calls is watched less often."""
+    for _ in range(NOTICED_ACTIVATIONS // 10):
+        Driver(Asks, "busy").run()
+    assert Driver(Asks, "clock").run() == "went on"
     assert caplog.messages == []
