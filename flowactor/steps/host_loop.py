@@ -140,17 +140,17 @@ class _AsyncioHost(HostLoop):
     def __init__(self, host: AsyncioLoop, watch: BlockWatch) -> None:
         super().__init__(host, watch)
         self._loop: Final = host.loop
-        self._running: Final[set[asyncio.Task[None]]] = set()
+        self._running: Final[dict[asyncio.Task[None], Job]] = {}
         self._cancelled: Final[set[Job]] = set()  # by the node
         self._cancelled_from_outside: Final[set[Job]] = set()  # by anything but their own body
 
     def _start(self, job: Job, context: Context) -> None:
         task = self._loop.create_task(self._live(job, context), context=context)
-        self._running.add(task)
-        task.add_done_callback(partial(self._task_ended, job))
+        self._running[task] = job
+        task.add_done_callback(self._task_ended)
 
-    def _task_ended(self, job: Job, task: asyncio.Task[None]) -> None:
-        self._running.discard(task)
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
+        job = self._running.pop(task)
         if task.cancelled() and job.take(self):  # before its first line
             self._end(job, _cut_off(job))
 
@@ -185,7 +185,7 @@ class _AsyncioHost(HostLoop):
         # The program's task factory chooses the class of the task, so a subclass cannot do this.
         task.cancel = partial(self._note_cancel, job, task.cancel)
         try:
-            self._end(job, await self._perform(job))
+            self._finish(task, await self._perform(job))
         except GeneratorExit:  # the loop was closed, and the task is discarded
             raise
         except BaseException as stop:  # noqa: BLE001  # raised where the node waits for the body
@@ -194,6 +194,16 @@ class _AsyncioHost(HostLoop):
             del task.cancel
             self._cancelled.discard(job)
             self._cancelled_from_outside.discard(job)
+
+    def _finish(self, task: asyncio.Task[None], outcome: Outcome | None) -> None:
+        """Like ``_end``, but the event loop needs no further pass for the only running body."""
+        task.remove_done_callback(self._task_ended)
+        job = self._running.pop(task)
+        if self._running:
+            self._end(job, outcome)
+        else:
+            self._here.inbox.put(self._settle, job, outcome)
+            self._here.inbox.flush()
 
     async def _perform(self, job: Job) -> Outcome | None:
         try:

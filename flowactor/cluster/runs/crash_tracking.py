@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from functools import partial
-from types import coroutine
+from types import CoroutineType, coroutine
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from flowactor.cluster.runs.crash_isolation import Trial
@@ -47,17 +47,7 @@ class TrackedCalls:
 
     def caller(self, run_id: RunId) -> CallUserCode:
         """Return a function that calls workflow code of the run, with Trio out of reach."""
-        recorder = self._recorder
-        packed = pack(self._group, run_id, "", Work.RUNNING)
-
-        def call(function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-            entry = recorder.begin(packed)
-            try:
-                return without_trio(function, *args)
-            finally:
-                recorder.end(entry)
-
-        return call
+        return partial(_call_recorded, self._recorder, pack(self._group, run_id, "", Work.RUNNING))
 
     def begin_step(
         self, call: StepCall, run_id: RunId, trial: Trial | None
@@ -82,6 +72,16 @@ class TrackedCalls:
         self._recorder.end(entry)
 
 
+def _call_recorded(
+    recorder: FlightRecorder, packed: bytes, function: Callable[[*Ts], T], /, *args: *Ts
+) -> T:
+    entry = recorder.begin(packed)
+    try:
+        return without_trio(function, *args)
+    finally:
+        recorder.end(entry)
+
+
 def _call_tracked(
     memory: memoryview, entry: int, function: Callable[..., Any], *args: Any, **kwargs: Any
 ) -> Any:
@@ -91,10 +91,11 @@ def _call_tracked(
         result = function(*args, **kwargs)
     finally:
         memory[entry] = Work.WAITING
-    if not inspect.isawaitable(result):
-        return result
-    body = result if inspect.iscoroutine(result) else _awaited(result)
-    return _await_tracked(memory, entry, body)
+    if type(result) is CoroutineType:
+        return _await_tracked(memory, entry, result)
+    if inspect.isawaitable(result):
+        return _await_tracked(memory, entry, _awaited(result))
+    return result
 
 
 async def _awaited(result: Awaitable[T]) -> T:
