@@ -150,6 +150,7 @@ class GroupRuntime:
         )
         callbacks.leader = self._leader_changed
         callbacks.restored = self.run_actors.resync
+        callbacks.removed = self.service.close
         self.run_actors.open_all()
 
     def _notify(self, applied: Sequence[Notice]) -> None:

@@ -204,7 +204,10 @@ class StateStore:
 
         Raises:
             StorageCorrupt: the file is damaged.
+            Unavailable: the state was discarded.
         """
+        if self._discarded:
+            raise self._unavailable()
         with translated(self._where):
             rows: list[Any] = self._reader.execute(sql, parameters).fetchall()
             return rows
@@ -214,7 +217,7 @@ class StateStore:
         loop with its result or its error.
         """
         if self._discarded:
-            done(Unavailable(f"{self._where} is no longer in use: ask again"))
+            done(self._unavailable())
             return
         worker, connection = self._worker, self._writer
         if not self._disk.exclusive():
@@ -223,6 +226,9 @@ class StateStore:
                 self._background.set_busy_timeout(BUSY_MILLISECONDS)
             worker, connection = self._read_worker, self._background
         worker.submit(partial(read_consistently, connection, self._where, job), done)
+
+    def _unavailable(self) -> Unavailable:
+        return Unavailable(f"{self._where} is no longer in use: ask again")
 
     # -- writing ----------------------------------------------------------------------------------
 

@@ -16,6 +16,7 @@ class GroupCallbacks:
         restored: called with the old machine after a snapshot replaced it. The skipped entries
             produce no notices.
         is_busy: whether the actors on top have pending work that needs ticks.
+        removed: called when the replica is removed from this node, before its data is deleted.
     """
 
     notices: Callable[..., None] = lambda _: None
@@ -23,3 +24,4 @@ class GroupCallbacks:
     leader: Callable[[], None] = lambda: None
     restored: Callable[..., None] = lambda _: None
     is_busy: Callable[[], bool] = lambda: False
+    removed: Callable[[], None] = lambda: None

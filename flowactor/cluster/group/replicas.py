@@ -373,6 +373,7 @@ class Replicas:
         if replica is not None:
             self._groups = {key: each for key, each in self._groups.items() if key != group}
             self._opening.add(group)  # held until its data is deleted
+            replica.callbacks.removed()
             self._nursery.start_soon(self._drop, replica, name=f"end of {replica.group.name}")
 
     async def _drop(self, replica: Replica) -> None:

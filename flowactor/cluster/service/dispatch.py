@@ -8,7 +8,7 @@ from typing import Final, get_args
 
 import trio
 
-from flowactor.cluster.protocol.requests import Answer, Body, ClusterRequest, Request
+from flowactor.cluster.protocol.requests import Answer, Body, ClusterRequest, Read, Request
 from flowactor.cluster.service import (
     actors,
     interaction,
@@ -24,6 +24,7 @@ from flowactor.cluster.service.context import (
     explain_timeout,
     handler_table,
 )
+from flowactor.errors import Unavailable
 
 HANDLERS: Final = handler_table(
     *runs.HANDLERS,
@@ -55,12 +56,23 @@ class GroupService:
     def __init__(self, context: RequestContext) -> None:
         self.group: Final = context.group
         self.context: Final = context
+        self._in_progress: Final[dict[trio.CancelScope, None]] = {}
+        self._is_closed = False
+
+    def close(self) -> None:
+        """End all requests in progress, because the replica is being removed from this node. Their
+        clients ask again, and reach another replica.
+        """
+        self._is_closed = True
+        for scope in self._in_progress:
+            scope.cancel()
 
     async def answer(self, request: Request) -> Answer:
         """Return the answer, within the request's timeout.
 
         Raises:
             FlowactorError: the request is refused.
+            Unavailable: the replica was removed from this node meanwhile.
             WrongGroup: another group serves the id of the request.
             trio.TooSlowError: there was no answer in time.
         """
@@ -71,8 +83,17 @@ class GroupService:
             return await handler(context, request, body)
         if kind in _FOR_ACTORS and actors.is_for_actor(context, body):
             handler = _FOR_ACTORS[kind]
-        with trio.move_on_after(request.timeout_ms / 1000):  # half the cost of ``fail_after``
-            return await handler(context, request, body)
+        # ``move_on_after`` costs half as much as ``fail_after``.
+        with trio.move_on_after(request.timeout_ms / 1000) as scope:
+            self._in_progress[scope] = None
+            try:
+                return await handler(context, request, body)
+            finally:
+                del self._in_progress[scope]
+        if self._is_closed:
+            error = Unavailable(f"node {context.node} has left {self.group.name}: ask again")
+            error.outcome_unknown = not isinstance(body, Read)
+            raise error
         raise trio.TooSlowError
 
     def explain_timeout(self, timeout_seconds: float) -> str:
