@@ -34,6 +34,11 @@ def print_cluster(output: Output, view: ClusterView) -> None:
     output.text(f"cluster {view.cluster}, flowactor {view.version}, as node {view.node} sees it")
     noun = "run" if view.runs_open == 1 else "runs"
     output.text(f"{or_unknown(view.runs_open)} {noun} open")
+    if view.level_held:
+        output.text(
+            f"held at level {view.level}, all nodes support level {view.level_supported};"
+            " `flowactor level release` ends the hold"
+        )
     print_members(output, view)
     told: dict[int, GroupView] = {each.group: each for each in view.groups}
     rows = [group_row(told.get(each.group), each) for each in health_of_groups(view).values()]

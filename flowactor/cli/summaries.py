@@ -22,6 +22,7 @@ SUMMARIES: Final = {
     "groups": "Show and change the groups among which runs are distributed.",
     "health": "Check that a node answers.",
     "import": "Import closed runs from exported files or folders.",
+    "level": "Keep the option of going back during an upgrade of flowactor.",
     "list": "List the runs that match all TERMS, newest first.",
     "members": "Show and change the nodes of the cluster.",
     "node": "Run a node until Ctrl-C or SIGTERM.",

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Literal
 
+from flowactor.client.connection.level_hold import set_level_hold
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.connection.slot_moves import move_slots
 from flowactor.cluster.protocol.inspection import DescribeHosts, Hosts, HostView
@@ -12,6 +13,7 @@ from flowactor.cluster.protocol.views import ClusterView
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.machine.replies import Done
 from flowactor.placement import MoveId, Pin
+from flowactor.placement.level_hold import HELD, RELEASED
 from flowactor.placement.operations import (
     AbortMove,
     AddMember,
@@ -148,6 +150,21 @@ class Cluster:
         ``view().settings`` contains all of them.
         """
         return await self._change(ChangeSettings(tuple(settings.items())))
+
+    # -- upgrades ---------------------------------------------------------------------------------
+
+    async def hold_level(self) -> bool:
+        """Keep the cluster at its current level until ``release_level``, even when all nodes are
+        upgraded. The older version of flowactor can then still open the data. Call this before you
+        upgrade the nodes; they may all run an older version.
+        """
+        return await self._sender.run(set_level_hold, HELD)
+
+    async def release_level(self) -> bool:
+        """Let the cluster move to the highest level that all its nodes support. Once it has, you
+        cannot go back to the older version of flowactor.
+        """
+        return await self._sender.run(set_level_hold, RELEASED)
 
     async def _change(self, body: ManagementBody) -> bool:
         return expect(await self._sender.change(body), Done).changed

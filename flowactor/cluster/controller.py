@@ -36,6 +36,7 @@ from flowactor.placement import (
     steps_for_node,
 )
 from flowactor.placement import GroupMembers as Members
+from flowactor.placement.level_hold import to_announce
 from flowactor.placement.operations import AnnounceMember, FoundCluster
 from flowactor.ports import Clock
 from flowactor.raft import Configuration, Status
@@ -212,7 +213,8 @@ class NodeController:
         """Found the cluster if it has no nodes yet, or announce this process to it.
 
         Only an announcement raises the cluster's level. So the leader announces itself again when
-        the last node without support for the next level has been removed.
+        the last node without support for the next level has been removed. Every node announces
+        itself again when an operator holds or releases the level.
         """
         if not topology.nodes:
             self._busy_groups.add(MANAGEMENT_GROUP)
@@ -223,8 +225,14 @@ class NodeController:
         if known is None or known.disk != self._disk or known.state.is_gone:
             return
         may_rise = topology.common_level > topology.feature_level
-        if known.incarnation != self._incarnation or (self._management.is_leader and may_rise):
+        level, labels = to_announce(topology, self._level)
+        announced = (known.incarnation, known.feature_level, known.labels)
+        is_news = announced != (self._incarnation, level, labels)
+        if is_news or (self._management.is_leader and may_rise):
             self._busy_groups.add(MANAGEMENT_GROUP)
+            is_upgrade = known.announcements and level > known.feature_level
+            if is_upgrade and self._management.applied < self._management.progress().last_index:
+                return  # the rest of the log may hold the level
             self._propose(
                 AnnounceMember(
                     self._node,
@@ -232,7 +240,8 @@ class NodeController:
                     known.announcements,
                     self._incarnation,
                     self._address,
-                    self._level,
+                    level,
+                    labels,
                 )
             )
 

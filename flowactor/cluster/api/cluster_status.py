@@ -25,6 +25,7 @@ from flowactor.identity import ClusterId, GroupId, NodeId, describe_version
 from flowactor.machine import Machine
 from flowactor.machine.state import RegisteredNode
 from flowactor.placement import MANAGEMENT_GROUP, GroupRecord, Pin, SlotMove, Topology
+from flowactor.placement.level_hold import is_level_held, supported_level
 from flowactor.raft import Configuration, Role
 
 
@@ -114,6 +115,9 @@ class ClusterStatus:
             ),
             tuple(map(_move_view, topology.moves_in_order())),
             tuple((name, int(value)) for name, value in attrs.asdict(topology.settings).items()),
+            level=topology.feature_level,
+            level_supported=supported_level(topology),
+            level_held=is_level_held(topology),
         )
 
 

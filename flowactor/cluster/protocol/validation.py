@@ -130,7 +130,7 @@ def check_level(body: Body, known: int, node: str) -> None:
         what = getattr(body, "feature", "") or getattr(body, "command", type(body).__name__)
         raise Refused(
             f"{what} needs level {wanted}, {node} knows level {known}: upgrade all"
-            " nodes of the cluster first"
+            " nodes of the cluster first, and release the level if it is held"
         )
 
 
@@ -353,7 +353,7 @@ def _readable_fields(answer: Answer, level: int) -> Answer:
         return attrs.evolve(answer, runs=runs)
     if isinstance(answer, ClusterView):
         groups = tuple(without_later_fields(group, level) for group in answer.groups)
-        return attrs.evolve(answer, groups=groups)
+        return attrs.evolve(without_later_fields(answer, level), groups=groups)
     return answer
 
 

@@ -131,6 +131,9 @@ class ClusterView:
             that answered.
         runs_open: the open runs in ``groups``; None if a group did not answer.
         placements, moves, settings: all of them, as recorded by the management group.
+        level: the cluster's level. It is 0 if the node is too old to report it.
+        level_supported: the highest level that all nodes support.
+        level_held: whether an operator holds the cluster at its level.
     """
 
     cluster: str
@@ -142,3 +145,6 @@ class ClusterView:
     placements: tuple[PlacementView, ...] = ()
     moves: tuple[MoveView, ...] = ()
     settings: tuple[tuple[str, int], ...] = ()
+    level: int = since(6, default=0)
+    level_supported: int = since(6, default=0)
+    level_held: bool = since(6, default=False)

@@ -1,0 +1,24 @@
+"""Holds or releases the level of the cluster, with requests that every released version knows."""
+
+from contextlib import suppress
+
+from flowactor.client.connection.request_sender import RequestSender, expect
+from flowactor.cluster.protocol.requests import DescribeCluster
+from flowactor.cluster.protocol.views import ClusterView
+from flowactor.errors import NotFound, Unavailable
+from flowactor.machine.replies import Done
+from flowactor.placement.level_hold import HOLD_NAME
+from flowactor.placement.operations import SetMetadata
+
+
+async def set_level_hold(sender: RequestSender, value: str) -> bool:
+    """Write the value to every execution group. Returns whether that changed anything."""
+    view = expect(await sender.read(DescribeCluster(everywhere=False)), ClusterView)
+    changes = []
+    for placement in view.placements:
+        with suppress(NotFound):  # the group has just ended
+            reply = await sender.change(SetMetadata(placement.group, HOLD_NAME, value))
+            changes.append(expect(reply, Done).changed)
+    if not changes:
+        raise Unavailable(f"node {view.node} does not know the cluster's groups yet: try again")
+    return any(changes)
