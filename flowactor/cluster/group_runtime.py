@@ -94,6 +94,7 @@ class GroupRuntime:
             workflows=app.registered,
             keep=app.keep,
             declarations=app.declarations,
+            release=app.release,
             observer=observer,
             lease_seconds=lease_seconds,
             level=level,

@@ -52,6 +52,7 @@ class QueueActor:
     """Its key is the name of the queue; for further shards ``NAME/1`` and so on.
 
     Attributes:
+        is_withdrawn: a later release lacks the queue, so a rollback restores its limits.
         pause_note: None unless it is paused.
         places, lines, arrivals: the waiting runs: by run id, by key, and by age.
         turns: the keys whose first run may begin, in their order.
@@ -67,6 +68,7 @@ class QueueActor:
     shard: str
     queue: Queue | None = None
     release: int = -1
+    is_withdrawn: bool = False
     actors: int = 1
     pause_note: str | None = None
     number: int = 0
@@ -86,8 +88,19 @@ class QueueActor:
     @signal
     async def declare(self, queue: Queue, release: int) -> None:
         if release > self.release:
+            await self.redeclare(queue, release)
+
+    @signal
+    async def redeclare(self, queue: Queue, release: int) -> None:
+        """The nodes now run this release, which may be an earlier one."""
+        if release != self.release or self.is_withdrawn:
             self.release, self.actors = release, max(self.actors, queue.shards)
+            self.is_withdrawn = False
             await self._configure(queue)
+
+    @signal
+    def withdraw(self) -> None:
+        self.is_withdrawn = True
 
     @update
     async def change(self, queue: Queue, names: list[str]) -> None:

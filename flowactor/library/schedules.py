@@ -55,6 +55,7 @@ class ScheduleActor:
 
     Attributes:
         schedule: None once it is deleted. ``release`` stays, so a restart does not bring it back.
+        is_withdrawn: a later release lacks the schedule, so a rollback does bring it back.
         next: the first time that has not been dealt with.
         overdue: times before ``next`` that were due at a change or a pause, oldest first.
         running: the workflow ids of its open runs, by run id.
@@ -64,6 +65,7 @@ class ScheduleActor:
     name: str
     schedule: Schedule | None = None
     release: int = -1
+    is_withdrawn: bool = False
     paused: bool = False
     note: str = ""
     next: dt.datetime | None = None
@@ -81,8 +83,19 @@ class ScheduleActor:
     def declare(self, schedule: Schedule | None, release: int) -> None:
         """With None, a simulation pauses the schedule in order to end."""
         if release > self.release and (wanted := schedule or self.schedule):
-            self.release = release
+            self.release, self.is_withdrawn = release, False
             self.put(wanted, paused=schedule is None)
+
+    @signal
+    def redeclare(self, schedule: Schedule, release: int) -> None:
+        """The nodes now run this release, which may be an earlier one."""
+        if release != self.release or self.is_withdrawn:
+            self.release, self.is_withdrawn = release, False
+            self.put(schedule, paused=False)
+
+    @signal
+    def withdraw(self) -> None:
+        self.is_withdrawn = True
 
     @update
     def put(self, schedule: Schedule, paused: bool) -> None:

@@ -30,7 +30,7 @@ from flowactor.machine.operations import (
     ReassignRuns,
     RecoverRun,
 )
-from flowactor.machine.queues.declarations import Declare
+from flowactor.machine.queues.declarations import Declare, DeclareApp
 from flowactor.machine.requests import ClientRequest
 from flowactor.machine.retention.attributes import DeclareRetention
 from flowactor.machine.shared_values import SharedAdvance
@@ -66,6 +66,7 @@ OtherOperation = (
     | RaiseLevel
     | DeclareRetention
     | Declare
+    | DeclareApp
 )
 Operation = Advance | SharedAdvance | OtherOperation
 

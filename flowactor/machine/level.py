@@ -228,6 +228,11 @@ SHARED_VALUES: Final = 6
 repeating it.
 """
 
+APP_ROLLBACKS: Final = 6
+"""From this level on, each node reports its app's release, and queues and schedules follow the
+highest release that a live node runs. Below it, their release never decreases.
+"""
+
 ROWID_TABLES: Final = 6
 """Once a group has this level, its nodes convert their logs and histories to tables with a rowid.
 Older versions cannot open such a log. No replicated rule depends on it.

@@ -46,7 +46,7 @@ from flowactor.machine.operations import (
     RecoverRun,
 )
 from flowactor.machine.ownership import Ownership
-from flowactor.machine.queues.declarations import Declarations, Declare
+from flowactor.machine.queues.declarations import Declarations, Declare, DeclareApp
 from flowactor.machine.replies import Ending, Moved, Reply
 from flowactor.machine.requests import (
     ClientRequest,
@@ -209,6 +209,7 @@ class Machine:
         self._journal.begin(index, self._clock_ns)
         self._changed = True
         self._ownership.configure(voters)
+        self.declarations.configure(voters)
         self._journal.end()
         return Applied((), tuple(self._take_notices()))
 
@@ -253,8 +254,10 @@ class Machine:
                 self._ownership.recover(operation)
             case AnnounceNode():
                 self._ownership.announce(operation)
+                self.declarations.follow_apps()
             case ReassignRuns():
                 self._ownership.reassign(operation, term)
+                self.declarations.follow_apps()
             case DrainNode():
                 self._ownership.drain(operation)
             case (
@@ -272,6 +275,8 @@ class Machine:
                 self.declarations.pass_on(away)
             case Declare():
                 self.declarations.declare(operation)
+            case DeclareApp():
+                self.declarations.declare_app(operation)
             case DeclareRetention():
                 self.retention.declare(operation)
             case RaiseLevel():

@@ -6,12 +6,11 @@ from typing import Any, Final
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec import payloads, records
 from flowactor.identity import SCHEDULE_TYPE, actor_of
-from flowactor.machine.queues.declarations import Declare
+from flowactor.machine.queues.declarations import LAST_RELEASE, Declare
 from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 
 RUNS_MIN: Final = 3
-_LAST_RELEASE: Final = 2**62
 
 
 class WindingDown:
@@ -35,8 +34,8 @@ class WindingDown:
             ):
                 self._paused.add(actor)
         for actor in sorted(self._paused):
-            arguments = payloads.encode_payload([None, _LAST_RELEASE], Any, "a pause")
-            pause = (Declaration(actor, _LAST_RELEASE, arguments),)
+            arguments = payloads.encode_payload([None, LAST_RELEASE], Any, "a pause")
+            pause = (Declaration(actor, LAST_RELEASE, arguments),)
             for group in leaders:
                 if group.machine.declarations.new_among(pause):
                     group.propose(records.encode(Declare(pause)))

@@ -75,9 +75,9 @@ class App:
             default, runs are kept forever.
         queues: the queues in which runs can be started.
         schedules: the app's schedules. They become active when the app's first node is up.
-        release: the app's release number. An existing queue or schedule is updated only by an app
-            with a higher release, so restarting a node does not revert a deployment or a change
-            made at runtime.
+        release: the app's release number. Queues and schedules follow the highest release that a
+            live node runs, so they change with a deployment and with a rollback. Restarting a node
+            with the same release does not revert a change made at runtime.
         values: additional classes that callers may pass even though no type hint mentions them. A
             node never runs the constructor or validators of any other class on behalf of a caller.
         backups: a ``Backups`` object, to back up the cluster on a schedule.
@@ -117,6 +117,7 @@ class App:
                 " call it"
             )
         self.lifespan = lifespan
+        self.release = release
         try:
             self.keep = encode_retention(retention)
             self.queues, self.schedules = listed(queues, Queue), listed(schedules, Schedule)

@@ -8,6 +8,7 @@ from attrs import evolve
 
 from flowactor.library import QueueActor, ScheduleActor, flow_context
 from flowactor.machine import holds
+from flowactor.machine.queues.declarations import Declarations
 from flowactor.machine.queues.queued_runs import QueuedRuns
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.index import RetentionIndex
@@ -165,3 +166,12 @@ def latest_input_is_kept(original: Original, rows: HistoryRows, run_id: Any, sta
 def context_is_copied_partly(original: Original, value: Any) -> Any:
     """The nodes and the rules of a flow share whatever is not a plain container."""
     return flow_context.partly_copied(value)
+
+
+@mutant(
+    Declarations.follow_apps,
+    rule="declarations_follow_live_nodes",
+    test="tests/features/queues/test_rollback.py::test_the_previous_release_works_again",
+)
+def rollback_is_ignored(original: Original, declarations: Declarations) -> None:
+    """A schedule keeps starting the workflow of a release that no node runs any more."""

@@ -19,9 +19,9 @@ from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import NANOSECONDS, RESEND_SECONDS, TICK_SECONDS
-from flowactor.machine.level import KEYED_ACTORS, RETENTION, SUSPECTS, RaiseLevel
+from flowactor.machine.level import APP_ROLLBACKS, KEYED_ACTORS, RETENTION, SUSPECTS, RaiseLevel
 from flowactor.machine.operations import AnnounceNode, ReassignRuns
-from flowactor.machine.queues.declarations import Declare
+from flowactor.machine.queues.declarations import Declare, DeclareApp
 from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.retention.attributes import DeclareRetention, Keep
 from flowactor.observability.events import DeclarationIgnored, Observer, ignore
@@ -68,6 +68,7 @@ class OwnerLeases:
         calls: knows the runs that may have killed earlier processes of this node.
         keep: the retention of the app.
         declarations: its queues and schedules.
+        release: its release.
         observer: learns of those that have no effect.
     """
 
@@ -86,12 +87,14 @@ class OwnerLeases:
         calls: TrackedCalls | None = None,
         keep: Keep | None = None,
         declarations: tuple[Declaration, ...] = (),
+        release: int = 0,
         observer: Observer = ignore,
     ) -> None:
         self._group: Final = group
         self._node: Final = node
         self._keep: Final = keep
         self._declarations: Final = declarations
+        self._app: Final = DeclareApp(node, incarnation, release, declarations)
         self._observer: Final = observer
         self._announcement: Final = AnnounceNode(node, incarnation, workflows, disk)
         self._lease_ticks: Final = lease_seconds / TICK_SECONDS
@@ -110,8 +113,8 @@ class OwnerLeases:
             return
         if self._must_declare:
             self._propose(_RETENTION_KEY, encode(DeclareRetention(self._node, self._keep)))
-        elif self._undeclared:
-            self._propose(_DECLARATIONS_KEY, encode(Declare(self._undeclared)))
+        elif undeclared := self._undeclared:
+            self._propose(_DECLARATIONS_KEY, encode(undeclared))
         elif self._is_registered:
             if not self._awaits_level() and not self._registered.done:
                 self._report_ignored()
@@ -133,6 +136,10 @@ class OwnerLeases:
                     f"the cluster has that of release {known.release}; to change it, write"
                     f" fa.App(..., release={known.release + 1})"
                 )
+                if known.release > ours.release and machine.level >= APP_ROLLBACKS:
+                    reason += (
+                        f". In a rollback, it changes once no node runs release {known.release}"
+                    )
                 self._observer(DeclarationIgnored(ours.actor, reason))
 
     def _awaits_level(self) -> bool:
@@ -153,8 +160,8 @@ class OwnerLeases:
         """
         if not self._has_queues and self._group.machine.level >= KEYED_ACTORS:
             self._has_queues = True
-            if self._undeclared:
-                self._propose(_DECLARATIONS_KEY, encode(Declare(self._undeclared)))
+            if undeclared := self._undeclared:
+                self._propose(_DECLARATIONS_KEY, encode(undeclared))
         if self._calls.suspects and self._is_registered:
             self._calls.reported()
 
@@ -187,12 +194,16 @@ class OwnerLeases:
         )
 
     @property
-    def _undeclared(self) -> tuple[Declaration, ...]:
+    def _undeclared(self) -> Declare | DeclareApp | None:
         """The queues and schedules that the group has to learn, once it knows this node's code."""
         machine = self._group.machine
-        if not (self._declarations and machine.level >= KEYED_ACTORS and self._is_registered):
-            return ()
-        return machine.declarations.new_among(self._declarations)
+        if machine.level < KEYED_ACTORS or not self._is_registered:
+            return None
+        if machine.level >= APP_ROLLBACKS:
+            known = machine.declarations.apps.get(self._node)
+            return None if known == (None if self._app.is_empty else self._app) else self._app
+        new = machine.declarations.new_among(self._declarations)
+        return Declare(new) if new else None
 
     @property
     def _can_raise_level(self) -> bool:

@@ -2,17 +2,20 @@
 
 Every group knows all declarations, so it can refuse a start that names an unknown queue and can
 choose the queue's shard. The group that serves an actor forwards the declaration to that actor.
+
+A declaration replaces one of a lower release immediately. Since level 6, a lower release applies
+again once no live node runs the higher one, which is what happens in a rollback of the app.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.codec import payloads, records
 from flowactor.codec.record_layouts import record
-from flowactor.identity import QUEUE_TYPE, RunId, actor_of, shard_id
+from flowactor.identity import QUEUE_TYPE, NodeId, RunId, actor_of, shard_id
 from flowactor.limits import QUEUE_KEY_BYTES_MAX, QUEUE_NEWS_MAX, QUEUE_PRIORITY_MAX
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.events import SignalReceived
@@ -29,6 +32,11 @@ from flowactor.machine.state import RunState
 DECLARATIONS: Final = declare_table(
     "declarations", (("actor", "TEXT"),), (("declaration", "BLOB"),), order=50
 )
+APPS: Final = declare_table("apps", (("node", "INTEGER"),), (("app", "BLOB"),))
+
+LAST_RELEASE: Final = 2**62
+"""A simulation pauses its schedules with this release in order to end. It is never rolled back."""
+_NO_ARGUMENTS: Final = records.encode_plain(())
 
 
 @record(763)
@@ -39,11 +47,28 @@ class Declare:
     declarations: tuple[Declaration, ...]
 
 
+@record(1132)
+@frozen
+class DeclareApp:
+    """A process reports the release and all declarations of its app. Since level 6."""
+
+    node: NodeId
+    incarnation: str
+    release: int
+    declarations: tuple[Declaration, ...]
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether this is the same as no report."""
+        return not self.release and not self.declarations
+
+
 class Declarations:
     """The declarations that a group knows.
 
     Attributes:
         known: for each actor, the first declaration with the highest release. Read-only.
+        apps: the latest report of each node. Read-only.
     """
 
     def __init__(
@@ -57,6 +82,9 @@ class Declarations:
         self.known: Final[dict[str, Declaration]] = {
             actor: records.decode(data) for actor, data in rows.scan(DECLARATIONS.name)
         }
+        self.apps: Final[dict[NodeId, DeclareApp]] = {
+            node: records.decode(data) for node, data in rows.scan(APPS.name)
+        }
 
     def new_among(self, declarations: Iterable[Declaration]) -> tuple[Declaration, ...]:
         """The declarations that are unknown or have a higher release than the known one."""
@@ -68,9 +96,61 @@ class Declarations:
 
     def declare(self, operation: Declare) -> None:
         for declaration in self.new_among(operation.declarations):
-            self.known[declaration.actor] = declaration
-            self._rows.put(DECLARATIONS.name, (declaration.actor,), (records.encode(declaration),))
-            self.pass_on(_shards(declaration))
+            self._store(declaration)
+            self._tell(_shards(declaration), "declare")
+
+    def declare_app(self, app: DeclareApp) -> None:
+        """Record what a node runs. A late report of an earlier process is ignored."""
+        node = self._live.nodes.get(app.node)
+        if node is not None and node.incarnation == app.incarnation:
+            self._set_app(app.node, None if app.is_empty else app)
+            self.declare(Declare(app.declarations))
+            self.follow_apps()
+
+    def configure(self, voters: Sequence[NodeId]) -> None:
+        """Forget the apps of nodes that may have left. Remaining learners report again."""
+        for node in sorted(self.apps.keys() - set(voters)):
+            self._set_app(node, None)
+        self.follow_apps()
+
+    def follow_apps(self) -> None:
+        """Give each queue and schedule the highest release among the live nodes that declare it."""
+        if not self.apps or self._awaits_report():
+            return
+        running = self._running()
+        declared = {each.actor for app in self.apps.values() for each in app.declarations}
+        newest = max(app.release for app in self.apps.values())
+        for actor, known in sorted(self.known.items()):
+            wanted = running.get(actor)
+            if wanted is not None and known.release != LAST_RELEASE:
+                if known.withdrawn or wanted.release != known.release:
+                    self._store(wanted)
+                    shards = max(wanted.shards, known.shards)
+                    self._tell(_shards(evolve(wanted, shards=shards)), "redeclare")
+            elif actor not in declared and known.release < newest and not known.withdrawn:
+                self._store(evolve(known, withdrawn=True))
+                self._tell([(shard, _NO_ARGUMENTS) for shard, _ in _shards(known)], "withdraw")
+
+    def _awaits_report(self) -> bool:
+        """Whether a node has just restarted, and has not yet said which release it runs now."""
+        nodes = ((self._live.nodes[node], app) for node, app in self.apps.items())
+        return any(node.alive and node.incarnation != app.incarnation for node, app in nodes)
+
+    def _running(self) -> dict[str, Declaration]:
+        """For each actor, the declaration with the highest release among the live nodes."""
+        apps = [app for node, app in self.apps.items() if self._live.nodes[node].alive]
+        apps.sort(key=lambda app: (app.release, -app.node))
+        return {each.actor: each for app in apps for each in app.declarations}
+
+    def _store(self, declaration: Declaration) -> None:
+        self.known[declaration.actor] = declaration
+        self._rows.put(DECLARATIONS.name, (declaration.actor,), (records.encode(declaration),))
+
+    def _set_app(self, node: NodeId, app: DeclareApp | None) -> None:
+        self.apps.pop(node, None)
+        if app is not None:
+            self.apps[node] = app
+        self._rows.put(APPS.name, (node,), None if app is None else (records.encode(app),))
 
     def away(self) -> list[tuple[str, bytes]]:
         """The shards to ``pass_on`` after a migration, during which neither group tells them."""
@@ -78,10 +158,18 @@ class Declarations:
         return [shard for shard in shards if self._slots.elsewhere(shard[0])]
 
     def pass_on(self, shards: Sequence[tuple[str, bytes]]) -> None:
-        """Send declarations to the actors that this group serves. They ignore known releases."""
+        """Send declarations to the actors that have moved to this group. They ignore the release
+        that they have, and take a lower one only if it is what the nodes here run.
+        """
+        running = {shard for each in self._running().values() for shard in _shards(each)}
+        for shard in shards:
+            self._tell([shard], "redeclare" if shard in running else "declare")
+
+    def _tell(self, shards: Sequence[tuple[str, bytes]], signal: str) -> None:
+        """Send a signal to those shards that this group serves."""
         for actor, arguments in shards:
             if self._slots.elsewhere(actor) is None:
-                self._signal(actor, "declare", arguments)
+                self._signal(actor, signal, arguments)
 
     def served_queues(self) -> Iterator[tuple[str, RunId]]:
         """The name of the queue and the run id, for each shard in this group."""

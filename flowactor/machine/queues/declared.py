@@ -2,15 +2,19 @@
 
 from attrs import frozen
 
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 
 
 @record(762)
 @frozen
 class Declaration:
-    """A queue or schedule. Each shard of ``actor`` gets the signal ``declare(*arguments)``."""
+    """A queue or schedule. Each shard of ``actor`` gets the signal ``declare(*arguments)``.
+
+    The group marks it as ``withdrawn`` once a later release, which lacks it, runs on all nodes.
+    """
 
     actor: str
     release: int
     arguments: bytes
     shards: int = 1
+    withdrawn: bool = since(6, default=False)

@@ -128,6 +128,7 @@ class NodeProcess:
             workflows=context.app.registered,
             keep=context.app.keep,
             declarations=context.app.declarations,
+            release=context.app.release,
             lease_seconds=OWNER_LEASE_SECONDS,
             level=lambda: CommonLevel(context.level()),
             version="",

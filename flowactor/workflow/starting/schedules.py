@@ -150,7 +150,7 @@ class ScheduleView:
         buffered: how many scheduled runs are waiting for the open runs to finish.
         started, skipped, missed, refused: how many scheduled times had each outcome.
         recent: the latest outcomes, oldest first.
-        release: the schedule's release. Only an app with a higher release updates the schedule.
+        release: the schedule's release. Only an app with another release updates the schedule.
     """
 
     name: str

@@ -225,14 +225,14 @@ async def test_every_way_to_start_takes_a_queue(autojump_clock, nodes):
 
 
 @pytest.mark.long
-async def test_changes_last_until_a_higher_release(autojump_clock, nodes, monkeypatch):
-    """Neither a restart nor an older release undoes them."""
+async def test_changes_last_until_another_release(autojump_clock, nodes, monkeypatch):
+    """A restart does not undo them, and a node warns if its own declaration is ignored."""
     monkeypatch.setattr(queues, "AT_ONCE_MAX", 2)
     async with nodes(per_key=1, release=2) as c:
         for key in "abcde" * 4:
             await c.client(1).start(Job.run, 900, queue="q", key=key)
         await c.client(1).queues.change("q", per_key=2)
-        for release, per_key, running in ((2, 1, 10), (3, 3, 15), (1, None, 15)):
+        for release, per_key, running in ((2, 1, 10), (3, 3, 15), (3, None, 15)):
             await c.stop(1)
             await c.start(1, app=app_with(per_key=per_key, release=release))
             await trio.sleep(3)

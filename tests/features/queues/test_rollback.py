@@ -1,0 +1,129 @@
+"""After a rollback to the previous release of an app, all that it declares applies again."""
+
+import datetime as dt
+
+import pytest
+import trio
+
+import flowactor as fa
+from flowactor.identity import SCHEDULE_TYPE, slot_of
+from flowactor.machine.level import APP_ROLLBACKS
+from tests.cluster.harness import cluster
+
+
+@fa.workflow(name="Digest", version=1)
+async def first() -> int:
+    return 1
+
+
+@fa.workflow(name="Digest", version=2)
+async def second() -> int:
+    return 2
+
+
+def release(number, *, scheduled=True):
+    workflow = (first, second)[number - 1]
+    return fa.App(
+        [workflow],
+        queues=[fa.Queue("q", concurrency=10 * number, shards=number)],
+        schedules=[fa.Schedule("digest", fa.call(workflow), every=5)] * scheduled,
+        retention=fa.Retention(completed=dt.timedelta(days=number)),
+        release=number,
+    )
+
+
+async def deploy(c, app, *numbers):
+    await trio.sleep(1)
+    for number in numbers:
+        await c.stop(number)
+        await c.start(number, app=app)
+    await trio.sleep(1)
+
+
+async def declared(client):
+    """The version that the schedule starts, and the limit of the queue."""
+    [schedule], [queue] = await client.schedules.list(), await client.queues.list()
+    return schedule.schedule.call.version, queue.queue.concurrency
+
+
+@pytest.mark.long
+async def test_the_previous_release_works_again(tmp_path, autojump_clock):
+    """The schedule starts its old workflow, with the old retention. The queue has its old limit."""
+    async with cluster(tmp_path, release(1), 1) as c:
+        await deploy(c, release(2), 1)
+        assert await declared(c.client(1)) == (2, 20)
+        await deploy(c, release(1), 1)
+        assert await declared(c.client(1)) == (1, 10)
+        await trio.sleep(6)
+        [view] = await c.client(1).schedules.list()
+        run = c.client(1).get_handle(view.recent[-1].detail)
+        assert (view.recent[-1].what, await run.result()) == ("started", 1)
+        assert (await run.describe()).filing.keep == release(1).keep
+        await c.client(1).queues.change("q", concurrency=7)
+        await deploy(c, release(1), 1)
+        assert await declared(c.client(1)) == (1, 7)
+        await deploy(c, release(2), 1)
+        assert await declared(c.client(1)) == (2, 20)
+
+
+@pytest.mark.long
+async def test_the_higher_release_applies_while_a_live_node_runs_it(tmp_path, autojump_clock):
+    """Restarts of other nodes change nothing. A dead node does not count until it is back."""
+    async with cluster(tmp_path, release(1), 3) as c:
+        await deploy(c, release(2), 3)
+        await c.client(3).queues.change("q", concurrency=7)
+        await deploy(c, release(1), 1)
+        await deploy(c, release(2), 3)
+        assert await declared(c.client(1)) == (2, 7)
+        c.kill(3)
+        await c.dead(3)
+        await trio.sleep(5)
+        assert await declared(c.client(1)) == (1, 10)
+        await c.start(3)
+        await c.until(lambda: c.node(1).groups[1].machine.nodes[3].alive)
+        await trio.sleep(1)
+        assert await declared(c.client(1)) == (2, 20)
+        await c.client(1).cluster.remove(3)
+        await c.dead(3)
+        await trio.sleep(1)
+        assert await declared(c.client(1)) == (1, 10)
+        await c.converge()
+
+
+@pytest.mark.long
+async def test_a_schedule_that_was_dropped_and_deleted_comes_back(tmp_path, autojump_clock):
+    """Release 2 has no schedule, so the operator has deleted it."""
+    async with cluster(tmp_path, release(1), 1) as c:
+        await deploy(c, release(2, scheduled=False), 1)
+        assert await c.client(1).schedules.delete("digest")
+        await deploy(c, release(1), 1)
+        assert await declared(c.client(1)) == (1, 10)
+        assert await c.client(1).schedules.delete("digest")
+        await deploy(c, release(1), 1)
+        assert await c.client(1).schedules.list() == ()
+
+
+@pytest.mark.long
+async def test_a_schedule_takes_the_release_of_the_group_that_it_moves_to(tmp_path, autojump_clock):
+    """The second group has never seen release 2."""
+    async with cluster(tmp_path, release(1), 4) as c:
+        client = c.client(1)
+        await trio.sleep(1)
+        await client.cluster.configure(automatic=0, balanced=0)
+        group = await client.cluster.create([1, 2, 3])
+        await deploy(c, release(2), 4)
+        assert await declared(client) == (2, 20)
+        await client.cluster.move([slot_of(f"{SCHEDULE_TYPE}/digest")], group)
+        await trio.sleep(2)
+        assert await declared(client) == (1, 20)
+
+
+@pytest.mark.long
+async def test_a_rollback_takes_effect_when_the_level_rises(tmp_path, autojump_clock):
+    """Below the level, older nodes could not read the report of a release."""
+    async with cluster(tmp_path, release(2), 1, level=APP_ROLLBACKS - 1) as c:
+        await deploy(c, release(1), 1)
+        assert await declared(c.client(1)) == (2, 20)
+        c.members[1].level = APP_ROLLBACKS
+        await deploy(c, release(1), 1)
+        assert await declared(c.client(1)) == (1, 10)
