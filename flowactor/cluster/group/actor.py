@@ -124,6 +124,7 @@ class GroupActor(Generic[M]):
         is_leader: derived from ``status``, stored because it is read very often.
         ticking: the schedule of the group's next wake-up.
         known: what this node has encoded since the last tick; see ``decode_batch``.
+        kept_logs: for each backup in progress, the index above which it needs the log.
     """
 
     def __init__(
@@ -189,6 +190,7 @@ class GroupActor(Generic[M]):
         self._stamps: Final = BatchStamps(self.clock)
         self._flushes: Final = Flushes(clock)
         self.known: Final[dict[bytes, Advance]] = {}
+        self.kept_logs: Final[dict[str, int]] = {}
         self.ticking: Final = Ticking(clock)
 
     # -- doors ------------------------------------------------------------------------------------
@@ -261,6 +263,18 @@ class GroupActor(Generic[M]):
     def transfer_leadership(self, to: NodeId) -> None:
         """Transfer leadership to a voter, 0 for the best one. Outcome as for ``change_members``."""
         self._queue_event(TransferLeadership(_ASIDE_TOKEN, to))
+
+    def pause_writes(self, seconds: float) -> None:
+        """As the leader, propose nothing until ``resume_writes``, but for no longer than
+        ``seconds``. Operations and timers wait. The pause also ends with the term.
+        """
+        self._next.pause(seconds)
+        self.wake()
+
+    def resume_writes(self) -> None:
+        """End the pause, if there is one."""
+        self._next.resume()
+        self.wake()
 
     async def barrier(self, timeout_seconds: float) -> None:
         """Return once this node has applied everything that was acknowledged anywhere before this
@@ -401,7 +415,8 @@ class GroupActor(Generic[M]):
         if self._deferred_entries.entries:
             self._deferred_entries.batch_ended()
         if ticked:
-            awaits_flush = self._snapshots.tick(self._driver.core.status(), self.applied)
+            status, kept = self._driver.core.status(), self.kept_logs.values()
+            awaits_flush = self._snapshots.tick(status, self.applied, kept)
             self.known.clear()
             self._callbacks.tick()
             if self._flushes.take_due(for_compaction=awaits_flush):
@@ -467,6 +482,8 @@ class GroupActor(Generic[M]):
         """
         if self.is_leader:
             self._large.exchange(batch, may_send=not self._unstored.is_full)
+            if self._next.paused_until_ns and self._next.pauses(batch):
+                return
             self._next.exchange(batch, self.applied)
             operations = batch.operations + batch.forwarded
             due_ns = self._stamps.next_due_ns(self.machine, self.applied)
@@ -622,7 +639,9 @@ class GroupActor(Generic[M]):
     def _set_alarm(self) -> None:
         """Schedule the next wake-up: the next tick unless the group rests, or an earlier timer."""
         rests, left_ns = self._may_rest(), None
-        if self.is_leader:
+        if self.is_leader and self._next.paused_until_ns:
+            left_ns = self._next.paused_until_ns - self._clock.monotonic_ns()
+        elif self.is_leader:
             due_ns = self._stamps.next_due_ns(self.machine, self.applied)
             left_ns = self._stamps.left_ns(due_ns, rests=rests)
             if self._next.is_holding:
