@@ -141,9 +141,9 @@ async def serve(address: str, peers: str, data: str) -> None:
         bootstrap=True,
         metrics="127.0.0.1:0",
     )
-    async with fa.Node(app, config) as node, trio.open_nursery() as nursery:
+    async with fa.Node(app, config) as node:
         await node.client.variable("ready", bool).set(True)
-        nursery.start_soon(watch_loop)
+        node.client._sender._home.start_soon(watch_loop)  # noqa: SLF001  # the engine's loop
         print(json.dumps({"ready": True}), flush=True)
         while line := await trio.to_thread.run_sync(sys.stdin.readline):
             order = json.loads(line)

@@ -34,6 +34,7 @@ from flowactor.errors import (
 )
 from flowactor.limits import (
     CONNECT_TIMEOUT_SECONDS,
+    LARGE_BYTES_MIN,
     LEVEL,
     OPERATION_BYTES_MAX,
     RECONNECT_SECONDS_MAX,
@@ -262,8 +263,11 @@ class RemoteChannel(Channel):
         while True:
             while not link.outbox:
                 await link.filled.park()
-            batch = [pending for pending in link.outbox if pending in link.unanswered]
-            link.outbox = []
+            wanted = [pending for pending in link.outbox if pending in link.unanswered]
+            # Small requests go first, so that they wait for at most one large request.
+            large = [pending for pending in wanted if len(pending.data) >= LARGE_BYTES_MIN]
+            batch = [pending for pending in wanted if len(pending.data) < LARGE_BYTES_MIN]
+            batch, link.outbox = batch + large[:1], large[1:]
             for pending in batch:
                 pending.sent += 1
             for frame in frames.pack([pending.data for pending in batch]):

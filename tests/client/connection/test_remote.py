@@ -471,3 +471,17 @@ async def test_one_late_answer_does_not_end_a_busy_connection(
         await channel.request(ask("late"))
     await channel.request(ask("next"))
     assert node.connections == 1
+
+
+async def test_small_requests_overtake_large_ones(make_node, dialled, nursery):
+    """A request for the status does not wait for a whole burst to be uploaded."""
+    node = make_node("a:1", tell)
+    await nursery.start(node.run)
+    channel = await dialled("a:1")
+    link, channel._link = channel._link, None  # so that all four are queued at once
+    async with trio.open_nursery() as asking:
+        for name in ("a" * 40_000, "b" * 40_000, "c" * 40_000, "small"):
+            asking.start_soon(channel.request, ask(name))
+            await trio.testing.wait_all_tasks_blocked()
+        channel._switch_to(link)
+    assert [request.body.name[0] for request in node.requests] == list("sabc")
