@@ -22,6 +22,8 @@ ELECTION_TICKS_MIN: Final = 5
 ELECTION_TICKS_MAX: Final = 10
 SLOW_VOTE_TICKS_MAX: Final = 100
 """10 s. The most by which an election timeout is extended when votes are slow to become durable."""
+RECEIVING_TICKS_MAX: Final = 50
+"""5 s. How long a large message that is arriving from a peer stands in for its heartbeats."""
 SETTLED_SECONDS: Final = 2.0
 """A group reports its run count once it has been stable for this long. Must be shorter than
 ``QUIET_TICKS``.

@@ -5,6 +5,7 @@ from random import Random
 from typing import assert_never
 
 from flowactor.identity import NodeId
+from flowactor.limits import RECEIVING_TICKS_MAX
 from flowactor.raft import changes, election, follower, handover, quiescence, replication
 from flowactor.raft.config import RaftConfig, Restored
 from flowactor.raft.durability import Durability
@@ -16,6 +17,7 @@ from flowactor.raft.events import (
     RaftEvent,
     ReadIndex,
     Receive,
+    Receiving,
     ShareCommit,
     SnapshotStaged,
     Tick,
@@ -70,6 +72,7 @@ class Raft:
         membership.committed(self._state.commit)
         self._state.restart_election_clock()
         self._status: Status | None = None
+        self._excused: dict[NodeId, int] = {}  # ``Receiving`` events since a peer's last message
 
     def step(self, events: Iterable[RaftEvent]) -> Effects:
         """Handle all events since the last step, in order, and return the resulting effects.
@@ -131,14 +134,30 @@ class Raft:
             handover.transfer(state, event)
         elif isinstance(event, WakeGroup):
             quiescence.on_wake(state, event)  # the node is awake by now
+        elif isinstance(event, Receiving):
+            self._receiving(event.peer)
         else:
             assert_never(event)
+
+    def _receiving(self, peer: NodeId) -> None:
+        """Restart the timeouts for a peer. That confirms no entry and no read."""
+        state, role = self._state, self._state.role
+        self._excused[peer] = self._excused.get(peer, 0) + 1
+        if self._excused[peer] > RECEIVING_TICKS_MAX:
+            return
+        if isinstance(role, Leader) and peer in role.peers:
+            role.peers[peer].ticks_silent = role.peers[peer].ticks_unanswered = 0
+        elif isinstance(role, Follower) and peer == state.leader:
+            state.election_elapsed = state.leader_ticks_silent = 0
+            role.answer_due = True  # the leader waits for answers to its heartbeats
 
     def _receive(self, event: Receive) -> None:
         """Dispatch a message. Unknown senders are heard too: they may be members of a later
         configuration (thesis 4.1).
         """
         state, sender, message = self._state, event.sender, event.message
+        if self._excused:
+            self._excused.pop(sender, None)
         if isinstance(state.role, Leader):
             if sender in state.role.peers:
                 state.role.peers[sender].ticks_silent = 0

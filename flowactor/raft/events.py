@@ -111,6 +111,16 @@ class WakeGroup:
 
 
 @frozen
+class Receiving:
+    """A part of a large message from this peer has arrived, so its heartbeats or answers may be
+    stuck behind that message. It counts as a sign of life, but the message may be for another
+    group, so only ``RECEIVING_TICKS_MAX`` times in a row. Step this at most once per tick.
+    """
+
+    peer: NodeId
+
+
+@frozen
 class SnapshotStaged:
     """The answer to ``Effects.snapshots``: the peer has the state of ``snapshot`` durably and ready
     to install. None: the transfer failed.
@@ -123,6 +133,7 @@ class SnapshotStaged:
 RaftEvent = (
     Tick
     | Receive
+    | Receiving
     | Propose
     | ReadIndex
     | WritePersisted

@@ -19,6 +19,7 @@ from flowactor.limits import (
     ELECTION_TICKS_MIN,
     NANOSECONDS,
     OWNER_LEASE_SECONDS,
+    RECEIVING_TICKS_MAX,
     TICK_SECONDS,
 )
 from flowactor.ports import Clock
@@ -31,6 +32,7 @@ from flowactor.raft import (
     Raft,
     RaftEvent,
     Receive,
+    Receiving,
     Restored,
     Role,
     Tick,
@@ -84,6 +86,7 @@ class _NodeView:
         begun_ns: start of the process on that clock.
         has_begun: True after its first step. Messages handled there may have waited for any time.
         heard_ns: peer -> time of its last message in this group.
+        excused: peer -> ``Receiving`` events since its last message.
     """
 
     members: Members
@@ -118,6 +121,7 @@ class _NodeView:
     begun_ns: int = 0
     has_begun: bool = False
     heard_ns: dict[int, int] = Factory(dict)
+    excused: dict[int, int] = Factory(dict)
 
     def written(self, node: int, write: LogWrite) -> None:
         """Apply a write to the log, which may change the members."""
@@ -238,12 +242,17 @@ class LeadershipChecker:
 
     def _take(self, node: int, view: _NodeView, events: Sequence[RaftEvent]) -> bool:
         """Count messages and ticks. Returns True if time passed."""
-        ticked, slept = False, view.quiet
+        ticked, slept, leader = False, view.quiet, view.leader
         for event in events:
             if type(event) is Receive:
                 if view.has_begun:
                     view.heard_ns[event.sender] = view.clock.monotonic_ns()
                 self._heard(view, event.sender, event.message)
+                view.excused.pop(event.sender, None)
+                if type(event.message) is Append and event.message.term >= view.term:
+                    leader = event.sender
+            elif type(event) is Receiving:
+                self._receiving(view, event.peer, leader)
             elif type(event) is WritePersisted:
                 while view.writing and view.writing[0][0] <= event.number:
                     del view.writing[0]
@@ -253,6 +262,16 @@ class LeadershipChecker:
         while view.uncommitted and view.uncommitted[0][0] <= view.commit:
             view.slowest = max(view.slowest, view.ticks - view.uncommitted.popleft()[1])
         return ticked
+
+    @staticmethod
+    def _receiving(view: _NodeView, peer: int, leader: int) -> None:
+        view.excused[peer] = view.excused.get(peer, 0) + 1
+        if view.excused[peer] > RECEIVING_TICKS_MAX:
+            return
+        if peer == leader:
+            view.leader_silence = 0
+        elif view.role is LEADER and peer in view.silence:
+            view.silence[peer] = view.unanswered[peer] = 0
 
     @staticmethod
     def _tick(node: NodeId, view: _NodeView) -> None:
