@@ -21,6 +21,7 @@ import trio
 from flowactor.client import Client
 from flowactor.client.in_steps import inline_client
 from flowactor.cluster.acceptor import ConnectionAcceptor
+from flowactor.cluster.api.backups import BackupService
 from flowactor.cluster.api.cluster_status import ClusterStatus
 from flowactor.cluster.api.node_checks import NodeChecks
 from flowactor.cluster.api.router import Router
@@ -384,6 +385,7 @@ class Assembly:
             inspector=open_inspector(
                 self.node_id, release, self._config, self._world, self.checks, closing=closing
             ),
+            backups=BackupService(membership.identity.cluster, self.node_id, replicas, links),
             peers=links,
             reach=links.check_reachable,
             observer=self._observe,

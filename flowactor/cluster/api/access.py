@@ -11,6 +11,7 @@ from typing import Final
 import attrs
 
 from flowactor.cluster.api.type_rights import TypeRights
+from flowactor.cluster.protocol import backups
 from flowactor.cluster.protocol.bulk import StartBulk
 from flowactor.cluster.protocol.requests import (
     Answer,
@@ -33,6 +34,15 @@ _TYPED: Final = {"StartJson": "StartRun", "SignalJson": "SignalRun"}
 """A request has one name in the audit log, whether its arguments are JSON or not."""
 _PREPARATIONS: Final = (OpenSession, BeginVariableUpdate)
 """These need the right to make a change, but only the change itself is audited."""
+_PARTS_OF_A_BACKUP: Final = (
+    backups.FindLeader,
+    backups.KeepCopy,
+    backups.ReadEntries,
+    backups.ReadCopy,
+    backups.DropCopy,
+)
+"""A backup sends thousands of these. Its copies and its cut are audited."""
+_NOT_AUDITED: Final = _PREPARATIONS + _PARTS_OF_A_BACKUP
 
 
 class Access:
@@ -73,7 +83,7 @@ class Access:
         return answer
 
     def _acted(self, body: Body, outcome: str) -> None:
-        if body.needs is not Role.READER and not isinstance(body, _PREPARATIONS):
+        if body.needs is not Role.READER and not isinstance(body, _NOT_AUDITED):
             self._tell(AccountActed, body, outcome)
 
     def _tell(
@@ -95,6 +105,8 @@ def _name_of(kind: str) -> str:
     """What the request does, for people: ``signal run``."""
     if kind == OpenSession.__name__:
         return "changing anything"
+    if kind == backups.FindLeader.__name__:  # the first request of a backup
+        return "making a backup"
     name = _TYPED.get(kind) or kind.removesuffix("Json")
     return "".join(f" {letter.lower()}" if letter.isupper() else letter for letter in name).strip()
 

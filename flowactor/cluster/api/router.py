@@ -14,6 +14,7 @@ import trio
 from attrs import evolve
 
 from flowactor.cluster.api.admission import CHANGES, Admission
+from flowactor.cluster.api.backups import BackupService
 from flowactor.cluster.api.cluster_status import ClusterStatus
 from flowactor.cluster.api.direct import VariableChange, begin_change
 from flowactor.cluster.api.event_feed import EventFeed
@@ -21,6 +22,7 @@ from flowactor.cluster.api.inspector import Inspector
 from flowactor.cluster.api.run_lists import list_everywhere, select_everywhere
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.cluster.protocol import requests, validation
+from flowactor.cluster.protocol.backups import BackupRequest
 from flowactor.cluster.protocol.inspection import Inspection
 from flowactor.cluster.protocol.peers import Peers
 from flowactor.cluster.protocol.requests import Answer, ClusterRequest, Request, name_of
@@ -105,6 +107,7 @@ class Router:
         service: Callable[[GroupId], GroupService | None],
         overview: ClusterStatus,
         inspector: Inspector,
+        backups: BackupService,
         peers: Peers,
         reach: Callable[[str], Awaitable[None]],
         observer: Observer = ignore,
@@ -119,6 +122,7 @@ class Router:
         self._service: Final = service
         self._overview: Final = overview
         self._inspector: Final = inspector
+        self._backups: Final = backups
         self._peers: Final = peers
         self._failed_at: Final[dict[NodeId, float]] = {}
         self._event_feed: Final = EventFeed(self._groups, self._ask)
@@ -301,6 +305,12 @@ class Router:
         nodes = [n.id for n in self._topology().nodes_in_order() if not n.state.is_gone]
         return await self._inspector.answer(request, body, nodes, self._peers)
 
+    async def _back_up(self, request: Request, body: BackupRequest) -> Answer:
+        if not self._founded.done:
+            with trio.fail_after(request.timeout_ms / 1000):
+                await self._founded.wait()
+        return await self._backups.answer(request, body, self._relay)
+
     async def _describe(self, _request: Request, body: requests.DescribeCluster) -> Answer:
         """Describe the cluster, with the reports of other nodes if the client wants them."""
         if not body.everywhere:
@@ -391,7 +401,7 @@ class Router:
         return service.explain_timeout(seconds)
 
     _CLUSTER_HANDLERS: Final = handler_table(
-        _describe, _describe_replicas, _inspect, _transfer, _manage
+        _describe, _describe_replicas, _inspect, _back_up, _transfer, _manage
     )
     check_complete(_CLUSTER_HANDLERS, get_args(ClusterRequest), "cluster/api/router.py")
 

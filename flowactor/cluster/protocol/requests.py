@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 from attrs import evolve, frozen
 
+from flowactor.cluster.protocol.backups import BackupAnswer, BackupRequest
 from flowactor.cluster.protocol.bulk import StartBulk
 from flowactor.cluster.protocol.calls import (
     CallAnswer,
@@ -360,11 +361,14 @@ Read = (
     | DescribeMove
     | ExportHistory
     | TransferLead
+    | BackupRequest
 )
 """``TransferLead`` counts as a read because it does not change the replicated state."""
 Body = Mutation | Read | Deliver
 
-ClusterRequest = DescribeCluster | DescribeReplicas | Inspection | TransferLead | ManagementBody
+ClusterRequest = (
+    DescribeCluster | DescribeReplicas | Inspection | TransferLead | BackupRequest | ManagementBody
+)
 """The router answers these requests. All others go to a handler in ``cluster/service``."""
 
 VariableRequest = (
@@ -604,6 +608,7 @@ Answer = (
     | MoveProgress
     | Delivered
     | SessionOpened
+    | BackupAnswer
 )
 
 

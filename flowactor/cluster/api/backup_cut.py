@@ -1,0 +1,129 @@
+"""Cuts the logs of all groups at one instant, for a backup.
+
+The instant lies after the last leader has reported the end of its log, and before the first leader
+is released. Each leader then confirms that its log did not grow in between, and that it was the
+real leader all that time. So the cut has every entry that was committed at that instant, and no
+entry that was appended later. No clock is involved: the hold only makes a confirmation likely.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final
+
+import trio
+from attrs import evolve
+
+from flowactor.cluster.group.actor import GroupActor
+from flowactor.cluster.protocol.backups import Held, HoldWrites, NoCut, ReleaseWrites
+from flowactor.identity import GroupId, NodeId
+from flowactor.limits import BACKUP_HOLD_SECONDS, LOOK_SECONDS
+from flowactor.placement import MANAGEMENT_GROUP, ManagementMachine, Topology
+
+AskLeader = Callable[[HoldWrites | ReleaseWrites], Awaitable[Held | NoCut]]
+"""Sends a request to the node that it names. Any error or timeout becomes ``NoCut``."""
+
+_CHANGED: Final = "a group was created or removed"
+
+
+def all_groups(topology: Topology) -> tuple[GroupId, ...]:
+    """The groups that a backup needs, including the management group."""
+    return (MANAGEMENT_GROUP, *sorted(topology.groups))
+
+
+# -- on the client's node -------------------------------------------------------------------------
+
+
+async def cut(leaders: Mapping[GroupId, NodeId], ask: AskLeader) -> dict[GroupId, int] | NoCut:
+    """Make one attempt. Return the last index of each group, or why there is no cut."""
+    held = await _hold_all(leaders, ask)
+    confirmed: dict[GroupId, Held | NoCut] = {}
+
+    async def release(group: GroupId, end: Held) -> None:
+        confirmed[group] = await ask(ReleaseWrites(group, leaders[group], end.term, end.index))
+
+    async with trio.open_nursery() as nursery:
+        for group, end in held.items():
+            if isinstance(end, Held):
+                nursery.start_soon(release, group, end)
+    ends: dict[GroupId, Held] = {}
+    for group in sorted(leaders, key=lambda group: group in confirmed):  # a failed hold first
+        answer = confirmed.get(group, held[group])
+        if isinstance(answer, NoCut):
+            return NoCut(f"group {group}: {answer.reason}")
+        ends[group] = answer
+    # The cut of group 0 lies between its two answers. Ids are never used again, so if both answers
+    # list the same groups and no id was assigned in between, the cut lists these groups too.
+    management = ends.get(MANAGEMENT_GROUP)
+    if management is None or management != held[MANAGEMENT_GROUP]:
+        return NoCut(_CHANGED)
+    if set(management.groups) != set(leaders):
+        return NoCut(_CHANGED)
+    return {group: end.index for group, end in ends.items()}
+
+
+async def _hold_all(
+    leaders: Mapping[GroupId, NodeId], ask: AskLeader
+) -> dict[GroupId, Held | NoCut]:
+    held: dict[GroupId, Held | NoCut] = {}
+
+    async def hold_one(group: GroupId) -> None:
+        held[group] = await ask(HoldWrites(group, leaders[group]))
+
+    async with trio.open_nursery() as nursery:
+        for group in leaders:
+            nursery.start_soon(hold_one, group)
+    return held
+
+
+# -- on a leader ----------------------------------------------------------------------------------
+
+
+def hold(group: GroupActor[Any]) -> Held | NoCut:
+    """Stop appending to the log for a moment, and report where it ends."""
+    if not group.is_leader:
+        return NoCut("its leader has changed")
+    group.pause_writes(BACKUP_HOLD_SECONDS)
+    status = group.progress()
+    return _with_groups(group, Held(status.term, status.last_index))
+
+
+async def release(group: GroupActor[Any], term: int, index: int, seconds: float) -> Held | NoCut:
+    """End the hold, and confirm that the log ended at ``index`` until now.
+
+    Raises:
+        Unavailable: no majority confirmed the leader within ``seconds``.
+    """
+    has_lasted = _has_lasted(group, index)
+    group.resume_writes()
+    if not await _is_confirmed(group, term, index, seconds):
+        return NoCut("its leader has changed")
+    if not has_lasted:
+        return NoCut(
+            f"its leader held back writes for {BACKUP_HOLD_SECONDS * 1000:g} ms, but not all other"
+            " leaders answered in that time"
+        )
+    return _with_groups(group, Held(term, index))
+
+
+def _has_lasted(group: GroupActor[Any], index: int) -> bool:
+    """True if nothing was appended, whether or not the time of the hold has run out."""
+    return group.progress().last_index == index
+
+
+async def _is_confirmed(group: GroupActor[Any], term: int, index: int, seconds: float) -> bool:
+    """True if no other leader can have committed anything, and ``index`` is applied."""
+
+    def leads() -> bool:
+        return group.is_leader and group.status.term == term
+
+    if leads():
+        await group.barrier(seconds)
+    while leads() and group.applied < index:  # noqa: ASYNC110  # the barrier usually covers it
+        await trio.sleep(LOOK_SECONDS)
+    return leads()
+
+
+def _with_groups(group: GroupActor[Any], end: Held) -> Held:
+    if not isinstance(group.machine, ManagementMachine):
+        return end
+    topology = group.machine.topology
+    return evolve(end, groups=all_groups(topology), last_group=topology.last_group)
