@@ -10,7 +10,6 @@ The identity is decided once and stored in the data directory.
 """
 
 import hashlib
-import ipaddress
 import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
@@ -21,7 +20,7 @@ from flowactor.concurrency import Promise
 from flowactor.errors import ConfigurationError, Refused, StorageRefused
 from flowactor.identity import ClusterId, NodeId
 from flowactor.storage import OUTDATED, RESTORING, Identity
-from flowactor.transport import Hello, parse_address, reachable
+from flowactor.transport import Hello, reachable
 
 _SEPARATOR: Final = ","
 FROM_BACKUP: Final = "backup"
@@ -45,17 +44,6 @@ class NodeIdentity:
     addresses: Mapping[NodeId, str]
     founders: tuple[NodeId, ...] = ()
     disks: Mapping[NodeId, str] = Factory(dict)
-
-
-def is_loopback(address: str) -> bool:
-    """True if only this machine can reach ``HOST:PORT``."""
-    host, _ = parse_address(address)
-    if host == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
 
 
 def new_cluster_identity(own_address: str, peers: tuple[str, ...], disk: str) -> NodeIdentity:

@@ -36,7 +36,7 @@ from flowactor.cli.options import (
     json_option,
 )
 from flowactor.cli.output import Output
-from flowactor.client.connection.connect import parse_addresses
+from flowactor.client.connection.options import parse_addresses
 from flowactor.concurrency.bridge import refuse_green_threads
 from flowactor.errors import ConfigurationError, Refused, Unavailable
 from flowactor.limits import IDLE_RUNS_MAX, STEPS_RUNNING_MAX, STOP_SECONDS

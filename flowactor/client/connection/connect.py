@@ -11,7 +11,6 @@ import trio
 
 from flowactor.client.client import Client
 from flowactor.client.connection.options import ConnectOptions, checked_options
-from flowactor.client.connection.options import parse_addresses as parse_addresses  # noqa: PLC0414
 from flowactor.client.connection.remote import Dial, RemoteChannel
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.concurrency.bridge import (
