@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from flowactor.client.in_steps import step_client
     from flowactor.client.version_uses import VersionUse
     from flowactor.cluster.protocol.calls import FailedMessage
+    from flowactor.cluster.protocol.problems import Problem
     from flowactor.codec.converters import register_converter
     from flowactor.errors import (
         AlreadyClosed,
@@ -193,6 +194,7 @@ __all__ = [
     "Nursery",
     "Overloaded",
     "PlainStep",
+    "Problem",
     "Promise",
     "PromiseRejected",
     "QueryFailed",

@@ -66,6 +66,27 @@ groups:
         annotations:
           summary: "Actors of type {{ $labels.type }} have {{ $value }} failed messages"
           description: "flowactor list --failing shows the actors. Fix the cause, then redeliver or discard the messages."
+      - alert: FlowactorScheduleFailing
+        expr: max by (job, schedule) (flowactor_schedule_failing) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The schedule {{ $labels.schedule }} cannot start its runs"
+          description: "flowactor status shows the error. Deploy the workflow or fix the schedule."
+      - alert: FlowactorQueueStalled
+        expr: max by (job, queue) (flowactor_queue_stalled) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Runs wait in the queue {{ $labels.queue }}, but it does not move"
+          description: "flowactor status shows the cause and what to do."
+      - alert: FlowactorGroupAtRisk
+        expr: min by (job, group) (flowactor_group_spare_voters) < 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "One more failure stops group {{ $labels.group }}"
+          description: "flowactor status shows the missing nodes. Start or replace them before you stop another node."
       - alert: FlowactorUndoFails
         expr: >-
           sum by (job, step) (increase(flowactor_undo_attempts_total{outcome=~"failed|timed_out"}[15m])) > 0

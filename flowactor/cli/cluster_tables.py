@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from flowactor.cli.output import Output
-from flowactor.client.views.group_health import (
+from flowactor.cluster.protocol.group_health import (
     GroupHealth,
     health_of_groups,
     node_state,
@@ -46,7 +46,21 @@ def print_cluster(output: Output, view: ClusterView) -> None:
     for line in undelivered(view):
         output.text(line)
     print_moves(output, view)
-    print_warnings(output, view)
+    print_problems(output, view)
+
+
+def print_problems(output: Output, view: ClusterView) -> None:
+    """Print each problem with what to do next, after the warnings that are not problems."""
+    problems = view.problems
+    summaries = {problem.summary for problem in problems}
+    for line in warnings(view):
+        if line not in summaries:
+            output.text(line)
+    if problems:
+        output.text("problems")
+    for problem in problems:
+        output.text(" ".join(problem.summary.splitlines()))
+        output.text(f"  {problem.advice}")
 
 
 def print_members(output: Output, view: ClusterView) -> None:

@@ -8,7 +8,7 @@ import trio
 
 from flowactor.cli.options import CONNECT_SECONDS, Security
 from flowactor.client import connect
-from flowactor.client.views.group_health import GroupHealth, health_of_groups
+from flowactor.cluster.protocol.group_health import GroupHealth, health_of_groups
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.errors import FlowactorError, Refused, Unavailable
 

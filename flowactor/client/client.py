@@ -475,7 +475,12 @@ class Client:
         return EventStream(self._sender, after, from_now=from_now)
 
     async def status(self) -> ClusterView:
-        """Return the cluster's status as the contacted node sees it, without asking other nodes."""
+        """Return the cluster's status as the contacted node sees it, without asking other nodes.
+
+        Its ``problems`` are a tuple of ``Problem``: what is wrong, and what to do about it. If the
+        cluster has groups that are not on this node, use ``cluster.view(everywhere=True)`` to
+        include theirs.
+        """
         return await self.cluster.view()
 
     async def manage(self, body: ManagementBody) -> Answer:

@@ -93,6 +93,8 @@ class LiveState:
         self.notices: list[Notice] = []
 
         self.open: dict[RunId, RunState] = {}
+        self.parked: dict[RunId, RunState] = {}
+        """The open runs that are parked."""
         self.frozen: dict[RunId, RunState] = {}
         self._closed: dict[RunId, RunState] = {}
         self._by_workflow: dict[str, RunId] = {}
@@ -147,11 +149,10 @@ class LiveState:
 
     def _load(self) -> None:
         rows = self._rows
-        for slot, run_id, workflow_id in rows.scan(OPEN_RUNS.name):
+        for slot, run_id, _ in rows.scan(OPEN_RUNS.name):
             state = self._slots[slot].state
             if state is SlotState.SERVED:
-                self.open[run_id] = self._read_run(run_id)
-                self._by_workflow[workflow_id] = run_id
+                self._add_open(self._read_run(run_id))
             elif state is not SlotState.AWAY:
                 self.frozen[run_id] = self._read_run(run_id)
         for table in (*self._parts, *self.records.resident):
@@ -254,9 +255,14 @@ class LiveState:
 
     # -- runs -------------------------------------------------------------------------------------
 
-    def open_run(self, run: RunState) -> None:
+    def _add_open(self, run: RunState) -> None:
         self.open[run.run_id] = run
         self._by_workflow[run.workflow_id] = run.run_id
+        if run.status is RunStatus.PARKED:
+            self.parked[run.run_id] = run
+
+    def open_run(self, run: RunState) -> None:
+        self._add_open(run)
         self._opened.add(run.run_id)
         if run.owner:
             self.nodes[run.owner].owned += 1
@@ -331,6 +337,7 @@ class LiveState:
     def unload_run(self, run: RunState) -> None:
         """Take a closed run or an idle actor out of the open runs. It soon leaves memory."""
         self._closed[run.run_id] = self.open.pop(run.run_id)
+        self.parked.pop(run.run_id, None)
         self._changed_runs[run.run_id] = None
 
     def load_run(self, run_id: RunId) -> RunState:
@@ -339,7 +346,7 @@ class LiveState:
         if run is None:
             run = self._read_run(run_id)
             self._opened.add(run_id)
-        self.open[run_id], self._by_workflow[run.workflow_id] = run, run_id
+        self._add_open(run)
         self._changed_runs[run_id] = None
         return run
 
@@ -364,6 +371,7 @@ class LiveState:
         run.floor_ns = max(run.floor_ns, self.clock_ns)
         self._unschedule_due(run)
         del self.open[run.run_id]
+        self.parked.pop(run.run_id, None)
         del self._by_workflow[run.workflow_id]
         self.frozen[run.run_id] = run
         self._changed_runs[run.run_id] = None
@@ -372,8 +380,7 @@ class LiveState:
     def unfreeze_run(self, run: RunState) -> None:
         """Open a frozen run in this group. The caller must assign an owner."""
         del self.frozen[run.run_id]
-        self.open[run.run_id] = run
-        self._by_workflow[run.workflow_id] = run.run_id
+        self._add_open(run)
         self._schedule_due(run)
         self.notices.append(RunArrived(run.run_id, run.epoch))
 

@@ -145,6 +145,7 @@ class Machine:
         """Set the attributes through which the rest of the node reads the state."""
         self.runs: Mapping[RunId, RunState] = MappingProxyType(self._live.open)
         """Open runs, read-only."""
+        self.parked: Mapping[RunId, RunState] = MappingProxyType(self._live.parked)
         self.records = self._live.records
         self.updates = self._live.updates
         self.promises = self._live.promises

@@ -291,6 +291,7 @@ class Ownership:
         self._live.nodes.set_owner(run, NodeId(0))
         self._live.steps.unschedule_retries(run)
         run.status = RunStatus.PARKED
+        self._live.parked[run.run_id] = run
         run.parking = parking
         run.reason = reason
         self._live.record(run, Parked(reason))
@@ -301,6 +302,7 @@ class Ownership:
         if not owner:
             return False
         run.status = RunStatus.RUNNING
+        self._live.parked.pop(run.run_id, None)
         run.parking = Parking.NOT
         run.reason = ""
         self._live.record(run, Resumed())

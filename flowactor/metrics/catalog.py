@@ -34,6 +34,8 @@ _ALL: Final = (
     _gauge("flowactor_messages_undelivered", "Messages between runs that have no answer."),
     _gauge("flowactor_message_delay_seconds", "How long the oldest of them has waited."),
     _gauge("flowactor_queue_runs", "Runs that are waiting or running.", "queue", "state"),
+    _gauge("flowactor_queue_stalled", "1 if runs wait and the queue does not move.", "queue"),
+    _gauge("flowactor_schedule_failing", "1 if the schedule cannot start its runs.", "schedule"),
     _counter(
         "flowactor_schedule_times_total",
         "Times of schedules: started, skipped, missed or refused.",
@@ -62,6 +64,7 @@ _ALL: Final = (
     _counter("flowactor_leader_changes_total", "New leaders that this node saw.", "group"),
     _gauge("flowactor_group_has_leader", "1 if this node knows a leader.", "group"),
     _gauge("flowactor_group_is_leader", "1 if this node leads the group.", "group"),
+    _gauge("flowactor_group_spare_voters", "Voters that may fail before it stops.", "group"),
     _gauge("flowactor_log_lag_entries", "Entries that a follower lacks.", "group", "peer"),
     _gauge("flowactor_apply_lag_entries", "Committed entries not applied here yet.", "group"),
     _counter("flowactor_snapshots_total", "Transferred states.", "event"),

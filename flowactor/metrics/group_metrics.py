@@ -13,7 +13,7 @@ from flowactor.identity import GroupId, NodeId, RunId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine import Machine, notices
 from flowactor.machine.messages.kinds import describe_message
-from flowactor.machine.replies import Rejected, RunStatus
+from flowactor.machine.replies import Rejected
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.metrics.exposition import Counter, Durations
 from flowactor.observability.histogram import FAST_SECONDS
@@ -36,8 +36,6 @@ _OF_RUNS: Final = frozenset(
         notices.RunClosed,
         notices.RunLeft,
         notices.RunArrived,
-        notices.RunParked,
-        notices.RunResumed,
         notices.ActorWoke,
         notices.ActorIdled,
     }
@@ -65,7 +63,6 @@ class GroupMetrics:
 
     Attributes:
         open: the number of open runs of each type.
-        parked: the parked runs.
     """
 
     def __init__(self, node: NodeId, group: GroupId, totals: GroupTotals, clock: Clock) -> None:
@@ -83,7 +80,6 @@ class GroupMetrics:
         self._leader = NodeId(0)
         self._leads = False
         self.open: Multiset[str] = Multiset()
-        self.parked: set[RunId] = set()
 
     # -- the consensus core -----------------------------------------------------------------------
 
@@ -168,26 +164,16 @@ class GroupMetrics:
         runs = machine.runs if isinstance(machine, Machine) else {}
         self._types = {run_id: run.workflow_type for run_id, run in runs.items()}
         self.open = Multiset(self._types.values())
-        self.parked = {key for key, run in runs.items() if run.status is RunStatus.PARKED}
 
     def _run_changed(self, notice: Any, *, is_new: bool) -> None:
         run_id, kind = notice.run_id, type(notice)
-        if kind is notices.RunParked:
-            self.parked.add(run_id)
-        elif kind is notices.RunResumed:
-            self.parked.discard(run_id)
-        elif kind in (notices.RunOpened, notices.RunArrived, notices.ActorWoke):
+        if kind in (notices.RunOpened, notices.RunArrived, notices.ActorWoke):
             run = self._find(run_id)
             workflow_type = self._types[run_id] = "" if run is None else run.workflow_type
-            if workflow_type not in self.open:  # else increase() would miss the first failure
-                self._totals.closed.add(workflow_type, RunStatus.FAILED.value, amount=0)
             self.open[workflow_type] += 1
-            if run is not None and run.status is RunStatus.PARKED:
-                self.parked.add(run_id)
             if is_new and kind is notices.RunOpened and self._counts(run):
                 self._totals.started.add(workflow_type)
         else:
-            self.parked.discard(run_id)
             workflow_type = self._types.pop(run_id, "")
             self.open[workflow_type] -= 1
             if is_new and kind is notices.RunClosed and self._counts(self._find(run_id)):

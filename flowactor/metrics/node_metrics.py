@@ -9,6 +9,7 @@ from collections import Counter as Multiset
 from collections.abc import Iterator, Mapping
 from functools import cache
 from importlib.metadata import version
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -18,13 +19,16 @@ from flowactor.client.backup_age import unprotected_since_ns
 from flowactor.cluster.acceptor import ConnectionAcceptor
 from flowactor.cluster.api.admission import Admission
 from flowactor.cluster.bootstrap import NodeIdentity
+from flowactor.cluster.group.findings import findings_of
 from flowactor.cluster.group.replicas import Replica, Replicas
 from flowactor.cluster.peers.connections import PeerConnections
+from flowactor.cluster.protocol.findings import Cause, Finding
+from flowactor.cluster.protocol.group_health import GroupHealth
 from flowactor.cluster.user_code import UserCode
 from flowactor.concurrency.bridge import Home
 from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.identity import GroupId, NodeId
-from flowactor.limits import NANOSECONDS
+from flowactor.limits import METRIC_SERIES_MAX, NANOSECONDS
 from flowactor.machine import Machine
 from flowactor.machine.interaction.promises import OPEN_PROMISES
 from flowactor.machine.interaction.updates import PENDING_UPDATES
@@ -39,6 +43,7 @@ from flowactor.metrics.exposition import (
 from flowactor.metrics.group_metrics import GroupMetrics, GroupTotals
 from flowactor.metrics.step_metrics import MeasuredSteps, StepTotals
 from flowactor.metrics.system import disk_readings, process_readings
+from flowactor.metrics.zero_series import zero_series
 from flowactor.observability.event_log import EVENT_LEVELS
 from flowactor.observability.events import (
     AttemptFailed,
@@ -161,7 +166,9 @@ class NodeMetrics:
         library ``prometheus_client``. For any thread. Reads the size of the data directory, so it
         may block for a moment.
         """
-        numbers, others = {**readings, **self._counters()}, _metrics_of_the_program()
+        numbers, others = dict(readings), _metrics_of_the_program()
+        for name, counted in self._counters().items():
+            numbers[name] = {**readings.get(name, {}), **counted}
         process = () if "\nprocess_" in others else process_readings()
         for name, value in (*process, *disk_readings(self._data)):
             numbers[name] = {(): value}
@@ -236,9 +243,38 @@ class NodeMetrics:
         for replica in replicas:
             for name, labels, value in _group_readings(replica):
                 readings.setdefault(name, {})[labels] = value
-        for name, labels, value in _run_readings(identity.node, replicas):
+        for name, labels, value in (
+            *_run_readings(identity.node, replicas),
+            *_problem_readings(identity.node, replicas, parts.links),
+        ):
             readings.setdefault(name, {})[labels] = value
-        return readings
+        return {**readings, **zero_series(replicas)}
+
+
+def _problem_readings(
+    node: NodeId, replicas: list[Replica], links: PeerConnections
+) -> Iterator[tuple[str, tuple[str, ...], float]]:
+    """What ``status`` lists as problems, for the groups that this node leads. A later reading
+    replaces an earlier one.
+    """
+    found: list[Finding] = []
+    for group in (replica.group for replica in replicas if replica.group.is_leader):
+        if peers := links.members():
+            voters = group.progress().configuration.voters
+            up = {node, *(peer for peer in peers if links.connected(peer) and links.is_alive(peer))}
+            health = GroupHealth(group.group, voters, silent=tuple(sorted(set(voters) - up)))
+            yield "flowactor_group_spare_voters", (str(group.group),), health.spare
+        if isinstance(machine := group.machine, Machine):
+            found += findings_of(machine, group.clock.now_ns())
+            for name, _ in machine.declarations.served_queues():
+                yield "flowactor_queue_stalled", (name,), 0
+            for name in islice(machine.actors.watch.schedules().values(), METRIC_SERIES_MAX):
+                yield "flowactor_schedule_failing", (name,), 0
+    for finding in found:
+        if finding.cause.is_of_queue:
+            yield "flowactor_queue_stalled", (finding.name,), 1
+        elif finding.cause is Cause.REFUSED:
+            yield "flowactor_schedule_failing", (finding.name,), 1
 
 
 def _run_readings(
@@ -259,7 +295,7 @@ def _run_readings(
         if replica.group.is_leader:
             types.update(probe.open)
             failed.update(machine.actors.failed.totals())
-            parked += len(probe.parked)
+            parked += len(machine.parked)
             undelivered += machine.outbox.unanswered
             waited_ns = max(waited_ns, machine.outbox.waited_ns(replica.group.clock.now_ns()))
             for name, shard in machine.declarations.served_queues():

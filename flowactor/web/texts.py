@@ -7,9 +7,9 @@ from itertools import pairwise
 from typing import Any, Final
 
 from flowactor.client.search import term_of
-from flowactor.client.views.group_health import node_state
 from flowactor.client.views.json_shapes import payload
 from flowactor.client.views.runs import failed_count
+from flowactor.cluster.protocol.group_health import node_state
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.failures import Failure

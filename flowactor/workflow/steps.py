@@ -261,6 +261,10 @@ def _step_rule(where: str, retry: RetryPolicy | None, at_most_once: object) -> R
 # -- public API ---------------------------------------------------------------------------------
 
 
+STEP_NAMES: Final[set[str]] = set()
+"""The names of the steps that the program has defined, so that their metrics can start at 0."""
+
+
 class Step(Generic[P, R]):
     """A function that workflows call durably. Outside a workflow, calling it simply runs the
     function. Await the call in both cases, even if the function is not async.
@@ -295,6 +299,8 @@ class Step(Generic[P, R]):
         if process:
             _check_importable(function)
         self.name = checked_name(name or function.__name__, "step", ConfigurationError)
+        if not str(getattr(function, "__module__", "")).startswith("flowactor."):
+            STEP_NAMES.add(self.name)
         self.function = function
         self.signature = Signature(function, f"arguments of step {self.name}")
         if self.signature.names[:1] == ("self",):

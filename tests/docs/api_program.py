@@ -218,6 +218,10 @@ async def reorder(item: str) -> None:  # part of a workflow
     await fa.start_child("Order", item, attributes={"item": item}, retention=brief)
 
 
+async def stalled_queues(client: fa.Client) -> list[fa.Problem]:
+    return [each for each in (await client.status()).problems if each.kind == "queue_stalled"]
+
+
 async def unused_versions(client: fa.Client) -> list[fa.VersionUse]:
     return [use for use in await client.versions() if not use.open]
 

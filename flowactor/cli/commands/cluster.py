@@ -92,8 +92,10 @@ def show_event(output: Output, event: EventView) -> None:
 def status(addresses: str, security: Security, as_json: bool) -> None:
     """Show the nodes and groups of the cluster.
 
-    Also shows the leader of each group, and how many entries its followers are behind. Exit code 6
-    if a group has lost its majority.
+    Also shows the leader of each group, and how many entries its followers are behind. Ends with
+    the problems and what to do about them: parked runs, failing schedules, stalled queues, failed
+    actor messages, and groups that one more failure would stop. Exit code 6 if a group has lost its
+    majority.
 
     Works without a majority too. The node that is asked collects what the leaders of the other
     groups know, and waits up to a second for them, so every node gives the same answer. The command

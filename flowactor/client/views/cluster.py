@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from flowactor.client.views.group_health import GroupHealth, health_of_groups
 from flowactor.client.views.json_shapes import Json, shape
+from flowactor.cluster.protocol.group_health import GroupHealth, health_of_groups
 from flowactor.cluster.protocol.views import (
     ClusterView,
     GroupView,
@@ -26,6 +26,7 @@ def cluster(view: ClusterView) -> Json:
         "groups": list(all_groups(view)),
         **groups(view),
         "settings": dict(view.settings),
+        "problems": [shape(each) for each in view.problems],
     }
 
 

@@ -1,7 +1,7 @@
 """The checks of a node, as ``flowactor health`` and the probes report them."""
 
-from flowactor.client.views.group_health import health_of_groups
 from flowactor.client.views.json_shapes import Json
+from flowactor.cluster.protocol.group_health import health_of_groups
 from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.cluster.protocol.views import ClusterView
 

@@ -13,6 +13,7 @@ from flowactor.cluster.api.replica_reports import (
     workflows_of,
 )
 from flowactor.cluster.group.actor import GroupActor
+from flowactor.cluster.group.findings import findings_of
 from flowactor.cluster.protocol.views import (
     ClusterView,
     GroupView,
@@ -179,6 +180,7 @@ def _group_view(group: GroupActor[Any]) -> GroupView:
         by_leader=status.role is Role.LEADER,
         undelivered=outbox.unanswered if outbox else 0,
         waited_ms=outbox.waited_ns(group.clock.now_ns()) // 1_000_000 if outbox else 0,
+        findings=findings_of(group.machine, group.clock.now_ns()) if outbox else (),
     )
 
 

@@ -14,6 +14,7 @@ from attrs import evolve
 from flowactor.cluster.api.run_lists import join_pages
 from flowactor.cluster.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
 from flowactor.cluster.protocol.calls import CheckCall, GetUpdate
+from flowactor.cluster.protocol.findings import Cause, Finding
 from flowactor.cluster.protocol.inspection import DescribeHosts, ReadLogs
 from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.cluster.protocol.requests import (
@@ -34,6 +35,7 @@ from flowactor.cluster.protocol.requests import (
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.validation import Serve
+from flowactor.cluster.protocol.views import ClusterView
 from flowactor.codec import payloads, records
 from flowactor.errors import AlreadyExists, Forbidden, NotFound
 from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE, RunId, SessionId, actor_of
@@ -97,6 +99,8 @@ class TypeRights:
                 self._check_fork(request, body)
             case UpdateRun(start=None) | GetUpdate() if name := _debounced(body.workflow_id):
                 self._check(request, name)
+            case DescribeCluster():
+                return self._without_other_findings(await self._serve(request))
             case FollowEvents():
                 return await self._events(request)
             case _ if hasattr(body, "workflow_id") and hasattr(body, "run_id"):
@@ -107,6 +111,17 @@ class TypeRights:
                     f" has rights to {', '.join(types)} only"
                 )
         return await self._run_id_taken(request) or await self._serve(request)
+
+    def _without_other_findings(self, answer: Answer) -> Answer:
+        """Findings about parked runs, queues and schedules may name runs of any type."""
+        if not isinstance(answer, ClusterView):
+            return answer
+
+        def is_own(finding: Finding) -> bool:
+            return finding.cause is Cause.FAILED_MESSAGES and finding.name in self._account.types
+
+        groups = (evolve(g, findings=tuple(filter(is_own, g.findings))) for g in answer.groups)
+        return evolve(answer, groups=tuple(groups))
 
     async def _run_id_taken(self, request: Request) -> Answer | None:
         """The refusal of a fork or bulk operation whose run id belongs to another workflow id. A

@@ -27,7 +27,7 @@ from flowactor.cluster.protocol.peer_messages import (
     Relayed,
 )
 from flowactor.cluster.protocol.requests import Answer, Request
-from flowactor.cluster.protocol.validation import Serve, check_level, respond
+from flowactor.cluster.protocol.validation import Serve, check_level, readable_by_peer, respond
 from flowactor.codec.records import encode, join
 from flowactor.concurrency import TURN, Promise
 from flowactor.errors import InvalidInput, Refused, Unavailable, WorldError
@@ -453,4 +453,5 @@ class PeerConnections:
                 self._receive(link.peer, envelope)
 
     async def _answer(self, link: PeerConnection, request: Request, serve: Serve) -> None:
+        serve = readable_by_peer(link.level, serve)
         link.outbox.put(await respond(request, serve, self._observer, Relayed))

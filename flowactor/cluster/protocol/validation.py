@@ -31,7 +31,7 @@ from flowactor.cluster.protocol.requests import (
 )
 from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import Criteria, ListPlace
-from flowactor.cluster.protocol.views import ClusterView
+from flowactor.cluster.protocol.views import ClusterView, ReplicasView
 from flowactor.codec.payload_guard import from_caller
 from flowactor.codec.payload_types import TypeMismatch
 from flowactor.codec.payloads import at_level
@@ -340,6 +340,23 @@ def readable_at(level: int, serve: Serve) -> Serve:
         answer = _readable_fields(answer, level)
         has_old_payloads = level < UPDATES and isinstance(answer, _WITH_PAYLOADS)
         return at_level(answer, level) if has_old_payloads else answer
+
+    return serve_readable
+
+
+def readable_by_peer(level: int, serve: Serve) -> Serve:
+    """``serve`` for another node that knows ``level``. A node decodes the reports about replicas
+    itself, and passes all other answers on to its client.
+    """
+    if level >= LEVEL:
+        return serve
+
+    async def serve_readable(request: Request) -> Answer:
+        answer = await serve(request)
+        if not isinstance(answer, ReplicasView):
+            return answer
+        groups = tuple(without_later_fields(group, level) for group in answer.groups)
+        return attrs.evolve(answer, groups=groups)
 
     return serve_readable
 

@@ -1,9 +1,15 @@
 """Views of the cluster for clients: its nodes, groups, and slot migrations."""
 
+from typing import TYPE_CHECKING
+
 from attrs import frozen
 
+from flowactor.cluster.protocol.findings import Finding
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
+
+if TYPE_CHECKING:
+    from flowactor.cluster.protocol.problems import Problem
 
 
 @record(238)
@@ -52,6 +58,7 @@ class GroupView:
         by_leader: whether the view comes from the leader.
         undelivered, waited_ms: the messages that its runs have sent and that have no answer, and
             how long the oldest has waited.
+        findings: what is wrong in the group. ``ClusterView.problems`` puts it into words.
 
     A view of the whole cluster combines several replicas. Only ``role`` and the indexes are then
     taken from the answering node; the rest comes from the best informed replica. If the answering
@@ -73,6 +80,7 @@ class GroupView:
     by_leader: bool = False
     undelivered: int = since(4, default=0)
     waited_ms: int = since(4, default=0)
+    findings: tuple[Finding, ...] = since(6, default=())
 
 
 @record(245)
@@ -148,3 +156,10 @@ class ClusterView:
     level: int = since(6, default=0)
     level_supported: int = since(6, default=0)
     level_held: bool = since(6, default=False)
+
+    @property
+    def problems(self) -> tuple["Problem", ...]:
+        """What needs attention in ``groups``, and what to do about it."""
+        from flowactor.cluster.protocol.problems import problems_of  # it imports this module
+
+        return problems_of(self)

@@ -16,7 +16,15 @@ from attrs import evolve, frozen
 
 from flowactor.codec import records
 from flowactor.codec.record_layouts import record
-from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, SCHEDULE_TYPE, NodeId, RunId, actor_of
+from flowactor.identity import (
+    ACTOR_VERSION,
+    BUILT_IN_TYPES,
+    QUEUE_TYPE,
+    SCHEDULE_TYPE,
+    NodeId,
+    RunId,
+    actor_of,
+)
 from flowactor.limits import (
     ACTOR_HISTORY_ROWS,
     ACTORS_RESTING_MAX,
@@ -51,6 +59,7 @@ from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.queues.counts import SCHEDULE_COUNTS, new_outcomes
+from flowactor.machine.queues.watch import ADMITTED, BuiltInWatch
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Filing
 from flowactor.machine.retention.old_answers import ANSWER_NS
@@ -104,6 +113,7 @@ class KeyedActors:
         self, rows: RowOverlay, slots: Slots, live: LiveState, ownership: Ownership
     ) -> None:
         self.rows: Final = ActorRows(rows, live.records)
+        self.watch: Final = BuiltInWatch(rows, slots, self.rows)
         self.failed: Final = FailedMessages(rows, slots, live)
         self.active: Final[dict[RunId, ActorState]] = {}
         self._live: Final = live
@@ -122,6 +132,7 @@ class KeyedActors:
             return
         self._served = served
         self._reminders.load()
+        self.watch.reset(self._live.clock_ns)
         self._resting = DueQueue()
         self.active.clear()
         for run_id, run in self._live.open.items():
@@ -165,6 +176,7 @@ class KeyedActors:
         run = RunState(workflow_id, run_id, name, ACTOR_VERSION, b"", live.clock_ns, live.clock_ns)
         run.owner = self._ownership.choose(name, ACTOR_VERSION)
         live.open_run(run)
+        self.watch.created(run_id, workflow_id)
         return self._activated(run, ActorState())
 
     def wake(self, run_id: RunId) -> RunState:
@@ -301,6 +313,10 @@ class KeyedActors:
             _, name = actor_of(run.workflow_id)
             for what, count in new_outcomes(self.rows.get(run.run_id, key), value):
                 self._live.records.tally["schedule_times", name, what] += count
+                if count and what == "refused":
+                    self.watch.refused(run.run_id, name)
+        elif run.workflow_type == QUEUE_TYPE and value and key.startswith(ADMITTED):
+            self.watch.admitted(run.run_id, self._live.clock_ns)
         self.rows.put(run.run_id, key, value)
 
     def _note_answers(self, advance: Advance, state: ActorState) -> ActorState:

@@ -4,7 +4,12 @@ from itertools import chain
 
 from starlette.responses import Response
 
-from flowactor.client.views.group_health import health_of_groups, is_silent, undelivered, warnings
+from flowactor.cluster.protocol.group_health import (
+    health_of_groups,
+    is_silent,
+    undelivered,
+    warnings,
+)
 from flowactor.limits import DELIVER_SECONDS
 from flowactor.web.visit import Visit
 

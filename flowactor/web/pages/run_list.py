@@ -7,7 +7,7 @@ from typing import Final
 
 from starlette.responses import Response
 
-from flowactor.client.views.group_health import warnings
+from flowactor.cluster.protocol.group_health import warnings
 from flowactor.cluster.protocol.run_views import RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import ListPlace
 from flowactor.errors import NotFound

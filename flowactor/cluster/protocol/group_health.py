@@ -24,7 +24,7 @@ class GroupHealth:
     silent: tuple[int, ...] = ()
 
     @property
-    def _spare(self) -> int:
+    def spare(self) -> int:
         """How many more voters may fail. Negative if the majority is lost."""
         majority = len(self.voters) // 2 + 1
         return len(self.voters) - len(self.removed) - len(self.silent) - majority
@@ -32,17 +32,17 @@ class GroupHealth:
     @property
     def has_majority(self) -> bool:
         """True if the group can commit now."""
-        return bool(self.voters) and self._spare >= 0
+        return bool(self.voters) and self.spare >= 0
 
     @property
     def has_lost_majority(self) -> bool:
         """True if it is known that the group cannot commit now."""
-        return bool(self.voters) and self._spare < 0
+        return bool(self.voters) and self.spare < 0
 
     @property
     def is_fault_tolerant(self) -> bool:
         """True if the group still has a majority after one more failure."""
-        return bool(self.voters) and self._spare >= 1
+        return bool(self.voters) and self.spare >= 1
 
     @property
     def warning(self) -> str:

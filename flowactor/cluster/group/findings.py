@@ -1,0 +1,143 @@
+"""Finds what needs an operator's attention in one replica of an execution group.
+
+The cost depends on the number of queues and failing schedules, not on the number of runs. Queues
+and schedules are read from the rows of their actors (``flowactor.library``), so this works without
+a leader, and also when the actor itself is stuck.
+"""
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, Final
+
+from flowactor.cluster.protocol.findings import Cause, Finding
+from flowactor.codec import records
+from flowactor.codec.payloads import decode_payload
+from flowactor.codec.truncation import shortened
+from flowactor.identity import RunId
+from flowactor.limits import ACTOR_PAGE_ROWS, NANOSECONDS
+from flowactor.machine import Machine
+from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, PAST_ALL, ActorRows, reminder_key
+from flowactor.machine.queues.counts import queue_sizes
+from flowactor.machine.queues.watch import ADMITTED
+from flowactor.workflow import ScheduleEvent
+from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
+
+QUEUE_STALLED_SECONDS: Final = 600
+"""A queue with waiting runs is reported as a problem if no run has begun for this long."""
+FINDINGS_MAX: Final = 100
+"""How many queues, schedules and actor types each group reports in a status, of each kind."""
+_DETAIL_BYTES_MAX: Final = 400
+
+
+def findings_of(machine: Machine, now_ns: int) -> tuple[Finding, ...]:
+    """Everything that is wrong with the group's runs, queues, schedules and actors."""
+    kinds = (
+        _parked_runs(machine),
+        _failing_schedules(machine),
+        _stalled_queues(machine, now_ns),
+        _failed_messages(machine),
+    )
+    return tuple(finding for kind in kinds for finding in islice(kind, FINDINGS_MAX))
+
+
+def _parked_runs(machine: Machine) -> Iterator[Finding]:
+    for run in islice(machine.parked.values(), 1):
+        example = shortened(f"{run.workflow_id}: {run.reason}", _DETAIL_BYTES_MAX)
+        yield Finding(Cause.PARKED, "", len(machine.parked), example)
+
+
+def _failed_messages(machine: Machine) -> Iterator[Finding]:
+    for actor_type, count in sorted(machine.actors.failed.totals().items()):
+        yield Finding(Cause.FAILED_MESSAGES, actor_type, count)
+
+
+# -- schedules ------------------------------------------------------------------------------------
+
+
+def _failing_schedules(machine: Machine) -> Iterator[Finding]:
+    """The active schedules whose latest attempt to start a run has failed."""
+    rows, watch = machine.actors.rows, machine.actors.watch
+    for run_id, name in watch.suspects():
+        attempt = _latest_attempt(rows, run_id)
+        if attempt is None or attempt.what == "started":
+            watch.recovered(run_id)
+        elif not _read(rows, run_id, ATTRIBUTE + b"paused", bool):
+            yield Finding(Cause.REFUSED, name, 1, shortened(attempt.detail, _DETAIL_BYTES_MAX))
+
+
+def _latest_attempt(rows: ActorRows, schedule: RunId) -> ScheduleEvent | None:
+    head = _read(rows, schedule, HEAD + b"recent", dict[str, int]) or {}
+    first = head.get("first", 0)
+    for index in reversed(range(first, first + head.get("entries", 0))):
+        key = _prefix("recent") + pack_key(index)
+        event: ScheduleEvent = _read(rows, schedule, key, ScheduleEvent)
+        if event.what in ("started", "refused"):
+            return event
+    return None
+
+
+# -- queues ---------------------------------------------------------------------------------------
+
+
+def _stalled_queues(machine: Machine, now_ns: int) -> Iterator[Finding]:
+    for name, shard in machine.declarations.served_queues():
+        sizes = dict(queue_sizes(machine.actors.rows, shard))
+        if sizes["waiting"] and (cause := _why_stalled(machine, shard, sizes["running"], now_ns)):
+            yield Finding(cause[0], name, sizes["waiting"], shortened(cause[1], _DETAIL_BYTES_MAX))
+
+
+def _why_stalled(
+    machine: Machine, shard: RunId, running: int, now_ns: int
+) -> tuple[Cause, str] | None:
+    """Why the waiting runs of a queue do not begin. None if the queue is only busy."""
+    rows = machine.actors.rows
+    if (note := _read(rows, shard, ATTRIBUTE + b"pause_note", str | None)) is not None:
+        return Cause.QUEUE_PAUSED, note
+    if parent := _deadlocked_parent(rows, shard):
+        return Cause.QUEUE_DEADLOCKED, parent
+    reminder = rows.get(shard, reminder_key("admit", ""))
+    if reminder and records.decode(reminder).due_ns > now_ns:
+        return None  # it waits for its rate limit
+    if 0 < running <= len(machine.parked):
+        holders = [run_id for run_id, _ in _first_entries(rows, shard, ADMITTED)]
+        if all(run_id in machine.parked for run_id in holders):
+            return Cause.QUEUE_HELD_BY_PARKED, ""
+    _, oldest = _first_entries(rows, shard, _prefix("arrivals"), 1)[0]
+    waits_since_ns = decode_payload(oldest, int, "queue")
+    since_ns = max(waits_since_ns, machine.actors.watch.last_admission_ns(shard))
+    seconds = (now_ns - since_ns) // NANOSECONDS
+    if seconds >= QUEUE_STALLED_SECONDS:
+        return Cause.QUEUE_IDLE, f"{seconds // 60} minutes"
+    return None
+
+
+def _deadlocked_parent(rows: ActorRows, shard: RunId) -> str:
+    """A run that the queue has reported as deadlocked, and whose children have not begun since."""
+    for _, row in _first_entries(rows, shard, _prefix("parents")):
+        workflow_id, children, is_reported = decode_payload(
+            row, tuple[str, list[str], bool], "queue"
+        )
+        keys = [pack_key(child) for child in children] if is_reported else []
+        is_waiting = any(rows.get(shard, _prefix("places") + key) for key in keys)
+        if is_waiting and not any(rows.get(shard, ADMITTED + key) for key in keys):
+            return str(workflow_id)
+    return ""
+
+
+# -- the rows of actors ---------------------------------------------------------------------------
+
+
+def _prefix(collection: str) -> bytes:
+    return ENTRY + collection.encode() + b"\x00"
+
+
+def _read(rows: ActorRows, actor: RunId, key: bytes, hint: Any) -> Any:
+    row = rows.get(actor, key)
+    return decode_payload(row, hint, "the state of a built-in actor") if row else None
+
+
+def _first_entries(
+    rows: ActorRows, actor: RunId, prefix: bytes, count: int = ACTOR_PAGE_ROWS
+) -> list[tuple[Any, bytes]]:
+    entries = islice(rows.between(actor, prefix, prefix + PAST_ALL), count)
+    return [(unpack_key(key.removeprefix(prefix)), value) for key, value in entries]

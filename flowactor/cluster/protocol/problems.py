@@ -1,0 +1,133 @@
+"""The problems of a cluster, each with what to do about it.
+
+This is the list that ``flowactor status`` and ``client.status().problems`` show.
+"""
+
+import shlex
+from collections.abc import Iterator
+from typing import Literal, assert_never
+
+from attrs import evolve, frozen
+
+from flowactor.cluster.protocol.findings import Cause, Finding
+from flowactor.cluster.protocol.group_health import GroupHealth, health_of_groups, named
+from flowactor.cluster.protocol.views import ClusterView
+
+
+@frozen
+class Problem:
+    """Something in a cluster that needs attention. See ``client.status().problems``.
+
+    Attributes:
+        kind: what is wrong.
+        name: the group's number, or the name of the schedule, queue or actor type. It is empty
+            for parked runs.
+        count: the number of parked runs, waiting runs or failed messages. Otherwise it is 1.
+        summary: what is wrong, as a sentence.
+        advice: what to do next.
+    """
+
+    kind: Literal[
+        "group_stopped",
+        "group_at_risk",
+        "parked_runs",
+        "schedule_failing",
+        "queue_stalled",
+        "failed_messages",
+    ]
+    name: str
+    count: int
+    summary: str
+    advice: str
+
+
+def problems_of(view: ClusterView) -> tuple[Problem, ...]:
+    """The problems of the groups in a view, beginning with those of the groups themselves."""
+    return (*_of_groups(view), *map(_problem, _combined(view)))
+
+
+def _of_groups(view: ClusterView) -> Iterator[Problem]:
+    """A cluster of a single node is not meant to survive a failure, so that is not a problem."""
+    for health in health_of_groups(view).values():
+        name = str(health.group)
+        if health.has_lost_majority:
+            advice = _repair(health) + " If a majority is lost for good, see `flowactor restore`."
+            yield Problem("group_stopped", name, 1, health.warning, advice)
+        elif health.voters and not health.is_fault_tolerant and len(view.nodes) > 1:
+            yield Problem("group_at_risk", name, 1, health.warning, _repair(health))
+
+
+def _repair(health: GroupHealth) -> str:
+    if not health.silent:
+        return "Add nodes with `flowactor node --join`, until the group has at least 3 voters."
+    advice = f"Start or reconnect {named(health.silent)}."
+    if health.has_majority:
+        advice += (
+            " To replace a lost node, use `flowactor members remove` and add a new one. Until then,"
+            " do not stop another node."
+        )
+    return advice
+
+
+def _combined(view: ClusterView) -> list[Finding]:
+    """Add up what several groups, or several shards of a queue, have found."""
+    totals: dict[tuple[Cause, str], Finding] = {}
+    for finding in (each for group in view.groups for each in group.findings):
+        key = (finding.cause, finding.name)
+        known = totals.get(key)
+        totals[key] = finding if known is None else evolve(known, count=known.count + finding.count)
+    return sorted(totals.values(), key=lambda each: (list(Cause).index(each.cause), each.name))
+
+
+def _problem(found: Finding) -> Problem:
+    name, count, detail = found.name, found.count, found.detail
+    word = shlex.quote(name)
+    match found.cause:
+        case Cause.PARKED:
+            summary = f"{_runs(count)} parked{', for example' if count > 1 else ':'} {detail}"
+            advice = (
+                "See `flowactor list --status parked`, and `flowactor show ID` for the reason."
+                " Deploy code that matches the runs. If they stay parked, use `flowactor resume`."
+            )
+            return Problem("parked_runs", name, count, summary, advice)
+        case Cause.REFUSED:
+            summary = f"schedule {name} cannot start its runs: {detail}"
+            advice = (
+                f"See `flowactor schedules show {word}`. Deploy the workflow or fix the schedule,"
+                " then use `flowactor schedules backfill` for the runs that it has missed."
+            )
+            return Problem("schedule_failing", name, count, summary, advice)
+        case Cause.FAILED_MESSAGES:
+            noun = "message" if count == 1 else "messages"
+            summary = f"actors of type {name} have {count} failed {noun}"
+            advice = (
+                "See `flowactor list --failing`. Fix the cause, then use `flowactor redeliver ID`"
+                " or `flowactor discard ID`."
+            )
+            return Problem("failed_messages", name, count, summary, advice)
+        case Cause.QUEUE_PAUSED:
+            why = f"it is paused ({detail})" if detail else "it is paused"
+            advice = f"Resume it with `flowactor queues resume {word}`."
+        case Cause.QUEUE_DEADLOCKED:
+            why = f"{detail} holds a slot while it waits for a child that cannot get one"
+            advice = (
+                f"Raise the limit with `flowactor queues change {word}`, or cancel the parent. To"
+                " prevent this, give the children a queue of their own."
+            )
+        case Cause.QUEUE_HELD_BY_PARKED:
+            why = "its slots are held by parked runs"
+            advice = "Resume or terminate them. See `flowactor list --status parked`."
+        case Cause.QUEUE_IDLE:
+            why, term = f"no run has begun for {detail}", shlex.quote(f"queue={name}")
+            advice = (
+                f"Find the runs that hold its slots with `flowactor list {term}`. Cancel"
+                f" those that hang, or raise the limit with `flowactor queues change {word}`."
+            )
+        case _:
+            assert_never(found.cause)
+    summary = f"queue {name} does not move, and {_runs(count)} waiting: {why}"
+    return Problem("queue_stalled", name, count, summary, advice)
+
+
+def _runs(count: int) -> str:
+    return "1 run is" if count == 1 else f"{count} runs are"

@@ -1,0 +1,85 @@
+"""Remembers which schedules and queues deserve a look, so that a status need not read them all.
+
+Nothing here is replicated, and no rule depends on it.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from flowactor.identity import SCHEDULE_TYPE, RunId, actor_of
+from flowactor.machine.actors.rows import ENTRY, ActorRows
+from flowactor.machine.migration.slots import Slots, SlotState
+from flowactor.machine.queues.counts import SCHEDULE_COUNTS, new_outcomes
+from flowactor.machine.rows.overlay import RowOverlay
+from flowactor.machine.rows.tables import WORKFLOWS
+
+ADMITTED: Final = ENTRY + b"running\x00"
+"""The prefix of a queue's rows for the runs that hold its slots."""
+_SCHEDULE: Final = f"{SCHEDULE_TYPE}/"
+
+
+class BuiltInWatch:
+    """Follows the schedules and queues in the hash slots that a group serves."""
+
+    def __init__(self, rows: RowOverlay, slots: Slots, actors: ActorRows) -> None:
+        self._rows: Final = rows
+        self._slots: Final = slots
+        self._actors: Final = actors
+        self._schedules: dict[RunId, str] | None = None
+        self._refused: Final[dict[RunId, str]] = {}
+        self._admitted_ns: Final[dict[RunId, int]] = {}
+        self._since_ns = 0
+
+    def reset(self, now_ns: int) -> None:
+        """Start again. Called at startup and whenever the served hash slots change."""
+        self._schedules, self._since_ns = None, now_ns
+        self._refused.clear()
+        self._admitted_ns.clear()
+
+    def created(self, run_id: RunId, workflow_id: str) -> None:
+        """Note a new actor of any type."""
+        if self._schedules is not None and workflow_id.startswith(_SCHEDULE):
+            self._schedules[run_id] = actor_of(workflow_id)[1]
+
+    def refused(self, run_id: RunId, name: str) -> None:
+        """Note that a schedule could not start a run."""
+        self._refused[run_id] = name
+
+    def recovered(self, run_id: RunId) -> None:
+        """Leave a schedule out of ``suspects`` until it fails again."""
+        del self._refused[run_id]
+
+    def admitted(self, shard: RunId, now_ns: int) -> None:
+        """Note that a queue has let a run begin."""
+        self._admitted_ns[shard] = now_ns
+
+    def last_admission_ns(self, shard: RunId) -> int:
+        """When a queue last let a run begin, or a later time if that was before ``reset``."""
+        return self._admitted_ns.get(shard, self._since_ns)
+
+    def schedules(self) -> Mapping[RunId, str]:
+        """The names of all schedules. Only the first call after ``reset`` reads rows."""
+        if self._schedules is None:
+            self._schedules = dict(self._stored_schedules())
+            for run_id, name in self._schedules.items():
+                counts = dict(new_outcomes(b"", self._actors.get(run_id, SCHEDULE_COUNTS)))
+                if counts.get("refused"):
+                    self._refused[run_id] = name
+        return self._schedules
+
+    def suspects(self) -> list[tuple[RunId, str]]:
+        """The schedules that have failed to start a run, and may not have recovered since."""
+        self.schedules()
+        return sorted(self._refused.items(), key=lambda item: item[1])
+
+    def _stored_schedules(self) -> Iterator[tuple[RunId, str]]:
+        slot = -1
+        while rows := self._rows.page(WORKFLOWS.name, (), slot + 1, 1):
+            slot, start = rows[0][0], _SCHEDULE
+            while self._slots[rows[0][0]].state is SlotState.SERVED:
+                found = self._rows.page(WORKFLOWS.name, (slot,), start, 1)
+                if not found or not found[0][1].startswith(_SCHEDULE):
+                    break
+                _, workflow_id, run_id = found[0]
+                yield run_id, actor_of(workflow_id)[1]
+                start = f"{workflow_id}\x00"
