@@ -1,6 +1,7 @@
 """Reads the committed history of a run from its rows."""
 
 from collections.abc import Iterator
+from itertools import accumulate
 from typing import Any, Final
 
 from attrs import evolve
@@ -15,10 +16,14 @@ from flowactor.machine import RunState, RunSummary
 from flowactor.machine.actors.rows import StatePage
 from flowactor.machine.rows.history import history_start, whole_row
 from flowactor.machine.rows.tables import history_length
+from flowactor.storage import StateStore
 from flowactor.workflow import CallUserCode, RunInfo, WorkflowDefinition
 
 _FIRST_ROWS: Final = 100
-"""All of most histories. Rows may have megabytes, and their size is not known before."""
+"""All of most histories."""
+_SIZES_SQL: Final = (
+    "SELECT length(data) FROM history WHERE run_id = ? AND number >= ? ORDER BY number LIMIT ?"
+)
 
 
 class HistoryPages:
@@ -49,7 +54,7 @@ class HistoryPages:
         self.done = 0
 
     def _read(self, first: int) -> list[tuple[Any, ...]]:
-        count = min(self._count, self._last - first + 1)
+        count = self._fitting(first, min(self._count, self._last - first + 1))
         state, page, size_bytes = self._group.state, [], 0
         for row in state.page("history", (self._run_id,), first, count):
             whole = whole_row(state, row)
@@ -60,6 +65,18 @@ class HistoryPages:
         fitting = PAGE_BYTES_MAX * len(page) // (1 + sum(len(row[-1]) for row in page))
         self._count = max(1, min(fitting, REPLAY_PAGE_ROWS))  # if the next rows are like these
         return page
+
+    def _fitting(self, first: int, count: int) -> int:
+        """Return how many of these rows may be read at once, since each can have megabytes. SQLite
+        knows their sizes without reading them, and rows that it lacks are in memory already.
+        """
+        state = self._group.state
+        if count <= 1 or not isinstance(state, StateStore):
+            return count
+        sizes = accumulate(
+            size for (size,) in state.select(_SIZES_SQL, (self._run_id, first, count))
+        )
+        return next((rows for rows, size in enumerate(sizes, 1) if size > PAGE_BYTES_MAX), count)
 
     def __iter__(self) -> Iterator[bytes]:
         page, self._page = iter(self._page), []
