@@ -12,6 +12,7 @@ from flowactor.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor import flows, sync, web
+    from flowactor.backups.manifest import Backup
     from flowactor.client import (
         ActorHandle,
         BulkOperation,
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
         connect,
     )
     from flowactor.client.in_steps import step_client
+    from flowactor.client.scheduled_backups import Backups
     from flowactor.client.version_uses import VersionUse
     from flowactor.cluster.protocol.calls import FailedMessage
     from flowactor.cluster.protocol.problems import Problem
@@ -162,6 +164,8 @@ __all__ = [
     "AlreadyClosed",
     "AlreadyExists",
     "App",
+    "Backup",
+    "Backups",
     "BulkOperation",
     "BulkReport",
     "Call",

@@ -13,6 +13,7 @@ from flowactor.cluster.stored_group import StoredGroup, open_log
 from flowactor.errors import MalformedDataError, StorageCorrupt
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, Slot
 from flowactor.machine.migration.slots import ALL_SLOTS, SlotState
+from flowactor.machine.replies import RunStatus
 from flowactor.placement import MANAGEMENT_GROUP
 from flowactor.ports import Disk
 from flowactor.storage.faults import translated
@@ -29,7 +30,8 @@ class Verified:
     """The content of an intact backup.
 
     Attributes:
-        runs: the number of runs with each status.
+        runs: the number of ``open`` runs, and of closed runs with each status. A restore parks all
+            open runs until the new node starts, so parked runs are not counted separately.
         actors: the number of keyed actors.
     """
 
@@ -78,7 +80,7 @@ def verify_backup(
             if is_actor:
                 actors += count
             else:
-                runs[status] += count
+                runs["open" if RunStatus(status).is_open else status] += count
     return Verified(dict(sorted(runs.items())), actors)
 
 
@@ -101,7 +103,8 @@ def _check_integrity(backup: Backup, disk: Disk, group: GroupId) -> None:
 def _select(disk: Disk, group: GroupId, sql: str) -> list[Any]:
     name = copy_name(group)
     with translated(f"{disk.describe()}/{name}"), closing(disk.connect(name)) as connection:
-        connection.execute("PRAGMA locking_mode = EXCLUSIVE").fetchall()
+        if disk.exclusive():
+            connection.execute("PRAGMA locking_mode = EXCLUSIVE").fetchall()
         return list(connection.execute(sql))
 
 

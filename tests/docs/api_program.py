@@ -235,6 +235,12 @@ class Stocktake:
 counts = fa.Queue("counts", concurrency=5, rate=fa.Rate(100, per=60))
 
 
+async def use_backups(client: fa.Client) -> None:
+    assert fa.App([], backups=fa.Backups("backups", cron="0 * * * *", keep=48)).schedules
+    backup: fa.Backup = await client.backup("backups", keep=1)
+    assert backup.size_bytes > 0
+
+
 async def use_queues(client: fa.Client) -> None:
     await client.execute(Stocktake.run, queue=counts)
     queue: fa.QueueView = await client.queues.describe(counts)
@@ -309,6 +315,7 @@ async def use_client(client: fa.Client) -> None:
     await use_updates(client)
     await use_streams(client)
     await use_queues(client)
+    await use_backups(client)
     deleting: fa.BulkOperation = await client.select(type=Stocktake).begin("delete")
     report: fa.BulkReport = await deleting.wait()
     assert report.changed == 1

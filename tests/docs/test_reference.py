@@ -150,7 +150,8 @@ def test_kinds_of_events_are_documented():
 
 
 @pytest.mark.parametrize(
-    "page", [*OPERATING, "reference/cli.md", "reference/scope.md", "tutorial.md"]
+    "page",
+    [*OPERATING, "operating/backups.md", "reference/cli.md", "reference/scope.md", "tutorial.md"],
 )
 def test_commands_and_options_exist(page):
     """Every ``flowactor COMMAND --option`` of the page is one that click accepts."""

@@ -31,6 +31,7 @@ from flowactor.errors import ConfigurationError, StorageCorrupt
 from flowactor.storage import DirectoryDisk
 from flowactor.storage.directory import LOCK_FILE
 from flowactor.stores import Store, open_store
+from flowactor.transport import reachable
 
 
 def _store(_: click.Context, __: click.Parameter, url: str) -> Store:
@@ -180,6 +181,7 @@ def restore(store: Store, name: str | None, data: Path, address: str, as_json: b
     output = Output(as_json)
 
     def body() -> Exit:
+        reachable(address)
         _check_empty(data)
         found = find_backup(store, name)
         with closing(DirectoryDisk(data)) as disk, _progress_bar(output, "restoring") as progress:
