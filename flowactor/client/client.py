@@ -3,7 +3,8 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import datetime
 from math import inf
-from typing import Any, TypeVar, TypeVarTuple, Unpack, overload
+from os import PathLike
+from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 from urllib.parse import quote
 
 from flowactor.client import typed_calls
@@ -61,6 +62,10 @@ from flowactor.workflow.functions import Startable, WorkflowType
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.starting.checks import checked_seconds
 from flowactor.workflow.starting.queues import queue_name
+
+if TYPE_CHECKING:
+    from flowactor.backups.manifest import Backup
+    from flowactor.stores import Store
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -482,6 +487,45 @@ class Client:
         include theirs.
         """
         return await self.cluster.view()
+
+    async def backup(
+        self,
+        url: "str | PathLike[str] | Store",
+        *,
+        keep: int | None = None,
+        progress: Callable[[int, int], object] | None = None,
+    ) -> "Backup":
+        """Back up the whole cluster to a directory or a bucket, such as ``"s3://bucket/orders"``.
+
+        The backup is one consistent instant, and has everything that was acknowledged before this
+        call. The cluster keeps working; its writes pause for at most 250 ms. This process writes
+        the backup, so a directory is a path on this machine. The call takes as long as the data
+        needs, and requires the role ``admin``.
+
+        Args:
+            url: where to store the backup.
+            keep: afterwards, delete this cluster's backups at ``url`` except for this many of the
+                newest. By default, all are kept.
+            progress: called from time to time with the bytes stored so far and the total. If the
+                loss of a node restarts the backup, the count starts again from 0.
+
+        Raises:
+            Unavailable: a group has no majority, or the store cannot be reached. The message names
+                the group or the store.
+            ConfigurationError: the URL or the store's credentials are wrong.
+            StorageFull: the store is full, or a node has no space for a temporary copy of its
+                state.
+            Refused: a node's version of flowactor does not support backups.
+        """
+        from flowactor.client import backups  # most programs never need it
+
+        job = backups.BackgroundBackup(url, keep, progress)
+        try:
+            while isinstance(report := await self._sender.run(job.next_report), tuple):
+                job.report(*report)
+            return report
+        finally:
+            job.cancel()
 
     async def manage(self, body: ManagementBody) -> Answer:
         """Apply an operation to the cluster itself, at most once. This accepts any operation from

@@ -185,6 +185,28 @@ def test_discarded_copy_is_deleted(disk):
         assert disk.names() == before
 
 
+def test_copies_are_independent(disk):
+    """Several copies are made at once. One that is cancelled after its last step leaves no file."""
+    worker, copies = StallingWorker(), []
+    with closing_state(disk, worker=worker) as store:
+        fill(store, 600)
+        worker.close()
+        before = disk.names()
+        store.snapshot(copies.append)
+        cancel = store.snapshot(copies.append)
+        while not copies:
+            worker.run_job()
+            worker.deliver()
+        worker.run_job()
+        cancel()
+        worker.deliver()
+        worker.close()
+        (kept,) = copies
+        assert set(disk.names()) == {*before, kept.name}
+        kept.discard()
+        worker.close()
+
+
 def test_cancelled_copy_is_deleted(disk):
     """``done`` is not called, no file is left, and the next copy succeeds."""
     worker, copies = StallingWorker(), []
