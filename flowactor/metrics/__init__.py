@@ -1,7 +1,7 @@
 """The metrics of a node in Prometheus' format, and the probes of its health.
 
 - ``NodeMetrics``: counts what happens in a node.
-- ``asgi``: ``/metrics``, ``/health`` and ``/ready``, to mount in a service of your own.
+- ``asgi``: ``/metrics`` and the probes, to mount in a service of your own.
 """
 
 from typing import TYPE_CHECKING
@@ -17,8 +17,8 @@ __all__ = ["NodeMetrics", "asgi"]
 
 
 def asgi(node: "MeasuredNode") -> "ASGIApp":
-    """``/metrics``, ``/health`` and ``/ready`` of a node, to mount in a service of your own, under
-    Trio or asyncio::
+    """``/metrics``, ``/health``, ``/ready`` and ``/safe-to-stop`` of a node, to mount in a service
+    of your own, under Trio or asyncio::
 
         service.mount("/flowactor", fa.metrics.asgi(node))
     """
