@@ -16,7 +16,7 @@ from flowactor.simulation.changes import Reshape
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.exhaustive import every_strike
 from flowactor.simulation.failure import CheckFailed
-from flowactor.simulation.faults import OldCopy
+from flowactor.simulation.faults import Disaster, OldCopy
 from flowactor.simulation.outcome import Failure, Outcome
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth, Scenario, Start
@@ -53,9 +53,9 @@ class ScenarioTest:
 
     @property
     def depth(self) -> Depth:
-        """The depth it is written for: node if nodes join, leave, restart or use an old copy."""
+        """The depth it is written for: node if nodes join, leave, restart or use a copy of data."""
         comes_and_goes = any(not isinstance(one, Reshape) for one in self.scenario.changes)
-        is_copied = any(isinstance(fault, OldCopy) for fault in self.scenario.faults)
+        is_copied = any(isinstance(fault, OldCopy | Disaster) for fault in self.scenario.faults)
         return Depth.NODE if comes_and_goes or is_copied else Depth.CORE
 
     def at(self, depth: Depth) -> Depth:

@@ -76,6 +76,9 @@ RESHAPING: Final = {
 
 SCENARIOS_ONLY: Final = {
     "old copy refused": "a node that started from an old copy of its directory was refused",
+    "backup made under faults": "a backup was completed during the fault phase",
+    "backup restored": "a cluster that was restored from a backup became idle",
+    "backup restored during a move": "slots were moving at the cut of that backup",
 }
 """Reached by written scenarios; no seed draws the fault."""
 

@@ -26,6 +26,7 @@ __all__ = [
     "ClockJump",
     "ClockOffset",
     "Crash",
+    "Disaster",
     "DiskFull",
     "DiskSlow",
     "DiskStall",
@@ -104,6 +105,22 @@ class OldCopy:
     node: int
     at: float = field(converter=to_seconds)
     until: float | None = field(default=None, converter=to_optional_seconds)
+
+
+@frozen
+class Disaster:
+    """From ``at`` to ``until`` a client makes backups, with an average ``pause`` between them. At
+    the end of the run all disks are lost, and one of these backups is restored on new
+    machines. The checkers of messages and slots check each backup, and the restored cluster.
+
+    Each backup connects to a random one of the nodes in ``through``, by default of all nodes. This
+    fault needs node depth, and seeds never draw it.
+    """
+
+    at: float = field(converter=to_seconds)
+    until: float | None = field(default=None, converter=to_optional_seconds)
+    pause: float = field(default=0.3, converter=to_seconds)
+    through: tuple[int, ...] = ()
 
 
 # -- network ----------------------------------------------------------------------------------
@@ -285,6 +302,7 @@ Fault = (
     | Pause
     | Wipe
     | OldCopy
+    | Disaster
     | Partition
     | Block
     | SlowLink
@@ -330,7 +348,9 @@ KINDS: Final[dict[str, type[Fault]]] = {
 DOWN: Final = (Crash, PowerCut, Wipe)
 """Faults that end a process."""
 
-_KIND_OF: Final = {OldCopy: "old-copy"} | {cls: word for word, cls in KINDS.items()}
+_KIND_OF: Final = {OldCopy: "old-copy", Disaster: "disaster"} | {
+    cls: word for word, cls in KINDS.items()
+}
 
 
 def kind_of(fault: Fault) -> str:
@@ -357,6 +377,8 @@ def nodes_of(fault: Fault) -> tuple[int, ...]:
             named = [node for side in sides for node in side]
         case Block() | SlowLink() | Loss() | Duplicate() | Reorder() | Reset():
             named = [fault.source, fault.target]
+        case Disaster():
+            named = list(fault.through)
         case _:
             named = [fault.node]
     return tuple(dict.fromkeys(named))
@@ -449,6 +471,8 @@ def _complaint(fault: Fault, nodes: int) -> str:
         return "odds are between 0 and 1"
     if isinstance(fault, SlowLink | DiskSlow) and fault.seconds <= 0:
         return "its seconds must be more than 0"
+    if isinstance(fault, Disaster) and fault.pause <= 0:
+        return "its pause must be more than 0"
     if isinstance(fault, ClockDrift) and fault.rate <= 0:
         return "the rate of a clock must be positive"
     if isinstance(fault, BitFlip | MisdirectedWrite) and not 0 <= fault.place < 1:

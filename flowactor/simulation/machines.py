@@ -17,6 +17,7 @@ from flowactor.simulation.faults import (
     ClockJump,
     ClockOffset,
     Crash,
+    Disaster,
     DiskFull,
     DiskSlow,
     DiskStall,
@@ -268,6 +269,8 @@ class Machines(ABC, Generic[M]):
                 self._wipe(node)
             case OldCopy(node=node):
                 self.copy_disk(node)
+            case Disaster():
+                pass  # see ``DisasterDrill``
             case Pause(node=node):
                 self.pause(node)
             case ClockOffset() | ClockDrift() | ClockJump():
@@ -302,8 +305,8 @@ class Machines(ABC, Generic[M]):
                 self.resume(node)
             case ClockOffset() | ClockDrift() | ClockJump():
                 self.machines[one.node].clock.end(one)
-            case BitFlip() | MisdirectedWrite():
-                pass  # instantaneous
+            case BitFlip() | MisdirectedWrite() | Disaster():
+                pass  # nothing to undo
             case DiskSlow() | DiskStall() | DiskFull() | SyncError():
                 self._mend_disk(one)
             case _:

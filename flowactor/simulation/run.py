@@ -2,7 +2,9 @@
 
 from typing import assert_never
 
+from flowactor.errors import ConfigurationError
 from flowactor.simulation.core.run import simulate_core
+from flowactor.simulation.faults import Disaster
 from flowactor.simulation.nodes.run import simulate_nodes
 from flowactor.simulation.outcome import Outcome
 from flowactor.simulation.scenario import Depth, Scenario
@@ -27,10 +29,13 @@ def simulate(
         strike: one extra fault at one exact point (see ``strike``).
 
     Raises:
+        ConfigurationError: the scenario cannot run at this depth.
         RuntimeError: called from inside another simulation.
     """
     match depth:
         case Depth.CORE:
+            if any(isinstance(fault, Disaster) for fault in scenario.faults):
+                raise ConfigurationError("a Disaster needs whole nodes: simulate it at node depth")
             return simulate_core(scenario, keep=keep, strike=strike)
         case Depth.NODE:
             return simulate_nodes(scenario, keep=keep, strike=strike)

@@ -1,7 +1,7 @@
 """The phases of a run, common to both depths: faults, recovery, final checks, outcome."""
 
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -53,6 +53,7 @@ class SimulationRun:
         clients: the clients.
         time: virtual time of the run.
         count: returns the number of events so far.
+        afterwards: a last phase, which follows the final checks.
         waiting: see ``Outcome.waiting``; set when the run succeeds.
     """
 
@@ -61,6 +62,7 @@ class SimulationRun:
     clients: SimulatedClients
     time: VirtualTime
     count: Callable[[], int]
+    afterwards: Callable[[], Awaitable[None]] | None = None
     waiting: Counter[str] = field(factory=Counter, init=False)
 
     async def play(self) -> None:
@@ -87,6 +89,8 @@ class SimulationRun:
             rest.tell(context.world, scenario.app)
             context.leave()
             self.waiting.update(run.waits_at for run in context.world.unfinished.values())
+            if self.afterwards is not None:
+                await self.afterwards()
         finally:
             self.cluster.close()
 

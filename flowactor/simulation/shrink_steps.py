@@ -11,7 +11,16 @@ from typing import Any, Final
 
 from attrs import evolve, fields_dict
 
-from flowactor.simulation.faults import Crash, Fault, Partition, PowerCut, SyncError, Wipe, nodes_of
+from flowactor.simulation.faults import (
+    Crash,
+    Disaster,
+    Fault,
+    Partition,
+    PowerCut,
+    SyncError,
+    Wipe,
+    nodes_of,
+)
 from flowactor.simulation.scenario import Act, Scenario
 
 DECIMALS_MAX: Final = 6
@@ -172,6 +181,8 @@ def _renumbered(fault: Fault, numbers: dict[int, int]) -> Fault | None:
             cut = (tuple(numbers[node] for node in side if node in numbers) for side in sides)
             still = tuple(dict.fromkeys(side for side in cut if side))
             return evolve(fault, sides=still) if _cut_links(still) else None
+        case Disaster(through=through):
+            return evolve(fault, through=tuple(numbers[n] for n in through if n in numbers))
     if any(node not in numbers for node in nodes_of(fault)):
         return None
     names = [name for name in ("node", "source", "target") if hasattr(fault, name)]

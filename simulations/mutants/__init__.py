@@ -4,6 +4,7 @@ from types import ModuleType
 from typing import Final
 
 from simulations.mutants import (
+    backups,
     calls,
     changed_code,
     cluster,
@@ -69,6 +70,7 @@ MUTANTS: Final = tuple(
         large_values,
         throttled,
         variables,
+        backups,
     )
     for mutant in _mutants_of(module)
 )
@@ -109,6 +111,7 @@ CONTROLS: Final = (
     _control("dusting", repairs.DUSTING, 4),
     _control("updates", variables.UPDATES, 4),
     _control("changing-cluster", CHANGING_CLUSTER, 8),
+    _control("disasters", backups.DISASTERS, 2),
     _control("failing-disks", FAILING_DISKS, 12),
 )
 """flowactor as it is. What catches mutants must not fail here."""
@@ -205,6 +208,7 @@ RULES: Final = (
     "update_is_merged_once",
     "updates_take_turns",
     "slot_hand_off",
+    "backup_is_one_instant",
     "two_joiners",
     "voter_is_its_disk",
     "groups_rise_with_those_present",

@@ -35,6 +35,16 @@ class SlotsChecker:
         self._moves[group] = moves
         placement, serving = machine.placement, SlotState.SERVED
         served = frozenset([slot for slot in _ALL_SLOTS if placement(slot).state is serving])
+        self.serves(group, served)
+
+    def served(self, group: GroupId) -> frozenset[Slot]:
+        """The slots that a group serves."""
+        return self._served[group]
+
+    def serves(self, group: GroupId, served: frozenset[Slot]) -> None:
+        """From now on the group serves these slots."""
+        if self._served.get(group) is served:
+            return
         self._served[group] = served
         for other, theirs in self._served.items():
             if other != group and (twice := served & theirs):

@@ -6,9 +6,11 @@ import trio
 
 from flowactor.errors import ConfigurationError
 from flowactor.simulation.changes import Reshape
+from flowactor.simulation.faults import Disaster
 from flowactor.simulation.generate.limits import draw_windows
 from flowactor.simulation.nodes.clients import NodeClients
 from flowactor.simulation.nodes.cluster import NodeCluster
+from flowactor.simulation.nodes.disaster import OPERATOR, DisasterDrill
 from flowactor.simulation.outcome import Outcome
 from flowactor.simulation.run_context import RunContext
 from flowactor.simulation.run_phases import SimulationRun, perform
@@ -78,5 +80,12 @@ def _make(
     )
     cluster.order = lambda order: clients.order(order, until=scenario.seconds)
     cluster.remove = lambda node: clients.remove(node, cluster.removed)
+    afterwards = None
+    if disasters := [fault for fault in scenario.faults if isinstance(fault, Disaster)]:
+        drill = DisasterDrill(runtime, context, cluster)
+        afterwards = drill.lose_all_and_restore
+        with runtime.processes.of(OPERATOR):
+            for fault in disasters:
+                nursery.start_soon(drill.make_backups, fault, name="backups")
     # Counts task steps and scheduled events.
-    return SimulationRun(context, cluster, clients, runtime.time, lambda: runtime.steps)
+    return SimulationRun(context, cluster, clients, runtime.time, lambda: runtime.steps, afterwards)

@@ -1,0 +1,57 @@
+"""Mutants of the cut of a backup."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from flowactor.cluster.api import backup_cut
+from flowactor.cluster.group.actor import GroupActor
+from flowactor.cluster.protocol.backups import Held, HoldWrites, NoCut, ReleaseWrites
+from flowactor.identity import GroupId, NodeId
+from flowactor.simulation.scenario import Depth
+from simulations.disasters import draw_disaster
+from simulations.mutants.mutant import Original, mutant
+from simulations.mutants.workload import Workload, scripted
+from simulations.scenarios import backups_over_a_slow_link
+
+DISASTERS: Final = Workload(draw_disaster, Depth.NODE)
+SLOW_LINK: Final = scripted(backups_over_a_slow_link.STORY)
+RULE: Final = "backup_is_one_instant"
+
+
+@mutant(
+    backup_cut.release, rule=RULE, workload=SLOW_LINK, seeds=12, without=(GroupActor.pause_writes,)
+)
+async def cut_without_a_hold(
+    original: Original, group: GroupActor[Any], term: int, index: int, seconds: float
+) -> Any:
+    """Leaders report the end of their logs, continue to append, and confirm only their terms."""
+    answer = await original(group, term, group.progress().last_index, seconds)
+    return backup_cut._with_groups(group, Held(term, index)) if isinstance(answer, Held) else answer
+
+
+@mutant(backup_cut.release, rule=RULE, workload=SLOW_LINK, seeds=12)
+async def cut_without_confirmation(
+    original: Original, group: GroupActor[Any], term: int, index: int, seconds: float
+) -> Held:
+    """A cut counts although a hold has run out before its release, or a leader was deposed."""
+    group.resume_writes()
+    return backup_cut._with_groups(group, Held(term, index))
+
+
+@mutant(backup_cut.cut, rule=RULE, workload=SLOW_LINK, seeds=12)
+async def group_released_early(
+    original: Original, leaders: Mapping[GroupId, NodeId], ask: backup_cut.AskLeader
+) -> Any:
+    """The first execution group that holds is released without waiting for the others."""
+    early: dict[GroupId, Held | NoCut] = {}
+
+    async def hasty(body: HoldWrites | ReleaseWrites) -> Held | NoCut:
+        if isinstance(body, ReleaseWrites):
+            return early.get(body.group) or await ask(body)
+        end = await ask(body)
+        if body.group and isinstance(end, Held) and not early:
+            early[body.group] = end
+            early[body.group] = await ask(ReleaseWrites(body.group, body.node, end.term, end.index))
+        return end
+
+    return await original(leaders, hasty)

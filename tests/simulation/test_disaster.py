@@ -1,0 +1,25 @@
+"""The ``Disaster`` fault, and the checker of a backup's cut."""
+
+import pytest
+
+from flowactor.errors import ConfigurationError
+from flowactor.simulation.run import simulate
+from flowactor.simulation.scenario import Depth
+from simulations.disasters import draw_disaster
+from simulations.mutants import backups
+
+
+def test_disaster_needs_node_depth():
+    """At core depth the fault is refused rather than ignored."""
+    with pytest.raises(ConfigurationError, match="needs whole nodes"):
+        simulate(draw_disaster(0), Depth.CORE)
+
+
+@pytest.mark.long
+def test_inconsistent_cut_is_found():
+    """A backup without a hold has a message that was handled, but never sent."""
+    mutant = backups.cut_without_a_hold
+    with mutant.applied():
+        outcomes = (simulate(mutant.workload.draw(n), Depth.NODE) for n in range(mutant.seeds))
+        failure = next(outcome.failure for outcome in outcomes if outcome.failure)
+    assert "at the cut of a backup" in failure.message
