@@ -19,7 +19,12 @@ from flowactor.cli.options import (
 )
 from flowactor.cli.output import Output
 from flowactor.client import Client, connect
-from flowactor.client.views.health import node_health, readiness_of_old_node, stop_safety
+from flowactor.client.views.health import (
+    node_health,
+    readiness_of_old_node,
+    safety_of_old_node,
+    stop_safety,
+)
 from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.errors import Refused, Unavailable
 
@@ -114,9 +119,7 @@ def health(
         with trio.move_on_after(timeout):
             # Let the connection time out first, because its error is more informative.
             async with connect(address, connect_timeout=0.8 * timeout, **security) as client:
-                if safe_to_stop:
-                    return await client.cluster.check_safe_to_stop()
-                return await check_ready(client)
+                return await (check_safe_to_stop if safe_to_stop else check_ready)(client)
         raise Unavailable(f"{address} did not answer within {timeout:g} s")
 
     run_to_exit(body, output)
@@ -128,6 +131,14 @@ async def check_ready(client: Client) -> NodeCheck:
         return await client.cluster.check_ready()
     except Refused:
         return readiness_of_old_node(await client.status())
+
+
+async def check_safe_to_stop(client: Client) -> NodeCheck:
+    """Check whether a node of any version is safe to stop."""
+    try:
+        return await client.cluster.check_safe_to_stop()
+    except Refused:
+        return safety_of_old_node(await client.cluster.view(everywhere=True))
 
 
 def show_health(output: Output, check: NodeCheck) -> None:

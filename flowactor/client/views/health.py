@@ -1,9 +1,14 @@
 """The checks of a node, as ``flowactor health`` and the probes report them."""
 
+from typing import Final
+
 from flowactor.client.views.json_shapes import Json
-from flowactor.cluster.protocol.group_health import health_of_groups
+from flowactor.cluster.protocol.group_health import health_of_groups, is_silent
 from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.cluster.protocol.views import ClusterView
+
+LAG_ENTRIES_MAX: Final = 100
+"""How far a voter may be behind if an old node is judged. A healthy voter is far closer."""
 
 
 def node_health(check: NodeCheck) -> Json:
@@ -26,3 +31,21 @@ def readiness_of_old_node(view: ClusterView) -> NodeCheck:
     )
     reasons = tuple(f"group {group} has no leader or no majority" for group in groups)
     return NodeCheck(view.cluster, view.node, reasons, groups)
+
+
+def safety_of_old_node(view: ClusterView) -> NodeCheck:
+    """Judge from a view of the whole cluster whether a node below level 6 is safe to stop, so that
+    the check also works for the rolling restart that upgrades it.
+    """
+    running = {node.node for node in view.nodes if not is_silent(node)} - {view.node}
+    at_risk = []
+    for group in view.groups:
+        current = {group.leader, *(node for node, lag in group.lags if lag <= LAG_ENTRIES_MAX)}
+        others = running.intersection(group.voters, current if group.by_leader else ())
+        if view.node in group.voters and 2 * len(others) <= len(group.voters):
+            at_risk.append(group.group)
+    reasons = tuple(
+        f"group {group} would lose its majority: too few other voters are running and up to date"
+        for group in at_risk
+    )
+    return NodeCheck(view.cluster, view.node, reasons, tuple(at_risk))
