@@ -363,6 +363,10 @@ ACTOR_PAGE_ROWS: Final = 64
 """Rows of a keyed actor that are read at once. Most actors need one page."""
 ACTOR_CACHE_BYTES_MAX: Final = 1024 * 1024
 """Rows that the owner of a keyed actor keeps in memory from one activation to the next."""
+QUEUE_STALLED_SECONDS: Final = 600
+"""A queue with waiting runs is reported as a problem if no run has begun for this long."""
+FINDINGS_MAX: Final = 100
+"""How many queues, schedules and actor types each group reports in a status, of each kind."""
 QUEUE_CACHE_BYTES_MAX: Final = 128 * 1024 * 1024
 """The same for a queue, which reads all over its rows. Its waiting runs take more memory anyway."""
 QUEUE_BACKLOG_MAX: Final = 8

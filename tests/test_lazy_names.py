@@ -21,7 +21,7 @@ LAZY_PACKAGES = sorted(
     if "import_on_first_use(" in path.read_text()
 )
 ENGINE = (
-    "flowactor.raft",
+    "flowactor.raft.core",
     "flowactor.storage",
     "flowactor.node",
     "flowactor.steps",
@@ -117,7 +117,7 @@ def test_definitions_import_neither_the_engine_nor_the_client():
     """A module with workflows, steps, a queue, an app and a client does not even import Trio."""
     modules = modules_after(DEFINITIONS)
     unneeded = ("flowactor.cluster", "flowactor.client.client", "flowactor.machine.live_state")
-    assert within(modules, *ENGINE, *unneeded, "trio", "asyncio") == []
+    assert within(modules, *ENGINE, *unneeded, "flowactor.raft", "trio", "asyncio") == []
 
 
 @pytest.mark.long

@@ -20,7 +20,7 @@ SUMMARIES: Final = {
     "export": "Write the histories of runs to a file.",
     "fork": "Retry from the failed step, in a new run that keeps the earlier results.",
     "groups": "Show and change the groups among which runs are distributed.",
-    "health": "Check that a node answers.",
+    "health": "Check that a node answers, is ready, or is safe to stop.",
     "import": "Import closed runs from exported files or folders.",
     "level": "Keep the option of going back during an upgrade of flowactor.",
     "list": "List the runs that match all TERMS, newest first.",

@@ -14,7 +14,7 @@ from flowactor.codec import records
 from flowactor.codec.payloads import decode_payload
 from flowactor.codec.truncation import shortened
 from flowactor.identity import RunId
-from flowactor.limits import ACTOR_PAGE_ROWS, NANOSECONDS
+from flowactor.limits import ACTOR_PAGE_ROWS, FINDINGS_MAX, NANOSECONDS, QUEUE_STALLED_SECONDS
 from flowactor.machine import Machine
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, PAST_ALL, ActorRows, reminder_key
 from flowactor.machine.queues.counts import queue_sizes
@@ -22,10 +22,6 @@ from flowactor.machine.queues.watch import ADMITTED
 from flowactor.workflow import ScheduleEvent
 from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
 
-QUEUE_STALLED_SECONDS: Final = 600
-"""A queue with waiting runs is reported as a problem if no run has begun for this long."""
-FINDINGS_MAX: Final = 100
-"""How many queues, schedules and actor types each group reports in a status, of each kind."""
 _DETAIL_BYTES_MAX: Final = 400
 
 
