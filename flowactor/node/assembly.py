@@ -28,6 +28,7 @@ from flowactor.cluster.api.router import Router
 from flowactor.cluster.controller import NodeController
 from flowactor.cluster.discovery import hears_leader
 from flowactor.cluster.group.actor import GroupActor
+from flowactor.cluster.group.messages import Completion
 from flowactor.cluster.group.replicas import NodeContext, Replica, Replicas
 from flowactor.cluster.group_runtime import GroupRuntime
 from flowactor.cluster.hash_seed import report_hash_seed
@@ -56,6 +57,7 @@ from flowactor.observability import EventSink
 from flowactor.observability.events import NodeStarted, NodeStopped
 from flowactor.placement import MANAGEMENT_GROUP, NodeState, Topology
 from flowactor.ports import Connection, Disk, Transport
+from flowactor.raft import Receiving
 from flowactor.security import TokenFile
 from flowactor.steps import StepExecutor, open_steps
 from flowactor.web import bind_dashboard, bind_metrics
@@ -294,6 +296,7 @@ class Assembly:
             random=Random(world.entropy.seed()),
             # The lambdas refer to parts that are created later.
             receive=lambda sender, envelope: self.replicas.receive(sender, envelope),  # noqa: PLW0108
+            on_receiving=self._on_receiving,
             failure_detector=detector,
             clocks=self._clocks,
             refusal=membership.check_hello,
@@ -437,6 +440,12 @@ class Assembly:
         """Called when a node has become silent, or is heard from again."""
         self.replicas.on_node_change(node, silent_ticks)
         self.controller.connections_changed()
+
+    def _on_receiving(self, node: NodeId) -> None:
+        """Called while a large message from a node is arriving."""
+        for replica in self.replicas.replicas.values():
+            if not replica.group.status.quiet:
+                replica.group.mailbox.put_always(Completion(Receiving(node)))
 
     def _service(self, group: GroupId) -> GroupService | None:
         return self.runtimes[group].service if group in self.replicas.groups else None

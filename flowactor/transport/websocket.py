@@ -27,6 +27,7 @@ from flowactor.limits import (
     CLOSE_TIMEOUT_SECONDS,
     CONNECT_TIMEOUT_SECONDS,
     FRAME_BYTES_MAX,
+    LARGE_BYTES_MIN,
     LINK_CONNECTIONS_MAX,
     RECEIVE_BYTES_MAX,
     RECEIVE_BYTES_MIN,
@@ -84,6 +85,7 @@ class WebSocketConnection:
 
     Attributes:
         account: whom the other side's certificate names; None without TLS.
+        on_progress: called whenever a further part of a large frame has arrived.
     """
 
     def __init__(
@@ -96,6 +98,7 @@ class WebSocketConnection:
         random_masks: bool = True,
         large_frames: trio.Lock | None = None,
     ) -> None:
+        self.on_progress: Callable[[], None] = lambda: None
         self._large_frames: Final = large_frames
         tls = stream if isinstance(stream, TlsStream) else None
         wire = stream if tls is None else tls.wire
@@ -193,6 +196,8 @@ class WebSocketConnection:
                 return item
             match item:
                 case None:
+                    if waited and self._reader.buffered_bytes >= LARGE_BYTES_MIN:
+                        self.on_progress()
                     waited = True
                     await self._read_more()
                 case Ping(payload):

@@ -127,6 +127,11 @@ class FrameReader:
         self._at = 0
 
     @property
+    def buffered_bytes(self) -> int:
+        """The received bytes that are not parsed yet."""
+        return len(self._buffer) - self._at
+
+    @property
     def has_large_frame(self) -> bool:
         """True if the next frame is complete, and so large that unmasking it takes milliseconds.
         Frames of nodes, whose mask is zero, do not count.

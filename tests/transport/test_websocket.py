@@ -415,3 +415,24 @@ async def test_a_connection_that_is_reset_before_the_handshake_fails_at_once(aut
     with pytest.raises(Unavailable, match="hung up during the handshake"):
         await WebSocketTransport(Resetting()).dial("a:1")
     assert trio.current_time() == 0
+
+
+async def test_a_large_frame_reports_its_progress(streams_world) -> None:
+    """The receiver learns that the other side is alive, long before the frame is complete."""
+    frame, seen = framing.binary(bytes(400_000), masked=True, mask=b"mask"), []
+
+    async def receive(connection) -> None:
+        connection.on_progress = lambda: seen.append("part")
+        seen.append(await connection.receive())
+        assert not connection._reader._buffer, "the connection keeps the frame"
+        seen.append("released")
+
+    async with trio.open_nursery() as nursery:
+        stream = await open_raw(streams_world, await streams_world.serve(nursery, receive))
+        await stream.send_all(UPGRADE + frame[:200_000])
+        await trio.testing.wait_all_tasks_blocked()
+        assert set(seen) == {"part"}
+        await stream.send_all(frame[200_000:])
+        await trio.testing.wait_all_tasks_blocked()
+        assert seen[-2:] == [bytes(400_000), "released"]
+        nursery.cancel_scope.cancel()

@@ -9,6 +9,8 @@ from which every protocol above recovers (rule *transport_error_is_local*).
 """
 
 from collections.abc import Callable, Mapping
+from functools import partial
+from math import inf
 from random import Random
 from typing import Final
 
@@ -37,6 +39,7 @@ from flowactor.limits import (
     CONNECT_TIMEOUT_SECONDS,
     KNOCK_SECONDS,
     OPERATION_BYTES_MAX,
+    TICK_SECONDS,
 )
 from flowactor.observability.events import ForeignCluster, LinkDown, LinkUp, Observer
 from flowactor.ports import Connection, Transport
@@ -77,6 +80,7 @@ class PeerConnection:
         heartbeats_left: for a removed peer, the number of heartbeats until the connection is
             closed.
         level: the highest feature level of the peer, from its last hello.
+        receiving_at: when a part of a large frame was last reported, in Trio's time.
     """
 
     def __init__(self, peer: NodeId, address: str) -> None:
@@ -92,6 +96,7 @@ class PeerConnection:
         self.is_member = True
         self.heartbeats_left = _FAREWELL_HEARTBEATS
         self.level = 1
+        self.receiving_at = -inf
 
 
 class PeerConnections:
@@ -110,6 +115,7 @@ class PeerConnections:
         on_removed: called with the reported state if a peer says that this node was removed.
         on_marks: handles marks of data directories.
         observer: receives events about connections.
+        on_receiving: called once per tick while a large frame from a peer is arriving.
     """
 
     def __init__(
@@ -127,7 +133,9 @@ class PeerConnections:
         on_removed: Callable[[str], None],
         on_marks: Callable[[Marked], None],
         observer: Observer,
+        on_receiving: Callable[[NodeId], None] = lambda _: None,
     ) -> None:
+        self._on_receiving: Final = on_receiving
         self._node: Final = node
         self._hello: Final = hello
         self._transport: Final = transport
@@ -395,6 +403,8 @@ class PeerConnections:
             self._disconnected(link)
         with trio.CancelScope() as link.scope:
             link.connection = connection
+            if hasattr(connection, "on_progress"):  # see ``WebSocketConnection``
+                connection.on_progress = partial(self._receiving, link)
             link.last_error = link.other_cluster = ""
             self._observer(LinkUp(link.peer, connection.remote))
             self._failure_detector.on_connected(link.peer)
@@ -415,6 +425,13 @@ class PeerConnections:
             finally:
                 if link.connection is connection:
                     self._disconnected(link)
+
+    def _receiving(self, link: PeerConnection) -> None:
+        """A large frame may take longer than an election timeout, but its sender is alive."""
+        if trio.current_time() >= link.receiving_at + TICK_SECONDS:
+            link.receiving_at = trio.current_time()
+            self._failure_detector.on_message(link.peer)
+            self._on_receiving(link.peer)
 
     def _disconnected(self, link: PeerConnection) -> None:
         link.connection = None

@@ -12,7 +12,8 @@ _PAYLOADS: Final = ("arguments", "value")
 def size_of(body: object) -> int:
     """Return about how many bytes the values in a request have. Names and ids may be left out."""
     size = 0
-    for name in _sized_fields(type(body)):
+    cls: type = type(body)
+    for name in _sized_fields(cls):
         value = getattr(body, name)
         size += len(value) if type(value) is bytes else _deep_size(value)
     return size

@@ -7,14 +7,16 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.group import large_operations
-from flowactor.cluster.runs import large_values, next_activation
+from flowactor.cluster.runs import large_values, next_activation, replay_history
 from flowactor.cluster.runs.pending_proposals import PendingProposals
+from flowactor.cluster.user_code import InlineCode
 from flowactor.limits import LARGE_BYTES_MIN, RESEND_SECONDS
 from flowactor.machine import Machine
 from flowactor.storage import DirectoryDisk
 from flowactor.storage.workers import InlineWorker
 from tests.cluster.group.test_storage import Stall, StallingWorker
 from tests.cluster.harness import OUTSIDE, TrioClock, cluster
+from tests.cluster.wires import WiredConnection
 
 SIZE = 2 * LARGE_BYTES_MIN
 LINE = fa.Queue("line", concurrency=1)
@@ -200,3 +202,53 @@ async def test_proposals_back_off(autojump_clock):
         await trio.sleep(1)
         proposals.repeat(0 if second == 25 else RESEND_SECONDS)
     assert times == [0, 1, 3, 7, 15, 23, 25, 26]
+
+
+@pytest.mark.parametrize("through", ["leader", "follower"])
+async def test_a_slow_network_causes_no_election(tmp_path, autojump_clock, monkeypatch, through):
+    """Each large frame takes two seconds, and heartbeats wait behind it."""
+    receive = WiredConnection.receive
+
+    async def receive_slowly(connection):
+        frame = await receive(connection)
+        for _ in range(40 if len(frame) >= SIZE else 0):
+            await trio.sleep(0.05)
+            connection.on_progress()
+        return frame
+
+    monkeypatch.setattr(WiredConnection, "receive", receive_slowly)
+    monkeypatch.setattr(WiredConnection, "on_progress", None, raising=False)
+    async with cluster(tmp_path, APP) as c:
+        leader = c.leader()
+        term = c.node(leader).group.status.term
+        async with trio.open_nursery() as nursery:
+            for number in c.running:
+                if (number == leader) == (through == "leader"):
+                    write_values(nursery, c.client(number), 1)
+        assert {c.node(number).group.status.term for number in c.running} == {term}
+
+
+async def test_large_frames_do_not_hide_a_silent_leader(tmp_path, autojump_clock):
+    """They may belong to another group, so they delay an election only for a few seconds."""
+    async with cluster(tmp_path, APP) as c:
+        leader, began = c.leader(), trio.current_time()
+        c.isolate(leader)
+        while c.leader() in (leader, 0) and trio.current_time() < began + 10:
+            for number in set(c.running) - {leader}:
+                c.node(number)._parts._on_receiving(leader)
+            await trio.sleep(0.1)
+        assert 5 <= trio.current_time() - began < 10
+        c.heal()
+
+
+async def test_a_replay_reads_few_large_rows_at_once(tmp_path, autojump_clock, monkeypatch):
+    """The engine does nothing else while it reads a page of a history."""
+    monkeypatch.setattr(replay_history, "PAGE_BYTES_MAX", 2 * SIZE)
+    async with cluster(tmp_path, APP, 1) as c:
+        run = await c.client(1).start(KeepsLarge.run, b"\0", 99)
+        for number in range(10):
+            await run.signal(KeepsLarge.add, value(number))
+        await trio.sleep(2)
+        pages = replay_history.HistoryPages(c.node(1).group, run.run_id, InlineCode())
+        assert sum(len(row[-1]) for row in pages._page) < 3 * SIZE
+        assert sum(map(len, pages)) > 10 * SIZE
