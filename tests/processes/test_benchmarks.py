@@ -1,6 +1,9 @@
 """What benchmarks do to the nodes that they measure."""
 
+import json
 import os
+import subprocess
+import sys
 import threading
 from importlib.util import module_from_spec, spec_from_file_location
 
@@ -14,13 +17,38 @@ PATIENCE_SECONDS = 5
 FAR_MORE_THAN_A_PIPE_HOLDS = 100_000
 
 
-@pytest.fixture
-def member():
-    """``benchmarks/member.py``, which is in no package."""
-    spec = spec_from_file_location("member", ROOT / "benchmarks" / "member.py")
+def load(name):
+    """A module of ``benchmarks/``, which is not a package."""
+    spec = spec_from_file_location(name, ROOT / "benchmarks" / f"{name}.py")
     module = module_from_spec(spec)
     spec.loader.exec_module(module)
     return module
+
+
+@pytest.fixture
+def member():
+    return load("member")
+
+
+async def test_the_workload_rejects_a_wrong_result():
+    """An engine that skips the steps gets no figures."""
+
+    async def skip_the_steps(_name, _style, value):
+        return value
+
+    with pytest.raises(RuntimeError, match="wrong result for model"):
+        await load("workload").checked_run(skip_the_steps, "model", "async")()
+
+
+@pytest.mark.long
+def test_the_main_benchmark_prints_its_tables(tmp_path):
+    """It measures a real node, saves the figures and prints four Markdown tables."""
+    command = [sys.executable, ROOT / "benchmarks" / "bench_steps.py", "--json", tmp_path / "out"]
+    command += ["--setups", "embedded", "--values", "bytes", "--rounds", "1", "--seconds", "0.05"]
+    printed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    [case] = json.loads((tmp_path / "out").read_text())
+    assert case["rounds"][0]["steps_per_second"] > 0
+    assert printed.count("| 100 KB of bytes | 2 | ") == 4
 
 
 @pytest.mark.long
