@@ -4,6 +4,7 @@ If the wait times out, the error explains what the run is waiting for and why it
 """
 
 from collections.abc import Iterator
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from itertools import islice
 from math import inf
@@ -46,7 +47,7 @@ async def wait_for_end(
 ) -> Ended:
     """Implement ``WorkflowHandle.wait`` in the channel's event loop."""
     deadline = trio.current_time() + seconds
-    with trio.move_on_at(deadline + ANSWER_SECONDS):
+    with nullcontext() if seconds == inf else trio.move_on_at(deadline + ANSWER_SECONDS):
         is_last, is_parked, state = False, False, "it is still running"
         while not is_last:
             left = max(0.0, deadline - trio.current_time())
