@@ -18,7 +18,7 @@ from pathlib import Path
 from common import Member, machine, options, progress, spawn
 
 LOADS = {"8 B": (8, 32, 320), "8 B, alone": (8, 1, 60), "1 KB": (1000, 32, 320)}
-LOADS |= {"100 KB": (100_000, 32, 64)}
+LOADS |= {"100 KB": (100_000, 4, 24)}
 """The size of a value, the runs at once, and the runs of one round."""
 
 
