@@ -15,7 +15,7 @@ from flowactor.client.bulk_run import OwnNode
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.client.typed_calls import call
-from flowactor.cluster.runs.builtin_steps import ENGINE_STEPS
+from flowactor.cluster.runs.builtin_steps import ENGINE_STEPS, SERVE
 from flowactor.concurrency.bridge import has_mock_clock
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import BACKUP_SCHEDULE, BACKUP_TYPE
@@ -87,7 +87,8 @@ class Backups:
 
     async def _take(self) -> str:
         """Take a backup, and return its name."""
-        if has_mock_clock() and self._store.blocks:
+        has_node = SERVE.get(None) is not None  # a simulation of the core depth has none
+        if not has_node or (has_mock_clock() and self._store.blocks):
             return "skipped in virtual time"  # a test of the app must not write to its real store
         entropy = SystemEntropy()
         sender = RequestSender(OwnNode(), entropy)

@@ -1,0 +1,163 @@
+"""``flowactor backup``, and every command of the page about backups."""
+
+import os
+import pty
+import re
+import shlex
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, suppress
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+import flowactor as fa
+from flowactor.stores import MemoryStore, open_store
+from tests.cluster.harness import cluster
+from tests.docs.blocks import DOCS, files_of
+from tests.processes.addresses import free_addresses
+from tests.processes.nodes import NodeProcess
+from tests.stores.s3 import s3, s3_server  # noqa: F401
+
+PAGE = DOCS / "operating" / "backups.md"
+
+
+@pytest.fixture(scope="module")
+def two_backups(tmp_path_factory):
+    async def make():
+        async with cluster(tmp_path_factory.mktemp("old"), fa.App([]), 1) as c:
+            for _ in range(2):
+                await c.client(1).backup(store)
+                await trio.sleep(1)
+
+    store = MemoryStore()
+    trio.run(make, clock=MockClock(autojump_threshold=0))
+    return store
+
+
+@pytest.fixture
+def names(two_backups, tmp_path, monkeypatch):
+    """The names of the backups in the directory `store`, oldest first."""
+    monkeypatch.chdir(tmp_path)
+    for found in two_backups.list():
+        open_store("store").put(found.key, two_backups.get(found.key))
+    return sorted(path.name for path in (tmp_path / "store").iterdir())
+
+
+def test_list_verify_and_restore_print_json(command, names, tmp_path):
+    """The newest backup is the default, and a name selects another."""
+    listed = command.json("backup", "list", "store")["backups"]
+    assert [each["name"] for each in listed] == names
+    assert command.json("backup", "verify", "store") == listed[1] | {"runs": {}, "actors": 0}
+    (tmp_path / "new" / "lost+found").mkdir(parents=True)
+    restored = command.json("backup", "restore", "store", names[0], "--data", "new")
+    assert (restored["backup"], restored["node"]) == (listed[0], 2)
+    again = command.json("backup", "restore", "store", "--data", "new", code=4)
+    assert "is not empty" in again["message"]
+
+
+@pytest.mark.parametrize("file", ["manifest.json", "group-1/state-000000"])
+def test_damage_fails_verify_and_restore(command, names, tmp_path, file):
+    """The older backup is intact, but is used only if it is named."""
+    (tmp_path / "store" / names[1] / file).write_bytes(b"{}")
+    assert f"{file} is damaged" in command.json("backup", "verify", "store", code=1)["message"]
+    command.json("backup", "restore", "store", "--data", "new", code=5)
+    command.json("backup", "restore", "store", names[0], "--data", "new")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "message"),
+    [
+        ("verify nowhere", 4, "no complete backup"),
+        ("restore store other --data new", 4, "no backup of this name"),
+        ("restore store --data store", 4, "is not empty"),
+        ("restore store --data new --listen 0.0.0.0:1", 4, "0.0.0.0"),
+        ("create store --keep 0", 2, "--keep"),
+        ("list ftp://me:hunter2@host", 2, "must begin with s3://"),
+    ],
+    ids=lambda value: str(value)[:24],
+)
+def test_a_mistake_changes_nothing(command, names, tmp_path, arguments, code, message):
+    """The message says what is wrong, and no file is created."""
+    before = set(tmp_path.rglob("*"))
+    said = command.json("backup", *arguments.split(), code=code)["message"]
+    assert message in said
+    assert "hunter2" not in said
+    assert set(tmp_path.rglob("*")) == before
+
+
+@pytest.mark.long
+def test_a_terminal_shows_a_progress_bar(names):
+    """The bar goes to stderr, and stdout has only the result."""
+    ours, theirs = pty.openpty()
+    arguments = [sys.executable, "-m", "flowactor", "backup", "verify", "store"]
+    environment = os.environ | {"TERM": "xterm", "COLUMNS": "100"}
+    with subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=theirs, env=environment) as run:
+        os.close(theirs)
+        shown = b""
+        with suppress(OSError):  # the terminal is closed
+            while more := os.read(ours, 4096):
+                shown += more
+        os.close(ours)
+        assert run.stdout.read().startswith(f"{names[1]} is intact".encode())
+    assert re.search(rb"verifying.* ([\d.]+)/\1 kB", re.sub(rb"\x1b\[[\d;]*m", b"", shown))
+
+
+def commands_in(text):
+    """The arguments of each command in the page's code blocks, with the output that follows it."""
+    blocks = "".join(re.findall(r"```(?:console|sh)\n(.*?) *```", text, re.DOTALL))
+    _, *commands = re.split(r"^ *(?:\$ )?flowactor ", blocks, flags=re.MULTILINE)
+    return [each.split("\n", 1) for each in commands]
+
+
+def shape(text):
+    """The lines of some output, without the ids, numbers and paths."""
+    text = re.sub(r"\S*[\d/]\S*( [kM]B\)?)?", "#", text)
+    return [line.split() for line in text.strip().splitlines()]
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_the_commands_of_the_page_work(command, starter, s3, tmp_path, monkeypatch):  # noqa: F811
+    """They run in order against the page's app, and print what the page shows."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "orders.py").write_text(files_of(PAGE)["orders.py"])
+    (s3.folder / "my-bucket").mkdir()
+    text = PAGE.read_text()
+    assert set(re.findall(r"AWS_\w+", text)) == s3.environment.keys()
+    written = sorted(set(re.findall(r"127\.0\.0\.1:\d+", text)))
+    addresses = free_addresses(len(written))
+    text = re.sub(r"127\.0\.0\.1:\d+", lambda found: addresses[written.index(found[0])], text)
+    steps = commands_in(text)
+    assert len(steps) == 13
+    with ExitStack() as stack:
+
+        def start(*options):
+            log = tmp_path / f"{options[options.index('--data') + 1]}.log"
+            node = NodeProcess(options, log, cwd=tmp_path, starter=starter)
+            stack.callback(node.close)
+            node.start()
+            return node
+
+        old = start("--app", "orders:app", "--data", "old", "--listen", addresses[0], "--bootstrap")
+        order = ("start", "process_order", '"tea"', "--id", "order", "--wait")
+        command.json(*order, "--connect", addresses[0])
+        for line, output in steps:
+            name, *words = shlex.split(line)
+            if name == "node":
+                start(*words)
+                continue
+            if words[0] == "restore":
+                deadline = time.monotonic() + 60
+                while len(command.json("backup", "list", "s3://my-bucket/orders")["backups"]) < 2:
+                    assert time.monotonic() < deadline, "the triggered backup does not finish"
+                    time.sleep(0.1)
+                old.kill()
+            result = command(name, *words)
+            assert result.exit_code == 0, f"{line}: {result.output}"
+            if output:
+                shown = shape(output.replace(", 2 open", ""))
+                assert shape(result.stdout) == shown, line
+        assert "shipped tea" in command("result", "order", "--connect", addresses[-1]).stdout
