@@ -130,6 +130,21 @@ def test_list_imports_the_client_but_not_the_engine(tmp_path):
 
 
 @pytest.mark.long
+def test_a_client_can_use_queues_and_schedules_without_the_engine(tmp_path):
+    """Their actors are built in, and nothing else in the client's process has imported them."""
+    program = """
+import flowactor as fa
+
+client = fa.sync.connect(sys.argv[1])
+assert client.queues.pause("q") and client.queues.describe("q").paused
+assert client.schedules.list() == () and client.status().problems == ()
+"""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App([], queues=[fa.Queue("q")]), config) as node:
+        assert within(modules_after(program, node.address), *ENGINE) == []
+
+
+@pytest.mark.long
 def test_the_pytest_plugin_imports_nothing_of_flowactor():
     """The plugin costs nothing in a test run that simulates nothing."""
     program = "import runpy; runpy.run_path(sys.argv[1])"

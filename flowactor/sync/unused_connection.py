@@ -60,8 +60,8 @@ class _UnusedConnection:
     def __enter__(self) -> "Connection":
         return _connection(self).__enter__()
 
-    def __exit__(self, *exception: object) -> None:
-        _connection(self).__exit__(*exception)
+    def __exit__(self, *_: object) -> None:
+        _connection(self).close()
 
 
 def _connection(unused: object) -> "Connection":

@@ -1,11 +1,13 @@
 """The registry of workflow types and versions that a node can run."""
 
 from collections.abc import Iterable
+from importlib import import_module
 from typing import Any, Final, Protocol, runtime_checkable
 
 from flowactor.codec.declared_classes import declare
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
 from flowactor.identity import BUILT_IN_TYPES, describe_types, describe_version
+from flowactor.lazy_names import FIRST_USE, import_everything
 from flowactor.workflow.attributes import Retention, encode_retention
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
 from flowactor.workflow.functions import WorkflowType
@@ -26,6 +28,21 @@ def built_in(cls: type) -> None:
     assert BUILT_IN_TYPES[definition.name] == definition.version, "the machine must know it"
     definition.resolve()
     _BUILT_IN[definition.name, definition.version] = definition
+
+
+def _import_built_in(key: tuple[str, int]) -> WorkflowDefinition | None:
+    """A built-in type registers itself when it is imported, which a client has not done yet. The
+    library has the actors that clients call, so they need not import the engine.
+    """
+    name, version = key
+    if BUILT_IN_TYPES.get(name) != version:
+        return None
+    with FIRST_USE:
+        for module in ("queues", "schedules", "debounce"):
+            import_module(f"flowactor.library.{module}")
+    if key not in _BUILT_IN:
+        import_everything()
+    return _BUILT_IN.get(key)
 
 
 def _declare_values(values: object) -> None:
@@ -160,7 +177,7 @@ class App:
     def find(self, workflow_type: str, version: int) -> WorkflowDefinition | None:
         """Return the definition, or None if it is not registered."""
         key = (workflow_type, version)
-        return self._definitions.get(key) or _BUILT_IN.get(key)
+        return self._definitions.get(key) or _BUILT_IN.get(key) or _import_built_in(key)
 
     def get(self, workflow_type: str, version: int = 0) -> WorkflowDefinition:
         """Return the definition. Version 0 selects the highest registered version.
