@@ -373,8 +373,10 @@ class BackgroundBackup:
         while self._unreported is None and not self._outcome.done:
             self._changed = trio.Event()
             await self._changed.wait()
+        if self._unreported is None:
+            return self._outcome.result()
         report, self._unreported = self._unreported, None
-        return report or self._outcome.result()
+        return report
 
     def report(self, done_bytes: int, total_bytes: int) -> None:
         """Call the user's callback."""

@@ -5,7 +5,7 @@ from that index on. Both stay valid when the node stops leading the group.
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar, assert_never
+from typing import Any, Final, TypeVar, assert_never
 
 import trio
 
@@ -33,9 +33,9 @@ from flowactor.limits import (
     RESEND_SECONDS,
 )
 from flowactor.machine.replies import Done
-from flowactor.raft import LoadEntries
+from flowactor.raft import Entry, LoadEntries, Snapshot
 from flowactor.storage import LogWriter
-from flowactor.storage.snapshots import SnapshotFile
+from flowactor.storage.snapshots import Chunk, SnapshotFile
 
 T = TypeVar("T")
 
@@ -167,7 +167,7 @@ class _Copy:
         finally:
             cancel()
         image = self._checked(made.result()).image
-        start = await self._ask(lambda done: self._log.snapshot_at(group.group, image.index, done))
+        start: Snapshot | None = await self._ask(self._log.snapshot_at, group.group, image.index)
         if start is None:
             raise self._lost(_COMPACTED)
         return Copied(start, image.size_bytes, image.digest)
@@ -199,7 +199,8 @@ class _Copy:
         if self.scope.cancel_called or self._file is None:
             raise self._lost("it was dropped")
         wanted = LoadEntries(self._node, first, last, BACKUP_CHUNK_BYTES)
-        _, entries = await self._ask(lambda done: self._log.load(self._group.group, wanted, done))
+        entries: tuple[Entry, ...]
+        _, entries = await self._ask(self._log.load, self._group.group, wanted)
         if not entries:
             raise self._lost(_COMPACTED)
         return Entries(entries)
@@ -211,17 +212,13 @@ class _Copy:
             raise self._lost("it is not complete")
         if not 0 <= offset < file.image.size_bytes:
             raise InvalidInput(f"offset {offset} is outside the copy of {self._group.name}")
-        chunk = await self._ask(lambda done: file.read_chunk(offset, BACKUP_CHUNK_BYTES, done))
+        chunk: Chunk = await self._ask(file.read_chunk, offset, BACKUP_CHUNK_BYTES)
         return CopyData(chunk.data)
 
-    async def _ask(self, start: Callable[[Callable[[T | WorldError], None]], None]) -> T:
-        """Start a disk operation that reports to a callback, and wait for its result."""
-        outcome: Promise[T | WorldError] = Promise()
-
-        def done(result: T | WorldError) -> None:
-            outcome.set(result)
-
-        start(done)
+    async def _ask(self, start: Callable[..., None], *arguments: object) -> Any:
+        """Start a disk operation whose last argument is a callback, and wait for its result."""
+        outcome: Promise[Any] = Promise()
+        start(*arguments, outcome.set)
         return self._checked(await outcome.wait())
 
     def _checked(self, outcome: T | WorldError) -> T:
