@@ -3,6 +3,7 @@ under load.
 """
 
 import json
+import re
 import time
 
 import httpx
@@ -12,6 +13,7 @@ import trio
 import flowactor as fa
 from flowactor.security import Account, Role
 from flowactor.security.authority import Authority
+from tests.docs.procedures import procedures
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
@@ -45,6 +47,14 @@ class Load:
         await self.goes_on()
 
 
+def options_of_step(number, certs):
+    """The options that a step of the page names, with a node's own certificate directory."""
+    step = procedures()["security.md#switching-a-running-cluster-to-tls"].steps[number - 1]
+    return [
+        str(certs) if word == "certs" else word for word in re.search("`(.*?)`", step)[1].split()
+    ]
+
+
 async def test_a_cluster_changes_to_tls_without_stopping(new_cluster, tmp_path):
     """No request fails. Then certificates are renewed and revoked without a restart."""
     cluster, load, now = new_cluster, Load(new_cluster), time.time_ns()
@@ -56,16 +66,18 @@ async def test_a_cluster_changes_to_tls_without_stopping(new_cluster, tmp_path):
     issue("shop", Role.OPERATOR)
     eve, more = issue("eve", Role.READER), ["--audit", str(tmp_path / "audit")]
     await cluster.settle()
+    plain = {number: [*node.options, *more] for number, node in cluster.nodes.items()}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(load.run)
         for number, node in cluster.nodes.items():
             issue(f"n{number}")
-            tls = ["--tls", str(tmp_path / f"n{number}"), "--tls-optional"]
-            await load.restart(node, [*node.options, *more, *tls])
+            tls = options_of_step(2, tmp_path / f"n{number}")
+            await load.restart(node, [*plain[number], *tls])
         load.tls = tmp_path / "shop"
         await load.goes_on()
-        for node in cluster.nodes.values():
-            await load.restart(node, [*node.options[:-1], "--metrics", "127.0.0.1:0"])
+        for number, node in cluster.nodes.items():
+            tls = options_of_step(4, tmp_path / f"n{number}")
+            await load.restart(node, [*plain[number], *tls, "--metrics", "127.0.0.1:0"])
         with pytest.raises(fa.Unavailable, match="connect with a certificate"):
             async with cluster.client(connect_timeout=1):
                 pass
