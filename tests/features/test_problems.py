@@ -7,10 +7,12 @@ import flowactor as fa
 from flowactor.cli import cluster_tables
 from flowactor.cli.output import Output
 from flowactor.client.views import cluster as cluster_views
+from flowactor.cluster.api.replica_reports import merge_groups
 from flowactor.cluster.api.type_rights import TypeRights
+from flowactor.cluster.protocol.findings import Cause, Finding
 from flowactor.cluster.protocol.requests import DescribeCluster, DescribeReplicas, Request
 from flowactor.cluster.protocol.validation import readable_at, readable_by_peer
-from flowactor.cluster.protocol.views import ReplicasView
+from flowactor.cluster.protocol.views import GroupView, ReplicasView
 from flowactor.codec import records
 from flowactor.metrics.catalog import CATALOG
 from flowactor.security import Account, Role
@@ -219,6 +221,17 @@ async def test_findings_reach_only_those_who_can_and_may_read_them(autojump_cloc
     for name in ("Till", "Job"):
         rights = TypeRights(Account("a", Role.READER, (name,)), serve, "status")
         assert await sees_findings(rights.request, DescribeCluster()) == (name == "Till")
+
+
+@pytest.mark.parametrize(("applied", "is_shown"), [(9, True), (8, False)])
+def test_a_follower_speaks_for_a_leader_that_reports_no_findings(applied, is_shown):
+    """An old leader hides no problem during an upgrade, but a stale follower is not believed."""
+    findings = (Finding(Cause.PARKED, "", 1),)
+    leader = GroupView(1, "leader", 1, 2, 9, 9, 9, (1, 2), (), by_leader=True)
+    follower = GroupView(1, "follower", 1, 2, 9, applied, applied, (1, 2), (), findings=findings)
+    own = ReplicasView(1, (follower,), ())
+    [merged] = merge_groups(own, [own, ReplicasView(2, (leader,), ())])
+    assert merged.findings == (findings if is_shown else ())
 
 
 async def test_counters_start_at_zero(autojump_clock, tmp_path, monkeypatch):

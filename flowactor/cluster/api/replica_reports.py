@@ -24,12 +24,14 @@ def _merge(own: GroupView | None, views: Iterable[GroupView]) -> GroupView:
     best = max(views, key=_quality)
     if own is None:
         return evolve(best, role="")
+    is_current = own.applied_index >= best.applied_index
     return evolve(
         best,
         role=own.role,
         last_index=own.last_index,
         commit_index=own.commit_index,
         applied_index=own.applied_index,
+        findings=own.findings if is_current else best.findings,  # a leader below level 6 has none
     )
 
 
