@@ -9,6 +9,7 @@ from typing import Final
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.simulation.world import World
@@ -52,7 +53,24 @@ class Document:
         return fa.continue_as_new(self.run, third, rounds - 1) if rounds > 1 else third
 
 
-WORKFLOWS: Final = (Document,)
+@fa.workflow
+class Archive:
+    """Keeps its large input by continuing as new, so that the simulator checks its digest."""
+
+    async def run(self, pages: dict[str, str]) -> None:
+        if pages:
+            fa.continue_as_new(self.run, {})
+
+
+@fa.workflow
+class Archivist:
+    """Starts a child whose input is large, and is a dict in another order than its first form."""
+
+    async def run(self) -> None:
+        await fa.execute_child(Archive.run, {"z": "z" * LARGE_BYTES_MIN, "a": "a"})
+
+
+WORKFLOWS: Final = (Document, Archive, Archivist)
 
 
 def check_documents(world: World) -> None:
@@ -68,10 +86,11 @@ def with_documents(scenario: Scenario, depth: Depth) -> Scenario:
     """Add this workload to a scenario."""
     rng = Random(f"documents {scenario.seed}")
     start = Start(round(rng.uniform(0, scenario.seconds / 3), 3), "Document", NAME, (TEXT, ROUNDS))
+    archive = Start(start.at, "Archivist", "archivist", ())
     moves = moves_near(rng, [start], scenario.seconds) if depth is Depth.NODE else ()
     return evolve(
         scenario,
-        acts=tuple(sorted((*scenario.acts, start), key=lambda act: act.at)),
+        acts=tuple(sorted((*scenario.acts, start, archive), key=lambda act: act.at)),
         invariants=(*scenario.invariants, check_documents),
         changes=(*scenario.changes, *moves),
     )

@@ -150,4 +150,4 @@ def workflow_name(workflow: Callable[..., Any] | type | str) -> str:
 
 def _untyped(name: str, args: tuple[Any, ...], where: str) -> Call:
     """Encode a call by name. The types are unknown here, so the node checks the arguments."""
-    return Call(name, payloads.for_request(payloads.encode_payload, list(args), Any, where), Any)
+    return Call(name, payloads.for_request(payloads.encode_exact, list(args), Any, where), Any)

@@ -87,13 +87,27 @@ def _has_short_model(plain: Any) -> bool:
 
 def comparable(data: bytes) -> bytes:
     """Bytes that are equal for two payloads that differ only in their form, or in the order of
-    their dicts. For a payload in the exact form they are the same as its ``first_form``.
+    their dicts. Bytes that are not a payload stay as they are.
     """
     try:
         plain = expanded(load_one(data, depth_max=DEPTH_MAX))
         try:
             return cbor2.dumps(first_form_of(plain), canonical=True)
         except LookupError:
-            return cbor2.dumps(plain, canonical=True)
+            return cbor2.dumps(_without_order(plain), canonical=True)
     except Exception:  # noqa: BLE001  # cbor2 raises errors of many types on malformed input
         return data
+
+
+def _without_order(plain: Any) -> Any:
+    """Remove the annotations that only give the order of a plain dict."""
+    match plain:
+        case CBORTag(value=["dict", first, {"order": _, **others}]) if not others:
+            return _without_order(first)
+        case CBORTag():
+            return CBORTag(plain.tag, _without_order(plain.value))
+        case list() | tuple():
+            return [*map(_without_order, plain)]
+        case Mapping():
+            return {key: _without_order(item) for key, item in plain.items()}
+    return plain

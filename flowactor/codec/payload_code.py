@@ -8,10 +8,11 @@ of the names of fields, never of data.
 
 import dataclasses
 import enum
+import gc
 import types
 import typing
 from collections.abc import Callable, Iterable
-from itertools import chain, compress, islice
+from operator import length_hint
 from typing import Any, Final
 
 import attrs
@@ -159,34 +160,43 @@ def object_hints(cls: Any) -> dict[str, Any] | None:
 # -- plain trees ----------------------------------------------------------------------------------
 
 _TREE: Final = ATOMS | {list, dict}
-_IS_DICT: Final = {dict}.__contains__
-_IS_LIST: Final = {list}.__contains__
 _STRINGS: Final = frozenset({str})
 
 
-def is_tree(value: Any) -> bool:
-    """True if the value consists only of lists, dicts with string keys, and atoms, without any
-    subclasses. It inspects one level of nesting at a time, so that all loops run in C.
+def _are_referents_complete() -> bool:
+    """False for an interpreter that ``is_tree`` cannot rely on. Some releases of Python 3.13 hide
+    the values of the dict that ``vars`` returns.
     """
-    items, budget = [value], PAYLOAD_BYTES_MAX  # a list may contain itself many times
+
+    class Probe:
+        def __init__(self) -> None:
+            self.value = 0.5
+
+    probe = Probe()
+    return {0.5, 1, 2, 3} <= {*gc.get_referents(vars(probe), {1: 2}, [3])}
+
+
+_CAN_FIND_TREES: Final = _are_referents_complete()
+
+
+def is_tree(value: Any) -> bool:
+    """True if the value consists only of lists, dicts and atoms, without any subclasses.
+
+    It inspects one level of nesting at a time, so that all loops run in C. The referents of a list
+    are its items. The referents of a dict are its values, and also its keys unless they are all
+    plain strings.
+    """
+    items, budget = [value], PAYLOAD_BYTES_MAX
     for _ in range(SAFE_DEPTH // DICT_DEPTH - 1):
         found = set(map(type, items))
         if found <= ATOMS:
-            return budget > 0
+            return True
         if not found <= _TREE:
             return False
-        parts: Iterable[Any] = ()
-        if dict in found:
-            dicts = (
-                items if len(found) == 1 else [*compress(items, map(_IS_DICT, map(type, items)))]
-            )
-            if not _STRINGS.issuperset(map(type, islice(chain.from_iterable(dicts), budget))):
-                return False
-            parts = map(dict.values, dicts)
-        if list in found:
-            parts = chain(parts, compress(items, map(_IS_LIST, map(type, items))))
-        items = [*islice(chain.from_iterable(parts), budget)]
-        budget -= len(items)
+        budget -= sum(map(length_hint, items))  # a list may contain itself many times
+        if budget < 0:
+            return False
+        items = gc.get_referents(*items)
     return False
 
 
@@ -194,22 +204,33 @@ def tree_test(hint: Any) -> Callable[[Any], bool] | None:
     """A function that tells whether a value is a plain tree and matches the bare ``hint``. None if
     the hint demands more than a look at the top of the tree can confirm.
     """
+    if not _CAN_FIND_TREES:
+        return None
     if is_any(hint):
         return is_tree
-    if _is_any_dict(hint):
-        return lambda value: type(value) is dict and is_tree(value)
+    if are_dicts := _dicts_test(hint):
+        return lambda value: are_dicts((value,)) and is_tree(value)
     if origin_of(hint) not in SEQUENCES:
         return None
     element = bare(argument(hint, 0))
     if is_any(element):
         return lambda value: type(value) is list and is_tree(value)
-    if _is_any_dict(element):
-        return lambda x: type(x) is list and {*map(type, x)} <= {dict} and is_tree(x)
+    if are_rows := _dicts_test(element):
+        return lambda value: type(value) is list and are_rows(value) and is_tree(value)
     return None
 
 
-def _is_any_dict(hint: Any) -> bool:
-    return origin_of(hint) in MAPPINGS and str in key_types(hint) and is_any(argument(hint, 1))
+def _dicts_test(hint: Any) -> Callable[[Any], bool] | None:
+    """For ``dict`` and ``dict[str, Any]``, a function that checks several values at once."""
+    if origin_of(hint) not in MAPPINGS or not is_any(argument(hint, 1)):
+        return None
+    if is_any(key := bare(argument(hint, 0))):
+        return lambda values: {*map(type, values)} <= {dict}
+    if key is not str:
+        return None
+    return lambda values: (
+        {*map(type, values)} <= {dict} and _STRINGS.issuperset(map(type, set().union(*values)))
+    )
 
 
 # -- generating functions -------------------------------------------------------------------------

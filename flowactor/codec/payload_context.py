@@ -26,6 +26,11 @@ COMPACT_VALUES: Final = 6
 their own result, in the form of ``compact_form``.
 """
 
+NUMPY_VALUES: Final = 6
+"""Runs that start at this level or a later one can store NumPy arrays and scalars. A group below it
+refuses them in requests and results of steps, because older nodes could not read them.
+"""
+
 
 class _Active(threading.local):
     scheduler: Any = None

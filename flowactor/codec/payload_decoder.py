@@ -6,6 +6,7 @@ import enum
 import functools
 import inspect
 import pathlib
+import sys
 import typing
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -15,6 +16,7 @@ import cattrs
 from cattrs.gen import make_dict_structure_fn, override
 from cbor2 import CBORTag
 
+from flowactor.codec import numpy_values
 from flowactor.codec.declared_classes import classes_in, declare
 from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_converters import (
@@ -159,6 +161,7 @@ class _Reader:
         self.converter = converter
         register = converter.register_structure_hook_factory
         register(is_foreign, self.foreign)
+        register(numpy_values.numpy_class, self.numpy)
         register(is_fielded, self.fielded)
         register(is_model, self.model)
         register(is_typed_dict, self.typed_dict)
@@ -263,6 +266,8 @@ class _Reader:
             name, plain = object_in(value)
             if self.json and (converter := converter_named(name, Any)):
                 return self.convert(converter, plain, Any)
+            if self.json and name in numpy_values.NAMES:
+                return numpy_values.from_json(value, Any)
             hint = TAGGED.get(name) or kind_named(name) or class_named(name)
             return self.hook(hint)(plain, hint)
         raise expected("a value of a known kind", value)
@@ -273,6 +278,17 @@ class _Reader:
         def decode(value: Any, _: Any) -> Any:
             found = self.any(value)
             if is_instance(found, cls):
+                return found
+            raise expected(type_name(cls), value)
+
+        return decode
+
+    def numpy(self, hint: Any) -> Decode:
+        cls = numpy_values.numpy_class(hint)
+
+        def decode(value: Any, _: Any) -> Any:
+            found = numpy_values.from_json(value, hint) if self.json else self.any(value)
+            if isinstance(found, cls):
                 return found
             raise expected(type_name(cls), value)
 
@@ -376,7 +392,7 @@ class _Reader:
         def decode(value: Any, _: Any) -> Any:
             if is_annotated(value):
                 return self.exact(value, cls)
-            if self.json and CONVERTERS:
+            if self.json and (CONVERTERS or "numpy" in sys.modules):
                 value = with_decoded_fields(cls, value, _needs_converter, self.decoder_of)
                 return model_from_input(cls, value)
             value = without_types(value) if self.json else self.any(untagged(value, type_name(cls)))
@@ -595,6 +611,11 @@ class _Reader:
         name, first, rest = value.value
         if first is NO_FIRST_FORM and is_converted(value):
             return self.convert(_registered(name, hint), rest[VALUE_KEY], hint)
+        if name in numpy_values.NAMES and first is NO_FIRST_FORM:
+            found = numpy_values.from_wire_form(name, rest)
+            if not fits(type(found), hint):
+                raise expected(describe(hint), value)
+            return found
         cls = class_for(name, hint)
         if cls is None:  # a member of a union whose form resembles another member's
             return self.hook(hint)(first, hint)
@@ -711,9 +732,12 @@ def _registered(name: str, hint: Any) -> Converter:
 
 
 def _needs_converter(hint: Any) -> bool:
-    """True if the hint contains a class that has a converter, and that Pydantic does not know."""
+    """True if the hint contains a class that Pydantic does not know, and that has a converter or
+    belongs to NumPy.
+    """
     return any(
-        has_converter(cls) and (is_model(cls) or not hasattr(cls, "__get_pydantic_core_schema__"))
+        (has_converter(cls) or numpy_values.numpy_class(cls))
+        and (is_model(cls) or not hasattr(cls, "__get_pydantic_core_schema__"))
         for cls in classes_in(hint)
     )
 

@@ -18,8 +18,15 @@ import cattrs
 from cattrs.gen import make_dict_unstructure_fn, override
 from cbor2 import CBORTag
 
+from flowactor.codec import numpy_values
 from flowactor.codec.declared_classes import is_declared, note_sent
-from flowactor.codec.payload_context import CALL, CONVERTER_ADVICE, FAITHFUL_VALUES, level_in_effect
+from flowactor.codec.payload_context import (
+    CALL,
+    CONVERTER_ADVICE,
+    FAITHFUL_VALUES,
+    NUMPY_VALUES,
+    level_in_effect,
+)
 from flowactor.codec.payload_converters import CONVERTERS, Converter, converter_of, has_converter
 from flowactor.codec.payload_fields import (
     Layout,
@@ -102,6 +109,8 @@ def unstorable(value: Any) -> TypeMismatch | None:
     known = isinstance(value, (*BUILTIN, *TEXTS, list, tuple, dict, set, frozenset, enum.Enum))
     if known or is_fielded(kind) or is_model(kind) or has_converter(kind):
         return None
+    if numpy_values.is_supported(value):
+        return None
     text = f"a value of type {type_name(kind)} cannot be stored"
     return TypeMismatch(f"{text}: use {_advice(value)}", unencodable=True)
 
@@ -171,6 +180,8 @@ def _builtin_encoder(cls: type) -> Encode:
             return _with_class(value, cls, _atom(value, cls))
         if cls is float and kind is int:
             return _as_float(value)
+        if (builtin := numpy_values.as_builtin(value, cls)) is not None:
+            return encode(builtin)
         raise unstorable(value) or expected(describe(cls), value)
 
     return encode
@@ -308,6 +319,8 @@ def _encode_other(value: Any) -> Any:
     for base in _ATOMS:
         if isinstance(value, base):
             return _with_class(value, base, _encode_any(_atom(value, base)))
+    if numpy_values.is_supported(value):
+        return numpy_values.to_wire_form(value)
     if isinstance(value, list):
         return _with_class(value, list, [_encode_any(item) for item in _content(value)])
     if isinstance(value, collections.deque):
@@ -632,6 +645,14 @@ def _foreign_encoder(cls: Any, _: Any) -> Encode:
     return encode
 
 
+def _numpy_encoder(hint: Any, _: Any) -> Encode:
+    encode = _foreign_encoder(numpy_values.numpy_class(hint), None)
+    if isinstance(hint, type):
+        return encode
+    # Older runs did not check a hint such as ``NDArray[float32]``, and stored a list as it was.
+    return lambda value: encode(value) if level_in_effect(CALL.level) >= NUMPY_VALUES else value
+
+
 # -- classes with a converter ---------------------------------------------------------------------
 
 
@@ -722,6 +743,7 @@ def _make_converter() -> cattrs.Converter:
     converter = cattrs.Converter()
     register = converter.register_unstructure_hook_factory
     register(is_foreign, _foreign_encoder)
+    register(numpy_values.numpy_class, _numpy_encoder)
     register(is_fielded, _fielded_encoder)
     register(is_model, _model_encoder)
     register(is_typed_dict, _typed_dict_encoder)

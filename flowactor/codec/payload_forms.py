@@ -6,6 +6,8 @@ its first form: ``27([type name, first form, rest])``. Without annotations both 
 bytes. So the first form of any payload is found without knowing its types.
 """
 
+import operator
+import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, TypeVar
@@ -40,8 +42,11 @@ defaults, and types such as ``PastDate`` exist only for validation.
 ARRAYS: Final = (tuple, list)
 """For ``isinstance``, where ``tuple | list`` would build a union at every call."""
 
+_ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _ANNOTATION: Final = b"\xd8\x1b\x83"
 """Tag 27 of an array of three. Plain objects with a type name have two."""
+_FIRST_NAME: Final = re.compile(rb"[\x81-\x97]{1,9}\xd8\x1b\x83([\x61-\x77]|\x78.)", re.DOTALL)
+"""Short arrays that begin with an annotation, and the length of its type name."""
 
 
 def annotated(name: str, first: Any, rest: Any = None) -> CBORTag:
@@ -67,6 +72,8 @@ def first_form_of(plain: Any) -> Any:
     Raises:
         LookupError: a value has no first form; the argument is the name of its type.
     """
+    if type(plain) in _ATOMS:
+        return plain
     if type(plain) is CBORTag:
         if is_annotated(plain):
             name, first, _ = plain.value
@@ -74,10 +81,15 @@ def first_form_of(plain: Any) -> Any:
                 raise LookupError(name)
             return first_form_of(first)
         return CBORTag(plain.tag, first_form_of(plain.value))
-    if isinstance(plain, list | tuple):
+    if isinstance(plain, ARRAYS):
         return type(plain)(map(first_form_of, plain))
-    if isinstance(plain, Mapping):
-        return {freeze(first_form_of(key)): first_form_of(item) for key, item in plain.items()}
+    if type(plain) is frozendict or isinstance(plain, Mapping):
+        return {
+            key if type(key) is str else freeze(first_form_of(key)): (
+                item if type(item) in _ATOMS else first_form_of(item)
+            )
+            for key, item in plain.items()
+        }
     return plain
 
 
@@ -85,7 +97,7 @@ def first_form(data: bytes) -> bytes:
     """The bytes that the first release writes for this payload. A payload with a value that it
     could not store, or that is malformed, stays as it is.
     """
-    if not may_be_annotated(data):
+    if not may_be_annotated(data) or _begins_without_first_form(data):
         return data
     try:
         plain = load_one(data, depth_max=DEPTH_MAX, immutable=True)
@@ -94,24 +106,47 @@ def first_form(data: bytes) -> bytes:
         return data
 
 
+def _begins_without_first_form(data: bytes) -> bool:
+    """A shortcut for arguments whose first one is a model, for example: they need no parsing."""
+    found = _FIRST_NAME.match(data)
+    if found is None:
+        return False
+    end = found.end() + (found[1][0] - 0x60 if len(found[1]) == 1 else found[1][1])
+    return data[end : end + 1] == b"\xf7"
+
+
 def in_first_form(value: T) -> T:
     """A record of flowactor's own, or a payload, with all its payloads in their first form.
 
     Raises:
         LookupError: a payload has none; the argument is the name of the type.
     """
+    return with_payloads(value, _checked_first_form)
+
+
+def _checked_first_form(data: bytes) -> bytes:
+    if may_be_annotated(data):
+        first_form_of(load_one(data, depth_max=DEPTH_MAX, immutable=True))
+    return first_form(data)
+
+
+def with_payloads(value: T, convert: Callable[[bytes], bytes]) -> T:
+    """A record of flowactor's own, or a payload, with ``convert`` applied to all its bytes. Parts
+    in which nothing changes are not copied.
+    """
     kind: Any = type(value)
     if isinstance(value, bytes):
-        if may_be_annotated(value):
-            first_form_of(load_one(value, depth_max=DEPTH_MAX, immutable=True))
-        return first_form(value)  # type: ignore[return-value]
+        return convert(value)  # type: ignore[return-value]
     if isinstance(value, tuple) and kind is tuple:
-        return tuple(map(in_first_form, value))  # type: ignore[return-value]
+        items = tuple(with_payloads(item, convert) for item in value)
+        return value if all(map(operator.is_, items, value)) else items  # type: ignore[return-value]
     if attrs.has(kind):
-        fields = {field.name: getattr(value, field.name) for field in attrs.fields(kind)}
-        return attrs.evolve(  # type: ignore[misc]  # a record
-            value, **{name: in_first_form(item) for name, item in fields.items()}
-        )
+        changed = {
+            field.name: new
+            for field in attrs.fields(kind)
+            if (new := with_payloads(old := getattr(value, field.name), convert)) is not old
+        }
+        return attrs.evolve(value, **changed) if changed else value  # type: ignore[misc]  # a record
     return value
 
 

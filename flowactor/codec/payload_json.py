@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from cbor2 import CBORTag
 
+from flowactor.codec import numpy_values
 from flowactor.codec.payload_forms import (
     NO_FIRST_FORM,
     OBJECT_TAG,
@@ -73,6 +74,8 @@ def _annotated_to_json(name: str, first: Any, rest: Any) -> Any:
     if name == UNDECLARED:
         return to_json_form(rest)
     if first is NO_FIRST_FORM:
+        if name in numpy_values.NAMES and not isinstance(rest, Mapping):  # not from a converter
+            return numpy_values.to_json(name, rest)
         match rest:
             case [Mapping() as fields, [*_], extra, _]:  # a Pydantic model
                 return _typed_json(name, {**to_json_form(fields), **to_json_form(extra or {})})

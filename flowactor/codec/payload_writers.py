@@ -94,6 +94,19 @@ def _long_float(value: float) -> bytes:
     return _DOUBLE(0xFB, value) if math.isfinite(value) else dumps(value)
 
 
+def _long_floats(values: Sequence[float]) -> bytes:
+    """The same bytes as ``dumps(values)``, several times as fast."""
+    if not math.isfinite(sum(values)):
+        return dumps(values)
+    doubles, items = (
+        struct.pack(f">{len(values)}d", *values),
+        bytearray(b"\xfb") * (9 * len(values)),
+    )
+    for index in range(8):
+        items[index + 1 :: 9] = doubles[index::8]
+    return head(_ARRAY, len(values)) + items
+
+
 def _shortest_float(value: float) -> bytes:
     data = _DOUBLE(0xFB, value)
     may_be_shorter = data.endswith(b"\0\0\0") or not math.isfinite(value)
@@ -263,7 +276,11 @@ class _Writers:
     def _list(self, hint: Any, source: Source, cls: str = "list") -> list[str]:
         element = bare(argument(hint, 0))
         lines = [_unless(f"type(value) is not {cls}"), *_deeper(1), "n = len(value)"]
-        if atoms := atom_types(element):
+        if element is float and self._compact:
+            are_floats = f"{source.name({float})}.issuperset(map(type, value))"
+            write = f"out += {source.name(_long_floats)}(value)"
+            lines.append(f"if n >= {_BULK_MIN} and {are_floats}: {write}; return")
+        elif atoms := atom_types(element):
             are_atoms = f"{source.name(atoms)}.issuperset(map(type, value))"
             lines.append(f"if n >= {_BULK_MIN} and {are_atoms}: out += dumps(value); return")
         return [

@@ -14,10 +14,17 @@ from typing import Any, Final, TypeVar, TypeVarTuple
 
 import cbor2
 
+from flowactor.codec import numpy_values
 from flowactor.codec.cbor import count_opening_bytes, has_too_many_collections, load_one
 from flowactor.codec.compact_form import expanded, may_have_short_models
 from flowactor.codec.declared_classes import declare
-from flowactor.codec.payload_context import ACTIVE, CALL, COMPACT_VALUES, FAITHFUL_VALUES
+from flowactor.codec.payload_context import (
+    ACTIVE,
+    CALL,
+    COMPACT_VALUES,
+    FAITHFUL_VALUES,
+    NUMPY_VALUES,
+)
 from flowactor.codec.payload_decoder import from_wire
 from flowactor.codec.payload_encoder import locate, to_wire
 from flowactor.codec.payload_forms import (
@@ -28,6 +35,7 @@ from flowactor.codec.payload_forms import (
     first_form_of,
     in_first_form,
     is_annotated,
+    with_payloads,
 )
 from flowactor.codec.payload_guard import from_caller
 from flowactor.codec.payload_json import from_json_form, to_json_form
@@ -56,9 +64,10 @@ _FLAT: Final = frozenset({str, int, bool, bytes, type(None)})
 
 
 def encode_payload(
-    value: Any, hint: Any, where: str, *, level: int = LEVEL, compact: bool = False
+    value: Any, hint: Any, where: str, *, level: int = LEVEL, compact: bool = True
 ) -> bytes:
-    """Encode ``value`` canonically.
+    """Encode ``value`` in the cheapest form that ``level`` allows. Use ``encode_exact`` for
+    anything but the arguments and results of steps, and the result of a run.
 
     Args:
         value: any type in the table of ``payload_types``.
@@ -66,7 +75,7 @@ def encode_payload(
         where: describes the value in error messages: ``"result of step charge_card"``.
         level: that at which the run started. Below ``EXACT_VALUES`` the payload has the form of the
             first release.
-        compact: use the form of ``compact_form`` if the level allows it.
+        compact: use the form of ``compact_form`` if the level allows it. A request never has it.
 
     Raises:
         UnencodableValue: a part of it cannot be stored; names the type and the path.
@@ -80,6 +89,13 @@ def encode_payload(
     if data := _write_quickly(b"", ((value, hint),), level, compact):
         return data
     return _write(_encode_value(value, hint, "$", where, level), where, level)
+
+
+def encode_exact(value: Any, hint: Any, where: str, *, level: int = LEVEL) -> bytes:
+    """Like ``encode_payload``, but never in the compact form. This is for bytes that are hashed or
+    compared, that a node checks as input, or that an older node may have to read.
+    """
+    return encode_payload(value, hint, where, level=level, compact=False)
 
 
 def for_request(encode: Callable[[*Ts], T], /, *args: *Ts) -> T:
@@ -284,16 +300,22 @@ def at_level(value: T, level: int) -> T:
     can read.
 
     Raises:
-        UnencodableValue: it contains a value that the first release could not store.
+        UnencodableValue: it contains a value that nodes of that level cannot read.
     """
-    if level >= EXACT_VALUES:
+    if level >= NUMPY_VALUES:
         return value
     try:
-        return in_first_form(value)
+        return in_first_form(value) if level < EXACT_VALUES else with_payloads(value, _no_numpy)
     except LookupError as error:
         raise UnencodableValue(
             f"a value of type {error.args[0]} can be stored once all nodes are upgraded"
         ) from None
+
+
+def _no_numpy(data: bytes) -> bytes:
+    if name := numpy_values.name_in(data):
+        raise LookupError(name)
+    return data
 
 
 def _are_flat(values: Sequence[Any], hints: Mapping[str, Any]) -> bool:
@@ -338,7 +360,7 @@ def _write_quickly(
     if level < EXACT_VALUES:
         return None
     out, depth, outer = bytearray(before), 1 if before else 0, CALL.level
-    compact = compact and level >= COMPACT_VALUES
+    compact = compact and level >= COMPACT_VALUES and not CALL.is_request
     if level < FAITHFUL_VALUES:
         CALL.level = level
     try:

@@ -181,6 +181,11 @@ FIRST_INPUTS: Final = 6
 start can be compared with it.
 """
 
+DIGESTS_IN_ADVANCE: Final = 6
+"""From this level on, a start with a large input carries the digest of that input. The digest
+itself is the same as before.
+"""
+
 FAITHFUL_FORKS: Final = 6
 """From this level on, a fork reruns the named children after its fork point, and inherits the delay
 of its origin and the update ids from before a continue-as-new. Runs that start at this level or a

@@ -171,6 +171,7 @@ class _Worker:
             evolve(info, reporter=None),
             None if info.reporter is None else info.reporter.last_details,
             current_levels(),
+            call.run_level,
         )
         await self._started.wait()
         data, self._unsent = memoryview(self._unsent + pickle.dumps(job)), b""

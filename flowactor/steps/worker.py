@@ -37,6 +37,7 @@ class WorkerJob:
     Attributes:
         module, name: where the worker finds the function.
         last_details: see ``Reporter``. None if the attempt has no reporter.
+        run_level: see ``StepCall``.
     """
 
     module: str
@@ -45,6 +46,7 @@ class WorkerJob:
     info: StepInfo
     last_details: bytes | None
     levels: LogLevels
+    run_level: int
 
 
 def preparation() -> dict[str, Any]:
@@ -132,7 +134,7 @@ def _perform(job: WorkerJob, reports: ReportWriter, logs: LogForwarder) -> tuple
     reporter = PipeReporter(reports, job.last_details or b"")
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
     try:
-        return copy_context().run(_call, function, job.arguments, info), helpers
+        return copy_context().run(_call, function, job, info), helpers
     finally:
         reporter.is_over = True
 
@@ -151,14 +153,22 @@ def _found(module: str, name: str) -> Callable[..., Any]:
     return function
 
 
-def _call(function: Callable[..., Any], arguments: bytes, info: StepInfo) -> Outcome:
+def _call(function: Callable[..., Any], job: WorkerJob, info: StepInfo) -> Outcome:
     # Unlike other context variables, the context of decimal is changed in place.
     decimal.setcontext(decimal.getcontext().copy())
     step_name = info.step[1]
     where = f"step {step_name}"
     try:
         signature = Signature(function, f"arguments of {where}")
-        call = StepCall(step_name, function, arguments, signature, where, is_plain=True)
+        call = StepCall(
+            step_name,
+            function,
+            job.arguments,
+            signature,
+            where,
+            is_plain=True,
+            run_level=job.run_level,
+        )
         with step_context(info):
             result = call.invoke_plainly()
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome

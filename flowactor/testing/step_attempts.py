@@ -83,7 +83,7 @@ def step_attempt(
 
     details = b""
     if last_heartbeat is not None:
-        details = payloads.encode_payload(last_heartbeat, None, "last_heartbeat")
+        details = payloads.encode_exact(last_heartbeat, None, "last_heartbeat")
     reports, run_id = _Reports(details), RunId("0" * 32)
     info = StepInfo(
         "test",

@@ -8,6 +8,7 @@ from attrs import evolve
 from flowactor.errors import InvalidInput, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.limits import REQUEST_NUMBER_MAX
+from flowactor.machine.input_digests import digest_in_advance
 from flowactor.machine.level import CHILD_IDS_REUSED, LONG_LIVES
 from flowactor.machine.messages.kinds import (
     ParentClose,
@@ -170,6 +171,7 @@ def _start_of(
     )
     return call, evolve(
         given.with_options(options).as_child(),
+        digest=digest_in_advance(given.arguments, level),
         on_parent_close=ParentClose(policy),
         on_end=_on_end(what, options.get("on_end")),
         delay_ns=span_ns(checked_seconds("delay", options.get("delay") or 0)),

@@ -28,7 +28,7 @@ def heartbeat(details: object = None) -> None:
         WorkflowMisuse: the caller is not the body of a step.
     """
     reporter = reporter_for("fa.heartbeat works only")
-    data = b"" if details is None else payloads.encode_payload(details, None, _WHERE)
+    data = b"" if details is None else payloads.encode_exact(details, None, _WHERE)
     if len(data) > HEARTBEAT_BYTES_MAX:
         raise InvalidInput(f"{_WHERE}: {len(data)} bytes, {HEARTBEAT_BYTES_MAX} are allowed")
     reporter.heartbeat(data)

@@ -39,7 +39,7 @@ def encoded(name: str, signature: Signature | None, args: tuple[Any, ...]) -> En
     level = current(name).level
     if signature is not None:
         return Encoded(name, signature.encode(args, {}, level=level), signature)
-    data = payloads.encode_payload(list(args), Any, f"arguments of {name}", level=level)
+    data = payloads.encode_exact(list(args), Any, f"arguments of {name}", level=level)
     return Encoded(name, data, None)
 
 

@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, Protocol
 from attrs import evolve, field, frozen
 
 from flowactor.codec import payloads
+from flowactor.codec.payload_context import COMPACT_VALUES
 from flowactor.errors import ConfigurationError, InvalidInput, WorkflowMisuse
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, describe_key
@@ -112,7 +113,10 @@ class StepCall:
 
     def _encoded(self, result: Any) -> bytes:
         return payloads.encode_payload(
-            result, self.signature and self.signature.returns, f"result of {self.where}"
+            result,
+            self.signature and self.signature.returns,
+            f"result of {self.where}",
+            compact=self.run_level >= COMPACT_VALUES,
         )
 
 

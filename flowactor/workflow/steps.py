@@ -632,7 +632,7 @@ async def _perform(
     task = await scheduler.blocking_task(plan.where)
     try:
         if signature is not None:
-            arguments = signature.encode(args, kwargs, level=scheduler.level)
+            arguments = signature.encode(args, kwargs, level=scheduler.level, compact=True)
         else:
             arguments = payloads.encode_payload(
                 list(args), None, f"arguments of {plan.where}", level=scheduler.level

@@ -48,7 +48,7 @@ class Stream(Generic[T]):
             WorkflowMisuse: the caller is neither workflow code nor the body of a step.
         """
         where = f"value of stream {self.name}"
-        data = payloads.encode_payload(value, self.type, where)
+        data = payloads.encode_exact(value, self.type, where)
         if not inside():
             reporter_for("Stream.send works only in a workflow, or").send(self.name, data)
         else:

@@ -73,7 +73,7 @@ async def _record(changed: Variable[T], value: T) -> None:
     scheduler = current("variable")
     task = await scheduler.blocking_task("variable")
     where = f"value of variable {changed.name!r}"
-    data = payloads.encode_payload(value, None, where, level=scheduler.level)
+    data = payloads.encode_exact(value, None, where, level=scheduler.level)
     # Keep a copy, like the recorded value: the run must not see later changes of the original
     # object.
     changed.value = (

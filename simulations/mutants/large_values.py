@@ -1,10 +1,11 @@
 """Mutants of the values that activations share."""
 
+from hashlib import blake2b
 from typing import Final
 
 from attrs import evolve
 
-from flowactor.machine import shared_values
+from flowactor.machine import input_digests, shared_values
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
 from simulations.large_values import with_documents
@@ -24,3 +25,9 @@ def similar_values_are_shared(original: Original, value: bytes, data: bytes, sta
     """A value is taken for an earlier one that only begins and ends in the same way."""
     found: int = original(value, data, start)
     return found if found >= 0 else data.find(value[:24], start)
+
+
+@mutant(input_digests.digest_in_advance, rule="digest_matches_input", workload=DOCUMENTS)
+def digest_of_raw_bytes(original: Original, arguments: bytes, level: int) -> bytes:
+    """The digest of a large input depends on the order of its dicts."""
+    return blake2b(arguments, digest_size=16).digest() if original(arguments, level) else b""

@@ -68,7 +68,7 @@ fa.register_converter(Box, encode=lambda box: box.content, decode=Box)
 
 
 def round_trip(value, hint, read_as=None):
-    data = payloads.encode_payload(value, hint, "value")
+    data = payloads.encode_exact(value, hint, "value")
     return payloads.decode_payload(data, read_as or hint, "value", is_from_caller=True)
 
 

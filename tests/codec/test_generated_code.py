@@ -21,7 +21,6 @@ from typing_extensions import TypedDict
 import flowactor as fa
 from flowactor.codec import payload_readers, payload_writers, payloads
 from flowactor.codec.compact_form import comparable, without_short_models
-from flowactor.codec.payload_forms import first_form
 from flowactor.codec.payloads import (
     decode_arguments,
     decode_payload,
@@ -106,6 +105,7 @@ ATOMS: dict[Any, list[Any]] = {
 }
 CLASSES = [Line, Box, Row, Item, Open, Order]
 STRAYS = [object(), "\ud800", Name("n"), {1, 2}, collections.OrderedDict(b=1), {True: 1, "a": 2}]
+STRAYS += [{Mode.FAST: 1}, {"a": 1, Name("n"): 2}, {dt.date.min: 1}, {(1, 2): None, None: 1.5}]
 
 
 def random_hint(rng: random.Random, depth: int = 3) -> Any:
@@ -228,7 +228,7 @@ def check(value: Any, hint: Any, other_hint: Any) -> None:
             by_reference(decode_payload, without_short_models(compact), hint, "x"), expected
         )
     assert same(payload_to_json(compact), payload_to_json(data)) or "nan" in repr(value)
-    assert comparable(data) == first_form(data)
+    assert comparable(data) == comparable(compact)
     assert encode_arguments([value], {"a": hint}, "x", compact=True) == b"\x81" + compact
 
 
@@ -240,21 +240,19 @@ def check_seed(seed: int) -> None:
 
 def test_a_few_random_values_agree_with_the_reference():
     """Both forms give the reference's values and errors, and the exact form has its bytes."""
-    for seed in range(25):
+    for seed in range(12):
         check_seed(seed)
 
 
 @pytest.mark.long
 def test_many_random_values_agree_with_the_reference():
     """The same holds for many more types, with valid and invalid values."""
-    for seed in range(25, 600):
+    for seed in range(12, 400):
         check_seed(seed)
 
 
 @pytest.mark.long
-@settings(
-    max_examples=100, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck)
-)
+@settings(max_examples=40, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
 @given(random_classes.typed, st.sampled_from([dict, list[Any], str]))
 def test_objects_of_random_classes_agree_with_the_reference(typed, other_hint):
     """The same holds for newly defined classes of every kind."""

@@ -16,6 +16,7 @@ from flowactor.codec.payloads import (
     decode_arguments,
     decode_payload,
     encode_arguments,
+    encode_exact,
     encode_payload,
     payload_from_json,
     payload_to_json,
@@ -42,11 +43,11 @@ WHERE = "result of step charge_card"
 @pytest.mark.parametrize(("value", "hint"), TYPED)
 def test_typed_values_round_trip(value: Any, hint: Any):
     """A decoded value is equal, has the same type, and encodes to the same bytes."""
-    data = encode_payload(value, hint, WHERE)
+    data = encode_exact(value, hint, WHERE)
     back = decode_payload(data, hint, WHERE)
     assert back == value
     assert type(back) is type(value) or (hint is float and back == value)
-    assert encode_payload(back, hint, WHERE) == data
+    assert encode_exact(back, hint, WHERE) == data
 
 
 @pytest.mark.parametrize("value", UNTYPED)
@@ -71,17 +72,17 @@ def test_golden_bytes():
     """The format never changes: these bytes are stored in databases."""
     berlin = dt.datetime(2027, 3, 27, 9, tzinfo=ZoneInfo("Europe/Berlin"))
     golden = {
-        "plain": (encode_payload([1, "a", None, 1.5], list[Any], ""), "84016161f6f93e00"),
+        "plain": (encode_exact([1, "a", None, 1.5], list[Any], ""), "84016161f6f93e00"),
         "map": (
-            encode_payload({"a": 2, "b": 1}, dict[str, int], ""),
+            encode_exact({"a": 2, "b": 1}, dict[str, int], ""),
             "a26161026162 01".replace(" ", ""),
         ),
         "map in another order": (
-            encode_payload({"b": 1, "a": 2}, dict[str, int], ""),
+            encode_exact({"b": 1, "a": 2}, dict[str, int], ""),
             "d81b83" + "6464696374" + "a2616102616201" + "a1656f72646572820100",
         ),
         "zone": (
-            encode_payload(berlin, dt.datetime, ""),
+            encode_exact(berlin, dt.datetime, ""),
             "d81b83"
             "686461746574696d65"
             "7819"
@@ -91,13 +92,13 @@ def test_golden_bytes():
             + b"Europe/Berlin".hex()
             + "00",
         ),
-        "set": (encode_payload({"b", "a"}, set[str], ""), "8261616162"),
-        "class": (encode_payload(Item("x", 2), Item, ""), "a2646e616d65617866616d6f756e7402"),
+        "set": (encode_exact({"b", "a"}, set[str], ""), "8261616162"),
+        "class": (encode_exact(Item("x", 2), Item, ""), "a2646e616d65617866616d6f756e7402"),
         "union": (
-            encode_payload(Card("1"), Card | Cash, ""),
+            encode_exact(Card("1"), Card | Cash, ""),
             "d81b827818" + b"tests.codec.samples.Card".hex() + "a1666e756d6265726131",
         ),
-        "tuple": (encode_payload((1,), None, ""), "d81b82657475706c658101"),
+        "tuple": (encode_exact((1,), None, ""), "d81b82657475706c658101"),
         "arguments": (encode_arguments(("a", 1), {"x": str, "y": int}, ""), "82616101"),
     }
     for name, (data, expected) in golden.items():
@@ -108,11 +109,11 @@ def test_canonical_bytes():
     """Equal values have an equal first form, whatever order they were built in."""
     one = Order("o", [], notes={"b": 2, "a": 1}, tags=frozenset(["z", "y", "x"]))
     two = Order("o", [], notes={"a": 1, "b": 2}, tags=frozenset(["x", "y", "z"]))
-    old, new = (encode_payload(one, Order, WHERE, level=level) for level in (2, 3))
-    assert old == encode_payload(two, Order, WHERE, level=2) == first_form(new)
-    assert new != encode_payload(two, Order, WHERE), "it keeps the order of a dict"
-    assert encode_payload(two, Order, WHERE) == old, "here the order is the canonical one"
-    assert encode_payload(3, float, WHERE) == encode_payload(3.0, float, WHERE)
+    old, new = (encode_exact(one, Order, WHERE, level=level) for level in (2, 3))
+    assert old == encode_exact(two, Order, WHERE, level=2) == first_form(new)
+    assert new != encode_exact(two, Order, WHERE), "it keeps the order of a dict"
+    assert encode_exact(two, Order, WHERE) == old, "here the order is the canonical one"
+    assert encode_exact(3, float, WHERE) == encode_exact(3.0, float, WHERE)
 
 
 DIGEST = """

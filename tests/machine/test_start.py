@@ -5,7 +5,7 @@ message.
 import pytest
 
 from flowactor.codec.payload_forms import EXACT_VALUES
-from flowactor.codec.payloads import encode_payload
+from flowactor.codec.payloads import encode_exact
 from flowactor.machine import Parking, RunClosed, RunOpened
 from flowactor.machine.commands import CompleteRun
 from flowactor.machine.entries import ClientOperation
@@ -53,8 +53,8 @@ def test_duplicate_start(group):
 def test_a_repeated_start_may_have_another_form(group):
     """Equal arguments are the same input, in any order of a dict and in the form of any level."""
     one, two = ([{"a": 1, "b": 2}], [{"b": 2, "a": 1}])
-    old, new = (encode_payload(two, None, "", level=level) for level in (2, EXACT_VALUES))
-    assert group.ask(start(arguments=encode_payload(one, None, ""))).created
+    old, new = (encode_exact(two, None, "", level=level) for level in (2, EXACT_VALUES))
+    assert group.ask(start(arguments=encode_exact(one, None, ""))).created
     assert group.ask(start(arguments=new)).code == "AlreadyExists", "the rule of level 1"
     group.apply(RaiseLevel(EXACT_VALUES, "0.3.0"))
     assert group.ask(start(arguments=new)) == Started("w", "r", 1, created=False)

@@ -1,5 +1,5 @@
-"""Exports and forks for clients below level 6, which cannot decode what ordinary runs record from
-then on: the marks of sagas, the scheduled time, and how attempts are counted.
+"""Answers for clients below level 6, which cannot decode what ordinary runs record from then on:
+short models, the marks of sagas, the scheduled time, and how attempts are counted.
 """
 
 from collections.abc import Awaitable, Callable
@@ -9,13 +9,16 @@ from attrs import evolve
 
 from flowactor.cluster.protocol.requests import Answer, ExportHistory, HistoryPart, Request
 from flowactor.codec import records
+from flowactor.codec.compact_form import without_short_models
+from flowactor.codec.payload_forms import with_payloads
 from flowactor.errors import NotFound, Refused
 from flowactor.limits import PAGE_BYTES_MAX
-from flowactor.machine.commands import Command, MarkUndo, ScheduleStep
+from flowactor.machine.commands import Command, MarkUndo, ScheduleStep, Send
 from flowactor.machine.events import RunStarted
 from flowactor.machine.forks.plan import ForkPlan
 from flowactor.machine.history import Arrived, HistoryRecord
 from flowactor.machine.level import FAITHFUL_FORKS, SCHEDULED_TIMES
+from flowactor.machine.messages.kinds import Postpone, StartChild
 from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import ForkRun
@@ -31,7 +34,7 @@ async def serve_old_client(serve: _Serve, request: Request) -> Answer:
         case ForkRun() as fork:
             return await _fork(serve, request, fork)
         case _:
-            return await serve(request)
+            return with_payloads(await serve(request), without_short_models)
 
 
 async def _export(serve: _Serve, request: Request, asked: ExportHistory) -> Answer:
@@ -40,6 +43,7 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory) -> Answ
     if not isinstance(part, HistoryPart) or not part.pieces:
         return part
     rows = [_row(records.decode(piece)) for piece in part.pieces]
+    rows = [with_payloads(row, without_short_models) for row in rows]
     commands = (each for row in rows if isinstance(row, Advance) for each in row.commands)
     # Without these options, the client's forks would run differently from their origin.
     if any(getattr(each, "level", 1) >= FAITHFUL_FORKS for each in commands):
@@ -82,6 +86,8 @@ def _row(row: HistoryRecord) -> HistoryRecord:
 
 
 def _command(command: Command) -> Command:
+    if isinstance(command, Send) and isinstance(command.message, StartChild | Postpone):
+        return evolve(command, message=evolve(command.message, digest=b""))
     if not isinstance(command, ScheduleStep):
         return command
     return evolve(command, retry=evolve(command.retry, counts_only_failures=False))

@@ -19,6 +19,7 @@ from flowactor.cluster.protocol.requests import ExportHistory, HistoryPart, Requ
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.codec import records
 from flowactor.codec.cbor import load_one
+from flowactor.codec.compact_form import expanded, may_have_short_models
 from flowactor.codec.declared_classes import is_declared
 from flowactor.codec.payload_decoder import from_wire
 from flowactor.codec.payload_forms import DEPTH_MAX
@@ -81,7 +82,7 @@ def _payloads_in(value: Any) -> Iterator[bytes]:
     """Yield the payloads in a record that may name a class."""
     cls: type = type(value)
     if cls is bytes:
-        if _TAG_BYTE in value:
+        if _TAG_BYTE in value or may_have_short_models(value):
             yield value
     elif cls is tuple:
         for item in value:
@@ -101,7 +102,7 @@ def _check(data: bytes) -> None:
                 waiting += items
             case Mapping() as mapping:
                 waiting += (*mapping.keys(), *mapping.values())
-            case bytes() as inner if _TAG_BYTE in inner:  # exceptions in a value are records
+            case bytes() as inner if any(_payloads_in(inner)):  # exceptions in a value are records
                 if (room := room - len(inner)) < 0:
                     raise TypeMismatch("an exception in it is nested too deeply")
                 with suppress(MalformedDataError):
@@ -114,7 +115,7 @@ def _check(data: bytes) -> None:
 def _decoded(data: bytes) -> tuple[Any, ...]:
     """Return the payload's wire form, or nothing if a replay could not decode it either."""
     try:
-        return (load_one(data, depth_max=DEPTH_MAX),)
+        return (expanded(load_one(data, depth_max=DEPTH_MAX)),)
     except Exception:  # noqa: BLE001  # cbor2 raises errors of several types
         return ()
 

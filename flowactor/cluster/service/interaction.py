@@ -27,6 +27,7 @@ from flowactor.cluster.protocol.calls import (
 from flowactor.cluster.protocol.requests import Answer, PayloadAnswer, Request
 from flowactor.cluster.runs.call_waiters import STREAMS
 from flowactor.cluster.service.context import RequestContext
+from flowactor.cluster.service.repeated_starts import with_digest
 from flowactor.codec import decode_payload, records
 from flowactor.errors import (
     AlreadyClosed,
@@ -108,6 +109,7 @@ async def with_start(
         return await context.relay(request, start.workflow_type, version)
     check = partial(validation.checked_start, start, definition, context.node)
     start = await context.validate(definition.run, check, start.arguments)
+    start = await with_digest(context.group, context.code, start)
     if run is not None and run.status.is_open:
         if isinstance(body, UpdateRun):
             return await _update_existing(context, request, evolve(body, start=start))

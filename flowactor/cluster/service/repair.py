@@ -14,6 +14,7 @@ from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.fork_values import check_recorded, refusals_in
 from flowactor.cluster.service.listing import check_selection
+from flowactor.cluster.service.repeated_starts import with_digest
 from flowactor.codec import records
 from flowactor.errors import DeterminismViolation
 from flowactor.identity import NodeId
@@ -54,6 +55,7 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
     await check_recorded(refusals, body.plan.origin, context.serve, request.timeout_ms)
     await context.code.call(partial(_replay, definition, body))
     start = evolve(body.start, origin=NodeId(0), policy=StartPolicy(place=body.start.place))
+    start = await with_digest(context.group, context.code, start)
     return await context.change(request, evolve(body, start=start))
 
 

@@ -8,16 +8,29 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+from attrs import evolve
+
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.user_code import UserCode, has_plain_types
 from flowactor.codec.new_fields import with_new_fields_unset
 from flowactor.codec.payload_forms import first_form
 from flowactor.codec.payloads import payload_to_json
+from flowactor.machine.input_digests import digest_in_advance, input_digest, needs_digest
 from flowactor.machine.replies import Started
-from flowactor.machine.requests.start import StartRun, input_digest
+from flowactor.machine.requests.start import StartRun
 from flowactor.machine.rows.history import first_input
 from flowactor.machine.start_policy import IfTaken, StartPolicy
 from flowactor.workflow import Signature
+
+
+async def with_digest(group: ExecutionGroup, code: UserCode, start: StartRun) -> StartRun:
+    """The start with the digest of its input, if that is large. It is computed on the workflow
+    side, and replaces any digest that a client has sent.
+    """
+    level = group.machine.level
+    if needs_digest(start.arguments, level):
+        return evolve(start, digest=await code.call(digest_in_advance, start.arguments, level))
+    return evolve(start, digest=b"") if start.digest else start
 
 
 async def run_with_same_input(
@@ -35,7 +48,10 @@ async def run_with_same_input(
         return None
     group.hand_over_rows()
     recorded = first_input(group.state, run.run_id)
-    if recorded is None or input_digest(recorded, machine.level) != run.input_digest:
+    if (
+        recorded is None
+        or await code.call(input_digest, recorded, machine.level) != run.input_digest
+    ):
         return None  # it continued as new under an older level, which dropped its first input
     is_same = await code.call(is_same_input, signature, recorded, start.arguments)
     return Started(run.workflow_id, run.run_id, run.version, created=False) if is_same else None

@@ -20,7 +20,7 @@ from flowactor.cluster.runs.replay_history import HistoryPages, source_of
 from flowactor.cluster.service.actors import check_control
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.interaction import with_start
-from flowactor.cluster.service.repeated_starts import run_with_same_input
+from flowactor.cluster.service.repeated_starts import run_with_same_input, with_digest
 from flowactor.cluster.user_code import query_history
 from flowactor.errors import (
     AlreadyClosed,
@@ -55,6 +55,7 @@ async def start(context: RequestContext, request: Request, body: StartRun | Star
     checked = await context.validate(definition.run, check, body.arguments)
     await context.leases.announced()
     context.check_level(checked)
+    checked = await with_digest(context.group, context.code, checked)
     answer = await context.change(request, checked)
     if isinstance(answer, Rejected) and answer.code == "AlreadyExists":
         same = await run_with_same_input(context.group, context.code, definition.run, checked)

@@ -86,11 +86,13 @@ class StartChild:
     delay_ns: int = 0
     if_closed: IfTaken = since(6, default=IfTaken.BY_INPUT)  # noqa: RUF009  # a field
     rerun: Rerun | None = since(6, default=None)  # noqa: RUF009  # a field
+    digest: bytes = since(6, default=b"")
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
-        return 4 if self.if_closed is IfTaken.BY_INPUT and self.rerun is None else 6
+        is_plain = self.if_closed is IfTaken.BY_INPUT and self.rerun is None and not self.digest
+        return 4 if is_plain else 6
 
 
 @record(506)
@@ -185,6 +187,12 @@ class Postpone:
     version: int
     arguments: bytes
     delay_ns: int
+    digest: bytes = since(6, default=b"")
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group whose log may contain it."""
+        return 6 if self.digest else 4
 
 
 Message = (

@@ -9,6 +9,7 @@ from flowactor.codec import records
 from flowactor.machine import holds
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
+from flowactor.machine.input_digests import input_digest
 from flowactor.machine.level import REPEATABLE_SIGNALS
 from flowactor.machine.messages.kinds import (
     Address,
@@ -27,7 +28,6 @@ from flowactor.machine.messages.kinds import (
 from flowactor.machine.messages.starts import start_child, watch
 from flowactor.machine.replies import Done, Ending, Rejected, Reply
 from flowactor.machine.requests import CancelRun, SignalRun, TerminateRun, UpdateRun
-from flowactor.machine.requests.start import input_digest
 from flowactor.machine.requests.state import MachineState
 
 
@@ -75,7 +75,7 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
                 return run
             if isinstance(message, Admit):
                 return Done(holds.admit(state.live, run, message))
-            digest = input_digest(message.arguments, state.live.level)
+            digest = input_digest(message.arguments, state.live.level, message.digest)
             return Done(holds.postpone(state.live, run, message, digest))
         case AwaitEnd(era):
             return watch(state, sender, send, era)

@@ -8,13 +8,13 @@ from flowactor.identity import ACTOR_VERSION, NodeId, RunId, slot_of
 from flowactor.machine.actors.lifecycle import NEVER_ENDS
 from flowactor.machine.commands import Send
 from flowactor.machine.forks.lineage import Starter
+from flowactor.machine.input_digests import input_digest
 from flowactor.machine.level import CHILD_IDS_REUSED, version_in_reply
 from flowactor.machine.messages.kinds import Address, ParentClose, Rerun, StartChild, id_of_message
 from flowactor.machine.messages.outbox import outcome_of
 from flowactor.machine.queues.scheduled_times import time_of_new_run
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 from flowactor.machine.requests import StartRun
-from flowactor.machine.requests.start import input_digest
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.start_policy import IfTaken, StartPolicy
 from flowactor.machine.state import RunState, RunSummary
@@ -46,6 +46,7 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
         trace=start.trace,
         filing=start.filing,
         policy=StartPolicy(IfTaken.BY_INPUT, IfTaken.REPLACE, start.delay_ns, start.place),
+        digest=start.digest,
     ).apply(state, time_of_new_run(parent.workflow_id, send.target, live.level))
     if not isinstance(reply, Rejected):
         live.outbox.relations.set_parent((slot_of(send.target), run_id), parent)
@@ -105,7 +106,7 @@ def _choice_of_fork(
     if other.status.is_open and is_orphan and start.on_parent_close is not ParentClose.ABANDON:
         # The origin has ended, so this child will, even if it has not heard of it yet.
         return Rejected("Overloaded", f"the earlier run of {name!r} has not ended yet")
-    if other.input_digest != input_digest(start.arguments, state.live.level):
+    if other.input_digest != input_digest(start.arguments, state.live.level, start.digest):
         return None
     if isinstance(other, RunState) and other.cancel_requested:  # replaced once it has ended
         return Rejected("Overloaded", f"the earlier run of {name!r} is still cleaning up")

@@ -1,11 +1,9 @@
 """Start a run."""
 
-from hashlib import blake2b
 from typing import Final
 
 from attrs import evolve
 
-from flowactor.codec.payload_forms import EXACT_VALUES, first_form
 from flowactor.codec.record_layouts import record, since
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import (
@@ -18,7 +16,15 @@ from flowactor.machine import holds
 from flowactor.machine.actors.lifecycle import NOT_STARTED
 from flowactor.machine.events import RunStarted
 from flowactor.machine.forks.plan import ForkStart
-from flowactor.machine.level import KEYED_ACTORS, QUEUE_APART, REPAIR, RETENTION, version_in_reply
+from flowactor.machine.input_digests import input_digest
+from flowactor.machine.level import (
+    DIGESTS_IN_ADVANCE,
+    KEYED_ACTORS,
+    QUEUE_APART,
+    REPAIR,
+    RETENTION,
+    version_in_reply,
+)
 from flowactor.machine.notices import RunParked
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.queues.queued_runs import QueuedRun
@@ -34,12 +40,6 @@ _DEFAULT: Final = StartPolicy()
 _UNLESS_OPEN: Final = StartPolicy(IfTaken.ATTACH, IfTaken.REPLACE)
 
 
-def input_digest(arguments: bytes, level: int) -> bytes:
-    """Inputs of both forms are compared by the first one, which ignores the order of a dict."""
-    compared = first_form(arguments) if level >= EXACT_VALUES else arguments
-    return blake2b(compared, digest_size=16).digest()
-
-
 @record(41)
 @fast_frozen
 class StartRun:
@@ -47,7 +47,7 @@ class StartRun:
 
     ``version`` 0 means the highest version that any node has registered. ``origin`` is the node
     that received the request; it becomes the owner if it can run the type. A timeout of 0 means
-    none.
+    none. For ``digest`` see ``input_digests``.
     """
 
     needs = Role.OPERATOR
@@ -63,10 +63,13 @@ class StartRun:
     trace: str = since(4, default="")
     filing: Filing | None = since(4, default=None)  # a field
     policy: StartPolicy | None = since(REPAIR, default=None)  # a field
+    digest: bytes = since(DIGESTS_IN_ADVANCE, default=b"")
 
     @property
     def level(self) -> int:
         """The lowest level of a node that can answer."""
+        if self.digest:
+            return DIGESTS_IN_ADVANCE
         return 1 if self.filing is None and self.policy is None else RETENTION
 
     def apply(self, state: MachineState, scheduled: str = "") -> Reply:
@@ -151,7 +154,9 @@ class StartRun:
             state.live.close_run(replaced, RunStatus.TERMINATED, reason=reason)
         if replaced is not None:
             state.live.lineage.replaced(self.workflow_id, replaced.run_id, self.run_id)
-        return self._open(state, version, input_digest(self.arguments, state.live.level))
+        return self._open(
+            state, version, input_digest(self.arguments, state.live.level, self.digest)
+        )
 
     def apply_if_new(self, state: MachineState) -> Rejected | None:
         """Open the run unless its workflow id has an open one of this type, with any input."""
@@ -214,7 +219,7 @@ class StartRun:
 
 
 def _same_or_conflict(existing: RunState | RunSummary, operation: StartRun, level: int) -> Reply:
-    digest = input_digest(operation.arguments, level)
+    digest = input_digest(operation.arguments, level, operation.digest)
     if (existing.workflow_type, existing.input_digest) == (operation.workflow_type, digest):
         return Started(existing.workflow_id, existing.run_id, existing.version, created=False)
     what = "input" if existing.workflow_type == operation.workflow_type else "type"

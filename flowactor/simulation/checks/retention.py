@@ -13,8 +13,8 @@ from flowactor.identity import RunId, slot_of
 from flowactor.machine import TABLES
 from flowactor.machine.events import RunStarted
 from flowactor.machine.history import Arrived, Held
+from flowactor.machine.input_digests import input_digest
 from flowactor.machine.level import QUEUE_APART
-from flowactor.machine.requests.start import input_digest
 from flowactor.machine.retention.attributes import text_of
 from flowactor.machine.retention.index import QUEUE_ROW
 from flowactor.machine.rows.history import kept_rows

@@ -6,7 +6,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from flowactor.codec import payloads
-from flowactor.codec.payload_forms import first_form
+from flowactor.codec.compact_form import comparable
 from flowactor.errors import EndlessLoop, ForeignAwait, InvalidInput, WorkflowMisuse
 from flowactor.identity import describe_key
 from flowactor.machine.actors.rows import subject_of
@@ -119,12 +119,12 @@ def _agree(left: Command, right: Command, reread: Callable[[Command], Command]) 
         return True
     if type(left) is not type(right):
         return False
-    return _first_forms(_compared_fields(reread(left))) == _first_forms(fields)
+    return _comparable(_compared_fields(reread(left))) == _comparable(fields)
 
 
-def _first_forms(fields: tuple[Any, ...]) -> tuple[Any, ...]:
-    """A payload that is stored in two forms is compared by its first form."""
-    return tuple(first_form(field) if isinstance(field, bytes) else field for field in fields)
+def _comparable(fields: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Payloads are compared regardless of their form and of the order of their dicts."""
+    return tuple(comparable(field) if isinstance(field, bytes) else field for field in fields)
 
 
 def _compared_fields(command: Command) -> tuple[Any, ...]:

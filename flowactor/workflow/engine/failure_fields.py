@@ -101,7 +101,7 @@ def fitting_or_none(fields: dict[str, Any], room: int, level: int) -> tuple[dict
 def _size(value: Any, level: int) -> float:
     """The encoded size in bytes; infinite if the value cannot be stored."""
     try:
-        return len(payloads.encode_payload(value, None, "fields", level=level))
+        return len(payloads.encode_exact(value, None, "fields", level=level))
     except InvalidInput:
         return math.inf
 

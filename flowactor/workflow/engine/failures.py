@@ -169,7 +169,7 @@ def without_traceback(failure: Failure) -> Failure:
     if members := members_of(failure):
         fields = payloads.decode_payload(details, None, "fields")
         fields[_MEMBERS] = [records.encode(without_traceback(member)) for member in members]
-        details = payloads.encode_payload(fields, None, "fields")
+        details = payloads.encode_exact(fields, None, "fields")
     return Failure(
         failure.error_type,
         failure.message,
@@ -287,7 +287,7 @@ class _Encoder:
             fields[_MEMBERS] = list(self._members(error, depth))
         if not fields:
             return b""
-        return payloads.encode_payload(fields, None, "fields", level=self._level)
+        return payloads.encode_exact(fields, None, "fields", level=self._level)
 
     def _args(self, error: BaseException) -> list[Any]:
         # The ``args`` of an OSError lack its file names; ``__reduce__`` has them.

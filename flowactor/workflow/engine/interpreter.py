@@ -298,7 +298,7 @@ class Interpreter:
             if is_ctrl_c(error):
                 raise
             raise QueryFailed(f"{caller}: {type(error).__name__}: {error}") from error
-        return payloads.encode_payload(answer, handler.signature.returns, f"answer of {caller}")
+        return payloads.encode_exact(answer, handler.signature.returns, f"answer of {caller}")
 
     def call_of(self, step: StepKey) -> StepCall:
         """How to execute a pending step or ``compute``. Each call decodes its arguments afresh.
@@ -575,7 +575,7 @@ class Interpreter:
 
 def _rewritten(data: bytes, hint: Any, level: int) -> bytes:
     value = payloads.decode_payload(data, hint, "recorded value")
-    return payloads.encode_payload(value, hint, "recorded value", level=level)
+    return payloads.encode_exact(value, hint, "recorded value", level=level)
 
 
 class ActiveRun:

@@ -64,4 +64,4 @@ def precheck(
     hints = {"value": waiting.type}
     arguments = payloads.payload_from_json([plain], hints, where, required=1)
     (value,) = payloads.decode_arguments(arguments, hints, 1, where)
-    return payloads.encode_payload(value, waiting.type, where)
+    return payloads.encode_exact(value, waiting.type, where)

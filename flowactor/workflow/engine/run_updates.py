@@ -155,7 +155,7 @@ class RunUpdates:
         if error is None:
             try:
                 returns = handler.signature.returns
-                result = payloads.encode_payload(value, returns, where, level=UPDATES)
+                result = payloads.encode_exact(value, returns, where, level=UPDATES)
             except InvalidInput as invalid:
                 error = invalid
         failure = None if error is None else encode_failure(error, level=UPDATES)

@@ -95,9 +95,15 @@ class Signature:
         return self._returns
 
     def encode(
-        self, args: tuple[Any, ...], kwargs: Mapping[str, Any], *, level: int = LEVEL
+        self,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        *,
+        level: int = LEVEL,
+        compact: bool = False,
     ) -> bytes:
-        """Encode the arguments of a call, in the form of ``level``.
+        """Encode the arguments of a call, in the form of ``level``. Only the arguments of a step
+        may be ``compact``.
 
         Raises:
             InvalidInput: the function does not accept these arguments, or one does not match its
@@ -110,7 +116,7 @@ class Signature:
         hints = self._hints or self.hints
         if self._errors:
             args = self._convert(args, lambda form: form.write)
-        return payloads.encode_arguments(args, hints, self.where, level=level)
+        return payloads.encode_arguments(args, hints, self.where, level=level, compact=compact)
 
     def decode(
         self, data: bytes, *, strict: bool = False
@@ -184,7 +190,7 @@ class Signature:
         """The default of a parameter, if it can be stored."""
         default = self.defaults[name]
         try:
-            payloads.encode_payload(default, self.hints[name], self.where)
+            payloads.encode_exact(default, self.hints[name], self.where)
         except InvalidInput:
             return payloads.LEFT_OUT
         return default

@@ -273,7 +273,7 @@ class Entries:
             if value is not _DELETED:
                 if (mismatch := self._key_mismatch(packed)) and not self.has(packed):
                     raise InvalidInput(f"{self._place(packed)}: {mismatch}")
-                data = payloads.encode_payload(value, self.hint, self._place(packed))
+                data = payloads.encode_exact(value, self.hint, self._place(packed))
             if replaces or data != self.rows.get(self.prefix + packed):
                 writes[self.prefix + packed] = data
         return head, replaces

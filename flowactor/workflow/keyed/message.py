@@ -85,7 +85,7 @@ class MessageInterpreter(Interpreter):
                 return  # it was replaced or removed while it waited
             self._used[key] = b""
         if self.name == DELETE:
-            self._result = payloads.encode_payload(rows.has_any(), bool, DELETE)
+            self._result = payloads.encode_exact(rows.has_any(), bool, DELETE)
             self._cleared = [b""]
             return
         if self.name in self._actor.queries and isinstance(event, UpdateReceived):
@@ -129,7 +129,7 @@ class MessageInterpreter(Interpreter):
             raise forgotten
         if isinstance(self._event, UpdateReceived):
             where = f"result of update {self.name}"
-            self._result = payloads.encode_payload(result, handler.signature.returns, where)
+            self._result = payloads.encode_exact(result, handler.signature.returns, where)
         if handling.deletes:
             self._cleared = [b""]
         else:
@@ -189,7 +189,7 @@ def query_actor(
             raise rows.lost
         if _attributes(actor) != before:
             raise ReadOnlyViolation(f"{caller} changed the actor; a query may only look")
-        return payloads.encode_payload(answer, handler.signature.returns, f"answer of {caller}")
+        return payloads.encode_exact(answer, handler.signature.returns, f"answer of {caller}")
 
 
 def read_all(definition: ActorDefinition, info: RunInfo, rows: StateRows) -> None:

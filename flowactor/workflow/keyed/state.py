@@ -205,7 +205,7 @@ class ActorObject:
             sizes, replaces = attribute.entries(self._rows).store(value, writes)
             head = _write_head(*sizes.items())
         elif value is not _MISSING:
-            plain = payloads.encode_payload(value, attribute.hint, attribute.where)
+            plain = payloads.encode_exact(value, attribute.hint, attribute.where)
         rows = ((attribute.row, plain), (attribute.head, head))
         writes.update((key, data) for key, data in rows if data != self._rows.get(key))
         return replaces
@@ -219,4 +219,4 @@ def _read_head(row: bytes) -> Mapping[str, int]:
 
 @lru_cache(1024)
 def _write_head(*sizes: tuple[str, int]) -> bytes:
-    return payloads.encode_payload(dict(sizes), dict[str, int], "head")
+    return payloads.encode_exact(dict(sizes), dict[str, int], "head")

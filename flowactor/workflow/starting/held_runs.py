@@ -1,7 +1,9 @@
 """What the actors of the library do to runs that have not begun."""
 
 from flowactor.errors import AlreadyClosed, NotFound
+from flowactor.machine.input_digests import digest_in_advance
 from flowactor.machine.messages.kinds import Admit, Postpone, Wanted
+from flowactor.workflow.engine.context import current
 from flowactor.workflow.messages import answer_to, send, sender
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.starting.calls import Call
@@ -20,7 +22,8 @@ async def postpone(workflow_id: str, run_id: str, call: Call, delay: Span) -> bo
     """Give a delayed run the arguments of ``call``, and a new delay. Returns False if its delay is
     over, or it has another version.
     """
-    message = Postpone(call.version, call.arguments, span_ns(delay))
+    digest = digest_in_advance(call.arguments, current("postpone").level)
+    message = Postpone(call.version, call.arguments, span_ns(delay), digest)
     try:
         return (await answer_to(await send((workflow_id, run_id), message))).changed
     except (AlreadyClosed, NotFound):

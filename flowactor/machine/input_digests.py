@@ -1,0 +1,34 @@
+"""The digest by which a repeated start is recognized.
+
+Computing it means parsing the input, which would block the engine of every node for a large one.
+So whoever proposes a large input computes the digest in advance, away from the engine.
+"""
+
+from hashlib import blake2b
+from typing import Final
+
+from flowactor.codec.payload_forms import EXACT_VALUES, first_form
+from flowactor.limits import LARGE_BYTES_MIN
+from flowactor.machine.level import DIGESTS_IN_ADVANCE
+
+_DIGEST_BYTES: Final = 16
+
+
+def input_digest(arguments: bytes, level: int, given: bytes = b"") -> bytes:
+    """Inputs are compared by their first form, which ignores the order of a dict. ``given`` is the
+    result of ``digest_in_advance``.
+    """
+    if len(given) == _DIGEST_BYTES and level >= DIGESTS_IN_ADVANCE:
+        return given
+    compared = first_form(arguments) if level >= EXACT_VALUES else arguments
+    return blake2b(compared, digest_size=_DIGEST_BYTES).digest()
+
+
+def needs_digest(arguments: bytes, level: int) -> bool:
+    """True if an operation with this input should carry its digest."""
+    return len(arguments) >= LARGE_BYTES_MIN and level >= DIGESTS_IN_ADVANCE
+
+
+def digest_in_advance(arguments: bytes, level: int) -> bytes:
+    """The digest for an operation or a message to carry. Empty if it needs none."""
+    return input_digest(arguments, level) if needs_digest(arguments, level) else b""

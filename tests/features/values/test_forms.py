@@ -1,0 +1,220 @@
+"""Runs at level 6 record compact values, and every reader, old or new, gets the same from them."""
+
+import itertools
+from types import SimpleNamespace
+
+import numpy as np
+import pydantic
+import pytest
+
+import flowactor as fa
+from flowactor.cluster.protocol.validation import readable_at
+from flowactor.codec.compact_form import comparable, may_have_short_models, without_short_models
+from flowactor.codec.payload_context import COMPACT_VALUES
+from flowactor.codec.payloads import decode_payload, encode_exact, encode_payload, payload_to_json
+from flowactor.limits import LARGE_BYTES_MIN
+from flowactor.machine import input_digests
+from flowactor.machine.machine import Machine
+from flowactor.testing.replay import replay_histories
+from tests.cluster.harness import cluster
+
+
+class Order(pydantic.BaseModel):
+    id: str
+    stage: int = 0
+    notes: dict[str, float] = {}
+
+
+ORDER = Order(id="o", notes={"z": 1.5, "a": 0.1})
+SHIPPED = Order(id="o", stage=1, notes=ORDER.notes)
+FLIPS = itertools.count()
+
+
+@fa.step
+async def ship(order: Order) -> Order:
+    return order.model_copy(update={"stage": order.stage + 1})
+
+
+@fa.step
+async def count(items: dict) -> int:
+    return len(items)
+
+
+@fa.step
+async def double(vector: np.ndarray) -> np.ndarray:
+    return vector * 2
+
+
+@fa.workflow
+async def shipping(order: Order) -> Order:
+    return await ship(order)
+
+
+@fa.workflow
+async def unordered() -> int:
+    """Builds a dict in another order in each replay, as a library that iterates over a set may."""
+    return await count(dict.fromkeys("ab" if next(FLIPS) % 2 else "ba"))
+
+
+@fa.workflow
+async def doubling(vector: np.ndarray) -> tuple[np.ndarray, int]:
+    doubled = await double(vector)
+    return doubled, doubled.sum()
+
+
+@fa.workflow
+async def size(rows: dict) -> int:
+    return len(rows)
+
+
+@fa.workflow
+async def parent() -> int:
+    return await fa.execute_child(size, large("za"), id="child")
+
+
+def large(keys):
+    return dict.fromkeys(keys, "x" * LARGE_BYTES_MIN)
+
+
+APP = fa.App([shipping, unordered, doubling, size, parent])
+
+
+async def payloads_of(run):
+    kinds = ("step_scheduled", "step_completed", "completed")
+    return [event.payload for event in await run.history() if event.kind in kinds]
+
+
+@pytest.mark.parametrize("level", [COMPACT_VALUES - 1, COMPACT_VALUES])
+async def test_the_level_of_a_run_decides_its_form(tmp_path, autojump_clock, level):
+    """Values, views and replays are the same in both forms."""
+    async with cluster(tmp_path, APP, 1, level=level) as c:
+        run = await c.client(1).start(shipping, ORDER)
+        assert await run.result() == SHIPPED
+        argument, result, output = await payloads_of(run)
+        encode = encode_payload if level == COMPACT_VALUES else encode_exact
+        assert argument == b"\x81" + encode(ORDER, Order, "")
+        assert result == output == encode(SHIPPED, Order, "")
+        assert payload_to_json(output) == {"$type": f"{__name__}.Order", **SHIPPED.model_dump()}
+        replay_histories(APP, [await run.export()]).check()
+
+
+async def test_an_older_client_gets_no_short_models(tmp_path, autojump_clock):
+    """Its results, histories and exports have the exact form, and its exports still replay."""
+    async with cluster(tmp_path, APP, 1) as c:
+        run = await c.client(1).start(shipping, ORDER)
+        await run.result()
+        old = fa.Client(SimpleNamespace(request=readable_at(5, c.node(1)._assembly.router.request)))
+        handle = old.get_handle(run.id)
+        found = await payloads_of(handle)
+        assert not any(map(may_have_short_models, found))
+        assert decode_payload(found[-1], Order, "", is_from_caller=True) == SHIPPED
+        history = await handle.export()
+        assert history != await run.export()
+        replay_histories(APP, [history]).check()
+
+
+async def test_a_replay_ignores_the_order_of_a_dict(tmp_path, autojump_clock):
+    """A dict is recorded in its own order, but another order is still no mismatch."""
+    async with cluster(tmp_path, APP, 1) as c:
+        run = await c.client(1).start(unordered)
+        await run.result()
+        history = await run.export()
+        replay_histories(APP, [history, history]).check()
+
+
+def test_both_forms_of_a_model_are_comparable():
+    """A replay compares the two forms after a class has changed, also if a model has a dict."""
+    assert comparable(encode_payload(ORDER, Order, "")) == comparable(
+        encode_exact(ORDER, Order, "")
+    )
+
+
+def test_different_values_are_not_comparable():
+    """Only the form and the order of dicts are ignored."""
+    assert comparable(encode_payload(ORDER, Order, "")) != comparable(
+        encode_payload(SHIPPED, Order, "")
+    )
+    assert comparable(encode_payload({"a": 1}, dict, "")) != comparable(
+        encode_payload({"a": 1.0}, dict, "")
+    )
+
+
+def test_a_short_model_may_gain_and_lose_fields():
+    """A new field gets its default and counts as unset, and a removed field is dropped."""
+    changed = pydantic.create_model(
+        "Order", __module__=__name__, id=str, stage=(int, 7), rush=(bool, True)
+    )
+    found = decode_payload(encode_payload(ORDER, Order, ""), changed, "")
+    assert found.model_dump() == {"id": "o", "stage": 0, "rush": True}
+    assert found.model_fields_set == {"id"}
+
+
+def test_callers_cannot_send_short_models():
+    """They would evade the limit on collections, and older nodes could not read them."""
+    data = encode_payload(ORDER, Order, "")
+    with pytest.raises(fa.InvalidInput):
+        decode_payload(data, Order, "", is_from_caller=True)
+    assert decode_payload(without_short_models(data), Order, "", is_from_caller=True) == ORDER
+
+
+async def test_arrays_pass_through_a_run(tmp_path, autojump_clock):
+    """An array is the input, the argument and result of a step, and a part of the result."""
+    async with cluster(tmp_path, APP, 1) as c:
+        run = await c.client(1).start(doubling, np.arange(3, dtype=np.int16))
+        doubled, total = await run.result()
+        assert (doubled.dtype, doubled.tolist(), total) == (np.int16, [0, 2, 4], 6)
+        replay_histories(APP, [await run.export()]).check()
+
+
+async def test_a_cluster_with_older_nodes_refuses_arrays(tmp_path, autojump_clock):
+    """The start fails clearly, because an older node could not run it."""
+    async with cluster(tmp_path, APP, 1, level=5) as c:
+        with pytest.raises(fa.InvalidInput, match="once all nodes are upgraded"):
+            await c.client(1).start(doubling, np.arange(3))
+
+
+@pytest.fixture
+def parsed_in_apply(monkeypatch):
+    """The sizes of the inputs that the state machine has parsed for their digest."""
+    sizes, applying = [], []
+    apply, first_form = Machine.apply, input_digests.first_form
+
+    def watched_apply(*args, **kwargs):
+        applying.append(True)
+        try:
+            return apply(*args, **kwargs)
+        finally:
+            applying.pop()
+
+    def watched_first_form(data):
+        sizes.extend(len(data) for _ in applying)
+        return first_form(data)
+
+    monkeypatch.setattr(Machine, "apply", watched_apply)
+    monkeypatch.setattr(input_digests, "first_form", watched_first_form)
+    return sizes
+
+
+async def test_apply_does_not_parse_a_large_input(tmp_path, autojump_clock, parsed_in_apply):
+    """A start by a client or by a parent carries its digest, and a repeated one is recognized."""
+    async with cluster(tmp_path, APP, 1) as c:
+        client = c.client(1)
+        first = await client.start(size, large("za"), id="w")
+        assert (await client.start(size, large("az"), id="w")).run_id == first.run_id
+        with pytest.raises(fa.AlreadyExists):
+            await client.start(size, large("zb"), id="w")
+        assert await (await client.start(parent)).result() == 2
+        assert await (await client.start(size, large("az"), id="child")).result() == 2
+        assert 0 < max(parsed_in_apply) < LARGE_BYTES_MIN
+
+
+async def test_a_large_start_is_recognized_after_the_level_has_risen(tmp_path, autojump_clock):
+    """The digest that a start carries equals the one that an older state machine has computed."""
+    async with cluster(tmp_path, APP, 1, level=5) as c:
+        first = await c.client(1).start(size, large("za"), id="w")
+        await first.result()
+        await c.stop(1)
+        c.members[1].level = 6
+        await c.start(1)
+        await c.until(lambda: c.node(1).groups[1].machine.level == 6)
+        assert (await c.client(1).start(size, large("az"), id="w")).run_id == first.run_id
