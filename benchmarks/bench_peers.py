@@ -65,7 +65,7 @@ def main() -> None:
     add = parser.add_argument
     add("peers", type=Path, help="the folder in which the peers are installed")
     add("--postgres", metavar="PROGRAM", help="the server program, if it is not Debian's")
-    add("--dbos-steps", choices=STYLES, default="plain", help="plain is the faster style in DBOS")
+    add("--dbos-steps", choices=STYLES, default="plain", help="how DBOS declares its steps")
     chosen = parser.parse_args()
     columns = [(name, load) for name in chosen.values for load in chosen.loads]
     plan, pairs, versions = {}, [], []
@@ -92,6 +92,7 @@ def main() -> None:
             ratios = [results.ratio((ours, one), (theirs, other), figure) for one, other in both]
             rows.append(["**ratio**", *ratios])
         print_table(title[0].upper() + title[1:], [title, *headings], rows)
+    results.exit_if_incomplete()
 
 
 if __name__ == "__main__":

@@ -65,7 +65,7 @@ def report(
 
 
 def main() -> None:
-    parser = parser_with_rounds(__doc__, VALUES, seconds=1.2)
+    parser = parser_with_rounds(__doc__, VALUES, seconds=1.0)
     add = parser.add_argument
     add("--plain", nargs="*", choices=VALUES, default=["model"], help="values to repeat with `def`")
     add("--large-load", type=positive, default=2, help="runs at once for 100 KB and more")
@@ -83,6 +83,7 @@ def main() -> None:
         results = alternate(plan, chosen)
     print(f"{describe_machine()}. Medians of {chosen.rounds} rounds of {chosen.seconds} s.")
     report(results, cases, systems, earlier)
+    results.exit_if_incomplete()
 
 
 if __name__ == "__main__":

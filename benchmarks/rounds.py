@@ -69,27 +69,37 @@ def parser_with_rounds(
 
 
 class Results:
-    """The figures of each system and case, round by round."""
+    """The figures of each system and case, by round. A system that failed has gaps."""
 
     def __init__(self) -> None:
-        self._rounds: dict[tuple[System, Case], list[dict[str, float]]] = defaultdict(list)
+        self._rounds: dict[tuple[System, Case], dict[int, dict[str, float]]] = defaultdict(dict)
+        self.failures: list[str] = []
 
-    def add(self, system: System, case: Case, figures: dict[str, float]) -> None:
-        self._rounds[system, case].append(figures)
+    def add(self, system: System, case: Case, number: int, figures: dict[str, float]) -> None:
+        self._rounds[system, case][number] = figures
 
     def median(self, system: System, case: Case, figure: str) -> str:
-        value = statistics.median(each[figure] for each in self._rounds[system, case])
+        values = [each[figure] for each in self._rounds[system, case].values()]
+        if not values:
+            return "failed"
+        value = statistics.median(values)
         return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
 
     def ratio(self, one: tuple[System, Case], other: tuple[System, Case], figure: str) -> str:
         """The median of the rounds' ratios, with the lowest and the highest."""
-        pairs = zip(self._rounds[one], self._rounds[other], strict=True)
-        ratios = [first[figure] / second[figure] for first, second in pairs]
+        first, second = self._rounds[one], self._rounds[other]
+        ratios = [first[n][figure] / second[n][figure] for n in first if n in second]
+        if not ratios:
+            return "failed"
         return f"{statistics.median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
+
+    def exit_if_incomplete(self) -> None:
+        if self.failures:
+            raise SystemExit("\n".join(["Some rounds are missing:", *self.failures]))
 
     def save(self, path: Path) -> None:
         rows = [
-            {"system": system.title, **case._asdict(), "rounds": rounds}
+            {"system": system.title, **case._asdict(), "rounds": list(rounds.values())}
             for (system, case), rounds in self._rounds.items()
         ]
         path.write_text(json.dumps(rows, indent=1))
@@ -100,8 +110,11 @@ def alternate(plan: dict[System, list[Case]], chosen: argparse.Namespace) -> Res
     for number in range(chosen.rounds):
         for system in reversed(plan) if number % 2 else plan:
             print(f"round {number + 1} of {chosen.rounds}: {system.title}", file=sys.stderr)
-            for case, figures in measure(system, plan[system], chosen.seconds):
-                results.add(system, case, figures)
+            try:
+                for case, figures in measure(system, plan[system], chosen.seconds):
+                    results.add(system, case, number, figures)
+            except ChildProcessError as error:  # the other systems' figures are still useful
+                results.failures.append(f"round {number + 1}: {error}")
     if chosen.json:
         results.save(chosen.json)
     return results
@@ -126,7 +139,7 @@ def measure(
             for line in process.stdout:
                 with suppress(ValueError):  # an engine may print other lines
                     return json.loads(line)
-            raise SystemExit(f"{system.title} failed with exit code {process.wait()}")
+            raise ChildProcessError(f"{system.title} failed with exit code {process.wait()}")
 
         answer()
         for case in cases:

@@ -148,10 +148,11 @@ async def serve(execute: Execute) -> None:
         order = json.loads(line)
         name, style, load = order["value"], order["style"], order["load"]
         run = checked_run(execute, name, style)
-        if (name, style) not in warm and not VALUES[name].is_large:
+        is_large = VALUES[name].is_large
+        if (name, style) not in warm and not is_large:
             warm.add((name, style))
             await repeat(run, 8, FIRST_WARM_UP_SECONDS_MAX, FIRST_WARM_UP_RUNS)
-        await repeat(run, load, min(WARM_UP_SECONDS, order["seconds"]))
+        await repeat(run, 1 if is_large else load, min(WARM_UP_SECONDS, order["seconds"]))
         print(json.dumps(await measure(run, load, order["seconds"])), flush=True)
 
 
