@@ -90,7 +90,7 @@ def describe_machine() -> str:
 @contextmanager
 def checkout(commit: str) -> Iterator[Path]:
     """A directory with the package as of a commit. The path of a checkout stands for itself."""
-    if (Path(commit) / "flowactor").is_dir():
+    if (Path(commit) / "flowactor" / "__init__.py").exists():
         yield Path(commit).resolve()
         return
     with tempfile.TemporaryDirectory(prefix="flowactor-bench-") as folder:
