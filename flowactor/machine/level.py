@@ -242,6 +242,8 @@ ROWID_TABLES: Final = 6
 """Once a group has this level, its nodes convert their logs and histories to tables with a rowid.
 Older versions cannot open such a log. No replicated rule depends on it.
 """
+NODE_CHECKS: Final = 6
+"""A node of this level can check whether it has caught up, and whether it is safe to stop."""
 
 
 def version_in_reply(version: int, level: int) -> str:

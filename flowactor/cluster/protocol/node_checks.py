@@ -4,6 +4,7 @@ from attrs import frozen
 
 from flowactor.codec.record_layouts import record
 from flowactor.identity import GroupId, NodeId
+from flowactor.machine.level import NODE_CHECKS
 from flowactor.security import Role
 
 
@@ -13,7 +14,7 @@ class CheckReady:
     """Ask the receiving node whether it has caught up with its groups."""
 
     needs = Role.READER
-    level = 6
+    level = NODE_CHECKS
     feature = "checking whether a node has caught up"
 
 
@@ -23,7 +24,7 @@ class CheckSafeToStop:
     """Ask the receiving node whether all its groups would keep a majority without it."""
 
     needs = Role.READER
-    level = 6
+    level = NODE_CHECKS
     feature = "checking whether a node is safe to stop"
 
 
