@@ -60,7 +60,7 @@ CUT_OFF: Final = (Unavailable.__name__, DeadlineExceeded.__name__)
 class _Pending:
     """An unanswered request. ``link`` is the connection it is assigned to, if any, and ``sent`` is
     the number of nodes that may have received it. ``answers_before`` is the link's count of answers
-    when it got the request.
+    when it got the request, and ``is_probe`` tells whether the link was suspect then.
     """
 
     request: Request
@@ -69,6 +69,7 @@ class _Pending:
     link: "_Link | None" = None
     sent: int = 0
     answers_before: int = 0
+    is_probe: bool = False
 
 
 class _Link:
@@ -79,6 +80,7 @@ class _Link:
         unanswered: all requests assigned to this link, including the ones in ``outbox``.
         needs_replacement: set when the connection has broken or its node is cut off.
         answered: the number of answers that have arrived.
+        is_suspect: a request became overdue without any answer, and none has arrived since.
     """
 
     def __init__(self, address: str, connection: Connection) -> None:
@@ -90,10 +92,12 @@ class _Link:
         self.scope: Final = trio.CancelScope()
         self.needs_replacement: Final = trio.Event()
         self.answered = 0
+        self.is_suspect = False
         self._replaced = False
 
     def add(self, pending: _Pending) -> None:
         pending.link, pending.answers_before = self, self.answered
+        pending.is_probe = self.is_suspect
         self.unanswered[pending] = None
         self.outbox.append(pending)
         self.filled.unpark_all()
@@ -307,6 +311,7 @@ class RemoteChannel(Channel):
 
     def _resolve(self, link: _Link, response: Response) -> None:
         link.answered += 1
+        link.is_suspect = False
         pending = self._pending.get(response.number)
         if pending is None:
             return  # its caller has given up
@@ -323,10 +328,16 @@ class RemoteChannel(Channel):
         if not pending.sent:
             return Unavailable(f"{what}: no node can be reached ({self.describe_errors()})")
         if (link := pending.link) is not None:
-            if link.answered == pending.answers_before:
+            has_others = len(self._addresses) > 1
+            if link.answered != pending.answers_before:
+                if has_others:
+                    link.needs_replacement.set()  # it is only slow, so other requests stay on it
+            elif has_others or pending.is_probe:
                 link.scope.cancel()  # frozen: even a rejection would have arrived by now
-            elif len(self._addresses) > 1:
-                link.needs_replacement.set()  # it may just be slow, so other requests stay on it
+            else:
+                # The node or this process may be starved of CPU. Reconnecting to the same node and
+                # sending everything again would make that worse.
+                link.is_suspect = True
             return DeadlineExceeded(f"{what}: no answer in time")
         error = Unavailable(f"{what}: the connection was lost ({self.describe_errors()})")
         error.outcome_unknown = True

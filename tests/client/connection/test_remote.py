@@ -485,3 +485,15 @@ async def test_small_requests_overtake_large_ones(make_node, dialled, nursery):
             await trio.testing.wait_all_tasks_blocked()
         channel._switch_to(link)
     assert [request.body.name[0] for request in node.requests] == list("sabc")
+
+
+async def test_the_only_node_gets_a_second_chance(make_node, dialled, nursery, autojump_clock):
+    """Its connection is replaced only if it stays silent for a later request too."""
+    node = make_node("a:1", lambda _: None)
+    await nursery.start(node.run)
+    channel = await dialled("a:1")
+    for connections in (1, 2):
+        with pytest.raises(DeadlineExceeded):
+            await channel.request(ask("x"))
+        await trio.sleep(5)
+        assert node.connections == connections
