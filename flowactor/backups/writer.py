@@ -1,11 +1,12 @@
 """Writes one backup to a store, without blocking the event loop."""
 
-from collections.abc import Sequence
+import threading
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
 from types import TracebackType
-from typing import Final, Self
+from typing import Final, Self, TypeVar
 
 import trio
 from attrs import evolve
@@ -29,6 +30,11 @@ from flowactor.storage import Image
 from flowactor.storage.snapshots import DIGEST_BYTES
 from flowactor.stores import Store, off_loop
 
+T = TypeVar("T")
+
+CLEANUP_SECONDS: Final = 5.0
+"""How long a failed or cancelled backup waits for its parts to be deleted. A store that hangs must
+not keep a node from stopping."""
 _PROBE: Final = "flowactor-write-test"
 
 
@@ -53,6 +59,34 @@ async def check_writable(store: Store) -> None:
     await off_loop(store, probe)
 
 
+class _Folder:
+    """The folder of a backup in progress. Its jobs run one at a time, so that the cleanup comes
+    after a job that was abandoned in its thread.
+    """
+
+    def __init__(self, store: Store, name: str) -> None:
+        self.store: Final = store
+        self.name: Final = name
+        self.is_complete = False
+        self._is_discarded = False
+        self._lock: Final = threading.Lock()
+
+    async def run(self, job: Callable[[], T]) -> T:
+        def locked() -> T:
+            with self._lock:
+                if self._is_discarded:
+                    raise Unavailable(f"the backup {self.name} was cancelled")
+                return job()
+
+        return await off_loop(self.store, locked)
+
+    def discard(self) -> None:
+        """Delete the folder, unless its manifest has been written. Pass this to ``run``."""
+        self._is_discarded = True
+        if not self.is_complete:
+            delete_backup(self.store, self.name)
+
+
 class BackupWriter:
     """An async context manager that writes a backup. If the block ends without a successful
     ``commit``, everything that was written is deleted.
@@ -67,10 +101,9 @@ class BackupWriter:
         self, store: Store, *, cluster: ClusterId, time_ns: int, level: int, token: str
     ) -> None:
         self.name: Final = backup_name(cluster, time_ns, token)
-        self._store: Final = store
+        self._folder: Final = _Folder(store, self.name)
         self._empty: Final = Backup(self.name, cluster, time_ns, level, ())
         self._groups: Final[dict[GroupId, GroupWriter]] = {}
-        self._is_complete = False
 
     async def __aenter__(self) -> Self:
         return self
@@ -81,15 +114,15 @@ class BackupWriter:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if not self._is_complete:
+        if not self._folder.is_complete:
             # If the store fails here too, a later backup deletes the folder.
-            with trio.CancelScope(shield=True), suppress(FlowactorError):
-                await off_loop(self._store, partial(delete_backup, self._store, self.name))
+            with trio.move_on_after(CLEANUP_SECONDS, shield=True), suppress(FlowactorError):
+                await self._folder.run(self._folder.discard)
 
     def group(self, group: GroupId, start: Snapshot) -> "GroupWriter":
         """Begin a group whose state was copied at the log position ``start``."""
         assert group not in self._groups, f"group {group} is written twice"
-        self._groups[group] = GroupWriter(self._store, self.name, group, start)
+        self._groups[group] = GroupWriter(self._folder, group, start)
         return self._groups[group]
 
     async def commit(self, *, keep: int | None = None) -> Backup:
@@ -100,10 +133,10 @@ class BackupWriter:
         assert MANAGEMENT_GROUP in self._groups, "a backup needs the management group"
         copies = tuple(writer.copy for _, writer in sorted(self._groups.items()))
         backup = evolve(self._empty, groups=copies)
-        return await off_loop(self._store, partial(self._commit, backup, checked_keep(keep)))
+        return await self._folder.run(partial(self._commit, backup, checked_keep(keep)))
 
     def _commit(self, backup: Backup, keep: int | None) -> Backup:
-        store = self._store
+        store = self._folder.store
         sizes = {found.key: found.size_bytes for found in store.list(self.name)}
         for part in parts_of(backup):
             if sizes.get(f"{self.name}/{part.key}") != part.size_bytes:
@@ -112,7 +145,7 @@ class BackupWriter:
                     " was being written: try again"
                 )
         store.put(f"{self.name}/{MANIFEST}", encode_manifest(backup))
-        self._is_complete = True
+        self._folder.is_complete = True
         deleted: list[str] = []
         warning = ""
         try:
@@ -125,11 +158,11 @@ class BackupWriter:
 class GroupWriter:
     """Receives the state and the entries of one group. Await each call before the next."""
 
-    def __init__(self, store: Store, name: str, group: GroupId, start: Snapshot) -> None:
+    def __init__(self, folder: _Folder, group: GroupId, start: Snapshot) -> None:
         self._group: Final = group
         self._start: Final = start
-        self._state: Final = _PartWriter(store, name, f"group-{group}/state")
-        self._entries: Final = _PartWriter(store, name, f"group-{group}/entries")
+        self._state: Final = _PartWriter(folder, f"group-{group}/state")
+        self._entries: Final = _PartWriter(folder, f"group-{group}/entries")
         self._last_index = start.index
         self._copy: GroupCopy | None = None
 
@@ -170,10 +203,9 @@ class GroupWriter:
 class _PartWriter:
     """Collects data into numbered parts. The data of one ``add`` is never split."""
 
-    def __init__(self, store: Store, name: str, stem: str) -> None:
+    def __init__(self, folder: _Folder, stem: str) -> None:
         self.digest: Final = blake2b(digest_size=DIGEST_BYTES)
-        self._store: Final = store
-        self._name: Final = name
+        self._folder: Final = folder
         self._stem: Final = stem
         self._parts: Final[list[Part]] = []
         self._waiting: Final[list[bytes]] = []
@@ -183,11 +215,11 @@ class _PartWriter:
         self._waiting.append(data)
         self._waiting_bytes += len(data)
         if self._waiting_bytes >= parts.PART_BYTES:
-            await off_loop(self._store, self._write)
+            await self._folder.run(self._write)
 
     async def finish(self) -> tuple[Part, ...]:
         if self._waiting_bytes:
-            await off_loop(self._store, self._write)
+            await self._folder.run(self._write)
         return tuple(self._parts)
 
     def _write(self) -> None:
@@ -196,4 +228,4 @@ class _PartWriter:
         self._waiting_bytes = 0
         self.digest.update(data)
         key = f"{self._stem}-{len(self._parts):06}"
-        self._parts.append(parts.write_part(self._store, self._name, key, data))
+        self._parts.append(parts.write_part(self._folder.store, self._folder.name, key, data))

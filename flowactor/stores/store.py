@@ -67,9 +67,12 @@ def read_object(store: Store, key: str) -> bytes:
 
 
 async def off_loop(store: Store, job: Callable[[], T]) -> T:
-    """Run a job that uses the store without blocking the event loop of Trio."""
+    """Run a job that uses the store without blocking the event loop of Trio.
+
+    A cancellation does not wait for the job, because a store may hang for minutes.
+    """
     if store.blocks:
-        return await trio.to_thread.run_sync(job)
+        return await trio.to_thread.run_sync(job, abandon_on_cancel=True)
     await trio.lowlevel.checkpoint()
     return job()
 

@@ -1,11 +1,13 @@
 """Writing backups to a store, finding them, and deleting old ones."""
 
+import threading
 from hashlib import blake2b
 
 import pytest
 import trio
 
 from flowactor.backups import manifest, parts
+from flowactor.backups import writer as writer_module
 from flowactor.backups.catalog import ABANDONED_SECONDS, find_backup, list_backups
 from flowactor.backups.writer import BackupWriter, check_writable, checked_keep
 from flowactor.errors import (
@@ -124,6 +126,31 @@ async def test_a_failed_backup_deletes_its_parts_and_nothing_else(store):
             scope.cancel()
             await writer.commit(keep=1)
     assert store.list() == before
+
+
+@pytest.mark.parametrize("hangs_at", ["state-000001", "manifest.json"])
+async def test_a_store_that_hangs_does_not_delay_a_cancellation(store, monkeypatch, hangs_at):
+    """When the store continues, the backup ends up either complete or absent."""
+    monkeypatch.setattr(writer_module, "CLEANUP_SECONDS", 0.01)
+    continues, put = threading.Event(), store.put
+
+    def slow_put(key, data):
+        if key.endswith(hangs_at):
+            trio.from_thread.run_sync(scope.cancel)
+            continues.wait(10)
+        put(key, data)
+
+    store.blocks, store.put = True, slow_put
+    with trio.CancelScope() as scope:
+        await write(store, 1)
+    assert store.list()
+    assert not any(found.key.endswith(hangs_at) for found in store.list())
+    continues.set()
+    count = 6 if hangs_at == "manifest.json" else 0
+    with trio.fail_after(10):
+        while len(store.list()) != count:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+    assert seconds_in(store) == ([1] if count else [])
 
 
 async def test_only_abandoned_parts_of_this_cluster_are_cleaned_up(store):
