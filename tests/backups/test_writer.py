@@ -132,7 +132,9 @@ async def test_a_failed_backup_deletes_its_parts_and_nothing_else(store):
 async def test_a_store_that_hangs_does_not_delay_a_cancellation(store, monkeypatch, hangs_at):
     """When the store continues, the backup ends up either complete or absent."""
     monkeypatch.setattr(writer_module, "CLEANUP_SECONDS", 0.01)
-    continues, put = threading.Event(), store.put
+    continues, cleaned = threading.Event(), threading.Event()
+    put, discard = store.put, writer_module._Folder.discard
+    monkeypatch.setattr(writer_module._Folder, "discard", lambda it: (discard(it), cleaned.set()))
 
     def slow_put(key, data):
         if key.endswith(hangs_at):
@@ -146,11 +148,9 @@ async def test_a_store_that_hangs_does_not_delay_a_cancellation(store, monkeypat
     assert store.list()
     assert not any(found.key.endswith(hangs_at) for found in store.list())
     continues.set()
-    count = 6 if hangs_at == "manifest.json" else 0
-    with trio.fail_after(10):
-        while len(store.list()) != count:  # noqa: ASYNC110
-            await trio.sleep(0.01)
-    assert seconds_in(store) == ([1] if count else [])
+    assert await trio.to_thread.run_sync(cleaned.wait, 10)
+    is_complete = hangs_at == "manifest.json"
+    assert (seconds_in(store), len(store.list())) == (([1], 7) if is_complete else ([], 0))
 
 
 async def test_only_abandoned_parts_of_this_cluster_are_cleaned_up(store):

@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import time
+from contextlib import suppress
 from itertools import count
 
 import pytest
@@ -51,9 +52,9 @@ def s3_server(tmp_path_factory):
         try:
             said, deadline = "", time.monotonic() + 60
             while not (endpoint := re.search(r"(http://127\.0\.0\.1:\d+)/", said)):
-                assert server.poll() is None, f"rclone has ended: {said}"
                 assert time.monotonic() < deadline, f"rclone does not start: {said}"
-                time.sleep(0.02)
+                with suppress(subprocess.TimeoutExpired):
+                    pytest.fail(f"rclone has ended with code {server.wait(0.02)}: {said}")
                 said = log.read_text() if log.exists() else ""
             yield S3Server(home / "buckets", endpoint[1])
         finally:
