@@ -4,7 +4,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from functools import partial
 from types import CoroutineType, coroutine
-from typing import Any, Final, TypeVar, TypeVarTuple
+from typing import Any, Final, TypeVar, TypeVarTuple, cast
 
 from flowactor.cluster.runs.crash_isolation import Trial
 from flowactor.cluster.runs.flight_recorder import FlightRecorder, Work, pack
@@ -47,7 +47,8 @@ class TrackedCalls:
 
     def caller(self, run_id: RunId) -> CallUserCode:
         """Return a function that calls workflow code of the run, with Trio out of reach."""
-        return partial(_call_recorded, self._recorder, pack(self._group, run_id, "", Work.RUNNING))
+        packed = pack(self._group, run_id, "", Work.RUNNING)
+        return cast("CallUserCode", partial(_call_recorded, self._recorder, packed))
 
     def begin_step(
         self, call: StepCall, run_id: RunId, trial: Trial | None
