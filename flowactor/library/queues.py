@@ -5,15 +5,17 @@ No handler waits, and the work for one run does not depend on the depth of the q
 
 import datetime as dt
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
 from attrs import evolve
 
-from flowactor.errors import NotFound
+from flowactor.errors import InvalidInput, NotFound
 from flowactor.identity import QUEUE_TYPE
 from flowactor.workflow import (
+    APP_ROLLBACKS,
     Log,
     Map,
     Queue,
@@ -21,6 +23,7 @@ from flowactor.workflow import (
     actor,
     admit,
     built_in,
+    has_level,
     logger,
     query,
     remind,
@@ -53,6 +56,8 @@ class QueueActor:
 
     Attributes:
         is_withdrawn: a later release lacks the queue, so a rollback restores its limits.
+        changed, changed_in: the names of the limits that an operator has set, separated by spaces,
+            and the release at that time. Only a higher release replaces these limits.
         pause_note: None unless it is paused.
         places, lines, arrivals: the waiting runs: by run id, by key, and by age.
         turns: the keys whose first run may begin, in their order.
@@ -69,6 +74,8 @@ class QueueActor:
     queue: Queue | None = None
     release: int = -1
     is_withdrawn: bool = False
+    changed: str = ""
+    changed_in: int = -1
     actors: int = 1
     pause_note: str | None = None
     number: int = 0
@@ -95,7 +102,11 @@ class QueueActor:
         """The nodes now run this release, which may be an earlier one."""
         if release != self.release or self.is_withdrawn:
             self.release, self.actors = release, max(self.actors, queue.shards)
+            if release > self.changed_in or self.is_withdrawn:
+                self.changed, self.changed_in = "", -1
             self.is_withdrawn = False
+            with suppress(InvalidInput):  # a changed limit is too small for this many shards
+                queue = _with_limits(queue, self.queue or queue, self.changed.split())
             await self._configure(queue)
 
     @signal
@@ -107,7 +118,10 @@ class QueueActor:
         """Take the limits with these names from ``queue``."""
         if self.queue is None:
             raise NotFound(f"queue {self.shard} is not declared yet")
-        await self._configure(evolve(self.queue, **{name: getattr(queue, name) for name in names}))
+        if has_level(APP_ROLLBACKS):
+            self.changed = " ".join(sorted({*self.changed.split(), *names}))
+            self.changed_in = max(self.changed_in, self.release)
+        await self._configure(_with_limits(self.queue, queue, names))
 
     @update
     async def pause(self, note: str | None) -> bool:
@@ -317,6 +331,10 @@ class QueueActor:
                 break
             stuck = remaining
         return {run_id: places[0] for run_id, places in stuck.items()}
+
+
+def _with_limits(queue: Queue, source: Queue, names: list[str]) -> Queue:
+    return evolve(queue, **{name: getattr(source, name) for name in names})
 
 
 built_in(QueueActor)

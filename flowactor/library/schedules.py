@@ -10,6 +10,7 @@ from typing import Any, Final
 from flowactor.errors import AlreadyExists, FlowactorError, InvalidInput, NotFound
 from flowactor.identity import SCHEDULE_TYPE
 from flowactor.workflow import (
+    APP_ROLLBACKS,
     DUE_TIMES_STAY,
     Log,
     Map,
@@ -56,6 +57,8 @@ class ScheduleActor:
     Attributes:
         schedule: None once it is deleted. ``release`` stays, so a restart does not bring it back.
         is_withdrawn: a later release lacks the schedule, so a rollback does bring it back.
+        changed_in: the release under which an operator has replaced or deleted the schedule. Only a
+            higher release undoes that.
         next: the first time that has not been dealt with.
         overdue: times before ``next`` that were due at a change or a pause, oldest first.
         running: the workflow ids of its open runs, by run id.
@@ -66,6 +69,7 @@ class ScheduleActor:
     schedule: Schedule | None = None
     release: int = -1
     is_withdrawn: bool = False
+    changed_in: int = -1
     paused: bool = False
     note: str = ""
     next: dt.datetime | None = None
@@ -83,15 +87,19 @@ class ScheduleActor:
     def declare(self, schedule: Schedule | None, release: int) -> None:
         """With None, a simulation pauses the schedule in order to end."""
         if release > self.release and (wanted := schedule or self.schedule):
-            self.release, self.is_withdrawn = release, False
-            self.put(wanted, paused=schedule is None)
+            self._follow(wanted, release, paused=schedule is None)
 
     @signal
     def redeclare(self, schedule: Schedule, release: int) -> None:
         """The nodes now run this release, which may be an earlier one."""
         if release != self.release or self.is_withdrawn:
-            self.release, self.is_withdrawn = release, False
-            self.put(schedule, paused=False)
+            self._follow(schedule, release, paused=False)
+
+    def _follow(self, schedule: Schedule, release: int, paused: bool) -> None:
+        if release > self.changed_in or self.is_withdrawn:
+            self.changed_in = -1
+            self._replace(schedule, paused)
+        self.release, self.is_withdrawn = release, False
 
     @signal
     def withdraw(self) -> None:
@@ -99,6 +107,14 @@ class ScheduleActor:
 
     @update
     def put(self, schedule: Schedule, paused: bool) -> None:
+        self._replace(schedule, paused)
+        self._note_change()
+
+    def _note_change(self) -> None:
+        if has_level(APP_ROLLBACKS):
+            self.changed_in = max(self.changed_in, self.release)
+
+    def _replace(self, schedule: Schedule, paused: bool) -> None:
         if self.schedule is not None and (paused or _timing(self.schedule) != _timing(schedule)):
             self._save_due_times()
         if self.schedule is None or self.schedule.when != schedule.when:
@@ -138,6 +154,7 @@ class ScheduleActor:
         before, self.schedule, self.next = self.schedule, None, None
         self.paused, self.note, self.counts, self.overdue = False, "", {}, []
         self.buffer, self.backlog, self.recent = Log(), Log(), Log()
+        self._note_change()
         remind(self.go_on, after=None)
         return before is not None
 

@@ -27,7 +27,7 @@ from flowactor.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.codec.payload_context import FAITHFUL_VALUES
-    from flowactor.machine.level import DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
+    from flowactor.machine.level import APP_ROLLBACKS, DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
     from flowactor.workflow.app import App, built_in
     from flowactor.workflow.at_most_once import noting_at_most_once
     from flowactor.workflow.attributes import Retention, set_attributes
@@ -127,6 +127,7 @@ else:
     import_on_first_use()
 
 __all__ = [
+    "APP_ROLLBACKS",
     "DUE_TIMES_STAY",
     "FAITHFUL_VALUES",
     "ISOLATED_NODES",

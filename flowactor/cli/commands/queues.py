@@ -66,7 +66,7 @@ async def list_queues(client: Client, output: Output) -> None:
 async def change(client: Client, output: Output, name: str, **texts: str | None) -> None:
     """Change the limits of a queue; 'none' removes a limit.
 
-    The new limits apply until an app with another release declares the queue.
+    The new limits apply until an app with a higher release declares the queue.
     """
     if not (limits := starting.parse_limits(**texts)):
         raise InvalidInput("nothing to change: give --concurrency, --per-key or --rate")

@@ -13,16 +13,19 @@ from flowactor.cluster.protocol.findings import Cause, Finding
 from flowactor.codec import records
 from flowactor.codec.payloads import decode_payload
 from flowactor.codec.truncation import shortened
-from flowactor.identity import RunId
+from flowactor.identity import SCHEDULE_TYPE, RunId
 from flowactor.limits import ACTOR_PAGE_ROWS, FINDINGS_MAX, NANOSECONDS, QUEUE_STALLED_SECONDS
 from flowactor.machine import Machine
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, PAST_ALL, ActorRows, reminder_key
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.queues.watch import ADMITTED
-from flowactor.workflow import ScheduleEvent
+from flowactor.workflow import Schedule, ScheduleEvent
 from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
+from flowactor.workflow.starting.declared import schedule_of
 
 _DETAIL_BYTES_MAX: Final = 400
+_PARKED_RUNS_MAX: Final = 1000
+"""How many parked runs are checked for whether they block a schedule."""
 
 
 def findings_of(machine: Machine, now_ns: int) -> tuple[Finding, ...]:
@@ -30,6 +33,7 @@ def findings_of(machine: Machine, now_ns: int) -> tuple[Finding, ...]:
     kinds = (
         _parked_runs(machine),
         _failing_schedules(machine),
+        _blocked_schedules(machine),
         _stalled_queues(machine, now_ns),
         _failed_messages(machine),
     )
@@ -59,6 +63,32 @@ def _failing_schedules(machine: Machine) -> Iterator[Finding]:
             watch.recovered(run_id)
         elif not _read(rows, run_id, ATTRIBUTE + b"paused", bool):
             yield Finding(Cause.REFUSED, name, 1, shortened(attempt.detail, _DETAIL_BYTES_MAX))
+
+
+def _blocked_schedules(machine: Machine) -> Iterator[Finding]:
+    """The schedules that wait for a parked run. A rollback of the app can leave such runs."""
+    parked = (run.workflow_id for run in islice(machine.parked.values(), _PARKED_RUNS_MAX))
+    by_schedule = {each.partition("@")[0]: each for each in parked if "@" in each}
+    for name, workflow_id in sorted(by_schedule.items()):
+        schedule = _active_schedule(machine, f"{SCHEDULE_TYPE}/{name}")
+        if schedule is not None and schedule.overlap not in ("allow_all", "terminate_other"):
+            detail = (
+                f"its run {workflow_id} is parked, and must end first. Terminate that run, or"
+                " deploy the code that it needs"
+            )
+            yield Finding(Cause.REFUSED, name, 1, shortened(detail, _DETAIL_BYTES_MAX))
+
+
+def _active_schedule(machine: Machine, actor: str) -> Schedule | None:
+    """A schedule, unless it is paused. Other groups know only its declaration."""
+    if machine.elsewhere(actor):
+        declaration = machine.declarations.known.get(actor)
+        return None if declaration is None else schedule_of(declaration)
+    rows, run = machine.actors.rows, machine.find(actor, "")
+    if run is None or _read(rows, run.run_id, ATTRIBUTE + b"paused", bool):
+        return None
+    schedule: Schedule | None = _read(rows, run.run_id, ATTRIBUTE + b"schedule", Schedule | None)
+    return schedule
 
 
 def _latest_attempt(rows: ActorRows, schedule: RunId) -> ScheduleEvent | None:

@@ -40,6 +40,12 @@ def declarations_of(
         yield Declaration(f"{SCHEDULE_TYPE}/{schedule.name}", release, arguments)
 
 
+def schedule_of(declaration: Declaration) -> Schedule:
+    """The schedule in a declaration that ``declarations_of`` has made."""
+    schedule: Schedule = Signature(_schedule, "schedule").decode(declaration.arguments)[0][0]
+    return schedule
+
+
 def _queue(queue: Queue, release: int) -> None:
     """The signal ``declare`` of a queue."""
 

@@ -21,6 +21,11 @@ async def second() -> int:
     return 2
 
 
+@fa.workflow(name="Digest", version=2)
+async def slow() -> None:
+    await fa.sleep(1000)
+
+
 def release(number, *, scheduled=True):
     workflow = (first, second)[number - 1]
     return fa.App(
@@ -46,6 +51,12 @@ async def declared(client):
     return schedule.schedule.call.version, queue.queue.concurrency
 
 
+async def failing(client):
+    """What ``status`` says about the schedules that cannot start their runs."""
+    problems = (await client.status()).problems
+    return [each.summary for each in problems if each.kind == "schedule_failing"]
+
+
 @pytest.mark.long
 async def test_the_previous_release_works_again(tmp_path, autojump_clock):
     """The schedule starts its old workflow, with the old retention. The queue has its old limit."""
@@ -68,7 +79,7 @@ async def test_the_previous_release_works_again(tmp_path, autojump_clock):
 
 @pytest.mark.long
 async def test_the_higher_release_applies_while_a_live_node_runs_it(tmp_path, autojump_clock):
-    """Restarts of other nodes change nothing. A dead node does not count until it is back."""
+    """A dead node does not count until it is back, and an operator's limit stays meanwhile."""
     async with cluster(tmp_path, release(1), 3) as c:
         await deploy(c, release(2), 3)
         await c.client(3).queues.change("q", concurrency=7)
@@ -78,15 +89,15 @@ async def test_the_higher_release_applies_while_a_live_node_runs_it(tmp_path, au
         c.kill(3)
         await c.dead(3)
         await trio.sleep(5)
-        assert await declared(c.client(1)) == (1, 10)
+        assert await declared(c.client(1)) == (1, 7)
         await c.start(3)
         await c.until(lambda: c.node(1).groups[1].machine.nodes[3].alive)
         await trio.sleep(1)
-        assert await declared(c.client(1)) == (2, 20)
+        assert await declared(c.client(1)) == (2, 7)
         await c.client(1).cluster.remove(3)
         await c.dead(3)
         await trio.sleep(1)
-        assert await declared(c.client(1)) == (1, 10)
+        assert await declared(c.client(1)) == (1, 7)
         await c.converge()
 
 
@@ -127,3 +138,77 @@ async def test_a_rollback_takes_effect_when_the_level_rises(tmp_path, autojump_c
         c.members[1].level = APP_ROLLBACKS
         await deploy(c, release(1), 1)
         assert await declared(c.client(1)) == (1, 10)
+
+
+@pytest.mark.long
+async def test_changes_to_schedules_last_until_a_higher_release(tmp_path, autojump_clock):
+    """Neither a rollback nor the return of the release undoes what an operator did under it."""
+
+    def app(number):
+        schedules = [fa.Schedule(name, fa.call(first), every=100 * number) for name in "abc"]
+        return fa.App([first], schedules=schedules, release=number)
+
+    async def periods():
+        return {each.name: each.schedule.every for each in await c.client(1).schedules.list()}
+
+    async with cluster(tmp_path, app(2), 1) as c:
+        await trio.sleep(1)
+        await c.client(1).schedules.put(fa.Schedule("a", fa.call(first), every=70))
+        await c.client(1).schedules.delete("b")
+        for number in (1, 2):
+            await deploy(c, app(number), 1)
+            assert await periods() == {"a": 70, "c": 100 * number}
+        await deploy(c, app(3), 1)
+        assert await periods() == {"a": 300, "b": 300, "c": 300}
+
+
+@pytest.mark.long
+async def test_a_rollback_restores_the_limits_that_nobody_changed(tmp_path, autojump_clock):
+    """A changed limit gives way if the shards of the earlier release cannot share it."""
+
+    def app(number, shards):
+        queue = fa.Queue("q", concurrency=10 * number, per_key=number, shards=shards)
+        return fa.App([first], queues=[queue], release=number)
+
+    async with cluster(tmp_path, app(3, 1), 1) as c:
+        await trio.sleep(1)
+        await c.client(1).queues.change("q", concurrency=1)
+        for number, shards, limits in ((2, 1, (1, 2)), (1, 2, (10, 1))):
+            await deploy(c, app(number, shards), 1)
+            queue = (await c.client(1).queues.describe("q")).queue
+            assert (queue.concurrency, queue.per_key) == limits
+
+
+@pytest.mark.long
+async def test_status_names_a_schedule_that_only_the_newer_release_had(tmp_path, autojump_clock):
+    """Its workflow is gone, so it starts nothing until the operator deletes it."""
+    async with cluster(tmp_path, release(2), 1) as c:
+        await deploy(c, release(1, scheduled=False), 1)
+        await trio.sleep(6)
+        [summary] = await failing(c.client(1))
+        assert summary.startswith("schedule digest cannot start its runs")
+        await c.client(1).schedules.delete("digest")
+        assert await failing(c.client(1)) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_apart", [False, True], ids=["same-group", "other-group"])
+async def test_status_names_a_schedule_that_a_parked_run_blocks(tmp_path, autojump_clock, is_apart):
+    """The rollback has parked a run of the newer release, so the schedule skips all its times."""
+    newer = fa.App([slow], schedules=[fa.Schedule("digest", fa.call(slow), every=5)], release=2)
+    async with cluster(tmp_path, newer, 1) as c:
+        await trio.sleep(7)
+        [view] = await c.client(1).schedules.list()
+        run_id = view.recent[0].detail
+        if is_apart:
+            await c.client(1).cluster.configure(automatic=0, balanced=0)
+            group = await c.client(1).cluster.create([1])
+            await c.client(1).cluster.move([slot_of(run_id)], group)
+        assert await failing(c.client(1)) == []
+        await deploy(c, release(1), 1)
+        [summary] = await failing(c.client(1))
+        assert f"its run {run_id} is parked" in summary
+        await c.client(1).get_handle(run_id).terminate()
+        await trio.sleep(6)
+        [view] = await c.client(1).schedules.list()
+        assert (view.recent[-1].what, await failing(c.client(1))) == ("started", [])
