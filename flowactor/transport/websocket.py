@@ -85,6 +85,7 @@ class WebSocketConnection:
 
     Attributes:
         account: whom the other side's certificate names; None without TLS.
+        frames_per_pass: how many buffered frames ``receive`` returns before other tasks run.
         on_progress: called whenever a further part of a large frame has arrived.
     """
 
@@ -98,6 +99,8 @@ class WebSocketConnection:
         random_masks: bool = True,
         large_frames: trio.Lock | None = None,
     ) -> None:
+        self.frames_per_pass = 1
+        self._frames_in_pass = 0
         self.on_progress: Callable[[], None] = lambda: None
         self._large_frames: Final = large_frames
         tls = stream if isinstance(stream, TlsStream) else None
@@ -191,7 +194,9 @@ class WebSocketConnection:
                 await self.close_with(violation.code, str(violation))
                 raise MalformedDataError(f"{self._remote}: {violation}") from violation
             if type(item) is bytes:
-                if not waited:
+                self._frames_in_pass = 0 if waited else self._frames_in_pass + 1
+                if self._frames_in_pass >= self.frames_per_pass:
+                    self._frames_in_pass = 0
                     await trio.lowlevel.cancel_shielded_checkpoint()
                 return item
             match item:

@@ -436,3 +436,22 @@ async def test_a_large_frame_reports_its_progress(streams_world) -> None:
         await trio.testing.wait_all_tasks_blocked()
         assert seen[-2:] == [bytes(400_000), "released"]
         nursery.cancel_scope.cancel()
+
+
+async def test_buffered_frames_can_be_received_in_one_pass(streams_world) -> None:
+    """A busy event loop has slow passes, so one frame for each would leave a burst unread."""
+    seen = []
+
+    async def receive(connection) -> None:
+        connection.frames_per_pass = 100
+        await connection.receive()
+        trio.lowlevel.current_trio_token().run_sync_soon(seen.append, "other task")
+        while True:
+            seen.append(await connection.receive())
+
+    async with trio.open_nursery() as nursery:
+        stream = await open_raw(streams_world, await streams_world.serve(nursery, receive))
+        await stream.send_all(UPGRADE + framing.binary(b"x", masked=True) * 51)
+        await trio.testing.wait_all_tasks_blocked()
+        assert seen == [b"x"] * 50 + ["other task"]
+        nursery.cancel_scope.cancel()

@@ -45,6 +45,8 @@ async def serve_client(
         MalformedDataError: the client sent data that is not a request.
     """
     client = ClientConnection(serve, observer, level)
+    if hasattr(connection, "frames_per_pass"):  # a burst may have a frame for each request
+        connection.frames_per_pass = _REQUESTS_AT_ONCE
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pump, connection, client.outbox, client.sent)
         while True:
