@@ -198,7 +198,13 @@ def _array_of(numpy: Any, values: Any, dtype: Any) -> Any:
         leaves = [*itertools.chain.from_iterable(leaves)]
     kinds = set(map(type, leaves))
     target = None if dtype is None else numpy.dtype(dtype)
-    allowed = {"b": {bool}, "f": {int, float}, "c": {int, float}, "U": {str}, "M": {int, str}}
+    allowed: dict[str, set[type]] = {
+        "b": {bool},
+        "f": {int, float},
+        "c": {int, float},
+        "U": {str},
+        "M": {int, str},
+    }
     if target is None:
         is_valid = any(kinds <= allowed[kind] for kind in "bfU")
     else:

@@ -42,7 +42,7 @@ from flowactor.limits import PAYLOAD_BYTES_MAX
 
 Function = Callable[..., Any]
 
-ATOMS: Final = frozenset(BUILTIN)
+ATOMS: Final[frozenset[type]] = frozenset(BUILTIN)
 KEYS: Final = frozenset({str, int})
 """Keys of these exact types are equal only if their bytes are. A ``StrEnum`` member, ``True`` and
 ``1.0`` are equal to keys that are stored differently.
@@ -140,13 +140,15 @@ def object_hints(cls: Any) -> dict[str, Any] | None:
     """
     if not isinstance(cls, type) or base_of(cls) or is_enum(cls) or not layout_of(cls).is_plain:
         return None
-    if issubclass(cls, typing.Generic):  # type: ignore[arg-type]
+    if issubclass(cls, typing.Generic):
         return None
     try:
         resolved = typing.get_type_hints(cls, include_extras=True)
     except NameError:
         return None
-    fields: Any = attrs.fields(cls) if attrs.has(cls) else dataclasses.fields(cls)
+    fields: Any = (
+        attrs.fields(cls) if attrs.has(cls) else dataclasses.fields(typing.cast("Any", cls))
+    )
     hints = {field.name: resolved.get(field.name, field.type) for field in fields}
     for hint in hints.values():
         is_for_cattrs = any(
