@@ -9,11 +9,11 @@ from collections.abc import Collection
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec import records
-from flowactor.identity import RunId, slot_of
+from flowactor.identity import DEBOUNCE_TYPE, RunId, slot_of
 from flowactor.machine import TABLES
 from flowactor.machine.events import RunStarted
 from flowactor.machine.history import Arrived, Held
-from flowactor.machine.input_digests import input_digest
+from flowactor.machine.input_digests import input_digest, needs_digest
 from flowactor.machine.level import QUEUE_APART
 from flowactor.machine.retention.attributes import text_of
 from flowactor.machine.retention.index import QUEUE_ROW
@@ -66,7 +66,16 @@ def _check_first_inputs(group: ExecutionGroup) -> None:
     machine = group.machine
     for run_id, _, data in group.state.scan("first_inputs"):
         run = machine.find("", run_id)
-        if run is None or machine.outbox.relations.of((slot_of(run.workflow_id), run_id)).parent:
-            continue  # a debounce replaces the input of its child
-        if input_digest(records.decode(data).arguments, machine.level) != run.input_digest:
+        if run is None:
+            continue
+        arguments = records.decode(data).arguments
+        parent = machine.outbox.relations.of((slot_of(run.workflow_id), run_id)).parent
+        # A debounce replaces the input of its child. Other children are checked if their start has
+        # carried its digest.
+        if parent and (
+            records.decode(parent).workflow_id.startswith(DEBOUNCE_TYPE)
+            or not needs_digest(arguments, machine.level)
+        ):
+            continue
+        if input_digest(arguments, machine.level) != run.input_digest:
             raise CheckFailed("I81", f"run {run_id} has saved the wrong first input")
