@@ -347,7 +347,8 @@ class BackgroundBackup:
     def __init__(
         self, url: str | PathLike[str] | Store, keep: int | None, progress: Progress | None
     ) -> None:
-        if progress is not None and (not callable(progress) or iscoroutinefunction(progress)):
+        given: object = progress  # callers need not respect the annotation
+        if given is not None and (not callable(given) or iscoroutinefunction(given)):
             raise InvalidInput(
                 f"progress is {progress!r:.80}, but it must be a function that takes two numbers,"
                 " defined with def rather than async def"
