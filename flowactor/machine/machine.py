@@ -114,7 +114,9 @@ class Machine:
         self.retention = self._live.retention
         """Attributes and retention of runs, read-only."""
         chained = ChainedRows(overlay, self._journal)
-        self.declarations = Declarations(chained, self._slots, self._live, self.actors)
+        self.declarations = Declarations(
+            chained, self._slots, self._live, self.actors, self._ownership
+        )
         """Queues and schedules of apps, read-only."""
         self._imports = Imports(chained, self._live, self._deletion)
         self._state = MachineState(

@@ -131,7 +131,8 @@ class OwnerLeases:
         machine = self._group.machine
         for ours in self._declarations:
             known = machine.declarations.known.get(ours.actor, ours)
-            if known != ours and machine.elsewhere(ours.actor) is None:
+            is_pending = known.release < ours.release  # until this node is a voter
+            if known != ours and not is_pending and machine.elsewhere(ours.actor) is None:
                 reason = (
                     f"the cluster has that of release {known.release}; to change it, write"
                     f" fa.App(..., release={known.release + 1})"

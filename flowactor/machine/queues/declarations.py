@@ -4,7 +4,8 @@ Every group knows all declarations, so it can refuse a start that names an unkno
 choose the queue's shard. The group that serves an actor forwards the declaration to that actor.
 
 A declaration replaces one of a lower release immediately. Since level 6, a lower release applies
-again once no live node runs the higher one, which is what happens in a rollback of the app.
+again once no live node runs the higher one, which is what happens in a rollback of the app. Only
+voters count, because the report of a learner may arrive after the learner has left the group.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -22,6 +23,7 @@ from flowactor.machine.events import SignalReceived
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Address, TellQueue
 from flowactor.machine.migration.slots import Slots
+from flowactor.machine.ownership import Ownership
 from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.replies import Done, Rejected
 from flowactor.machine.rows.chained import ChainedRows
@@ -72,12 +74,18 @@ class Declarations:
     """
 
     def __init__(
-        self, rows: ChainedRows, slots: Slots, live: LiveState, actors: KeyedActors
+        self,
+        rows: ChainedRows,
+        slots: Slots,
+        live: LiveState,
+        actors: KeyedActors,
+        owners: Ownership,
     ) -> None:
         self._rows: Final = rows
         self._slots: Final = slots
         self._live: Final = live
         self._actors: Final = actors
+        self._owners: Final = owners
         self._events: Final[dict[str, list[tuple[object, ...]]]] = {}
         self.known: Final[dict[str, Declaration]] = {
             actor: records.decode(data) for actor, data in rows.scan(DECLARATIONS.name)
@@ -100,11 +108,15 @@ class Declarations:
             self._tell(_shards(declaration), "declare")
 
     def declare_app(self, app: DeclareApp) -> None:
-        """Record what a node runs. A late report of an earlier process is ignored."""
+        """Record what a node runs. A late report of an earlier process is ignored. A learner can
+        add queues and schedules, and changes the existing ones once it is a voter.
+        """
         node = self._live.nodes.get(app.node)
         if node is not None and node.incarnation == app.incarnation:
             self._set_app(app.node, None if app.is_empty else app)
-            self.declare(Declare(app.declarations))
+            is_voter = app.node in self._owners.voters
+            wanted = [each for each in app.declarations if is_voter or each.actor not in self.known]
+            self.declare(Declare(tuple(wanted)))
             self.follow_apps()
 
     def configure(self, voters: Sequence[NodeId]) -> None:
@@ -115,11 +127,12 @@ class Declarations:
 
     def follow_apps(self) -> None:
         """Give each queue and schedule the highest release among the live nodes that declare it."""
-        if not self.apps or self._awaits_report():
+        apps = self._voters_apps()
+        if not apps or any(map(self._is_outdated, apps)):
             return
         running = self._running()
-        declared = {each.actor for app in self.apps.values() for each in app.declarations}
-        newest = max(app.release for app in self.apps.values())
+        declared = {each.actor for app in apps for each in app.declarations}
+        newest = max(app.release for app in apps)
         for actor, known in sorted(self.known.items()):
             wanted = running.get(actor)
             if wanted is not None and known.release != LAST_RELEASE:
@@ -131,14 +144,17 @@ class Declarations:
                 self._store(evolve(known, withdrawn=True))
                 self._tell([(shard, _NO_ARGUMENTS) for shard, _ in _shards(known)], "withdraw")
 
-    def _awaits_report(self) -> bool:
-        """Whether a node has just restarted, and has not yet said which release it runs now."""
-        nodes = ((self._live.nodes[node], app) for node, app in self.apps.items())
-        return any(node.alive and node.incarnation != app.incarnation for node, app in nodes)
+    def _voters_apps(self) -> list[DeclareApp]:
+        return [self.apps[node] for node in self._owners.voters if node in self.apps]
+
+    def _is_outdated(self, app: DeclareApp) -> bool:
+        """Whether its node has just restarted, and has not yet said which release it runs now."""
+        node = self._live.nodes[app.node]
+        return node.alive and node.incarnation != app.incarnation
 
     def _running(self) -> dict[str, Declaration]:
         """For each actor, the declaration with the highest release among the live nodes."""
-        apps = [app for node, app in self.apps.items() if self._live.nodes[node].alive]
+        apps = [app for app in self._voters_apps() if self._live.nodes[app.node].alive]
         apps.sort(key=lambda app: (app.release, -app.node))
         return {each.actor: each for app in apps for each in app.declarations}
 

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.codec import records
 from flowactor.identity import SCHEDULE_TYPE, slot_of
 from flowactor.machine.level import APP_ROLLBACKS
 from tests.cluster.harness import cluster
@@ -212,3 +213,19 @@ async def test_status_names_a_schedule_that_a_parked_run_blocks(tmp_path, autoju
         await trio.sleep(6)
         [view] = await c.client(1).schedules.list()
         assert (view.recent[-1].what, await failing(c.client(1))) == ("started", [])
+
+
+@pytest.mark.long
+async def test_a_late_report_of_a_removed_node_does_not_count(tmp_path, autojump_clock):
+    """A leaving node reports again as a learner, and that may be committed after its removal."""
+    async with cluster(tmp_path, {1: release(1), 2: release(1), 3: release(2)}, 3) as c:
+        await trio.sleep(1)
+        assert await declared(c.client(1)) == (2, 20)
+        report = c.node(1).groups[1].machine.declarations.apps[3]
+        await c.client(1).cluster.remove(3)
+        await c.dead(3)
+        await trio.sleep(1)
+        c.node(1).groups[1].propose(records.encode(report))
+        await trio.sleep(5)
+        assert await declared(c.client(1)) == (1, 10)
+        await c.converge()
