@@ -263,6 +263,7 @@ class Machine:
                 self.declarations.follow_apps()
             case DrainNode():
                 self._ownership.drain(operation)
+                self.declarations.follow_apps()
             case (
                 FreezeSlots()
                 | ExpectSlots()

@@ -18,6 +18,7 @@ from flowactor.limits import ACTOR_PAGE_ROWS, FINDINGS_MAX, NANOSECONDS, QUEUE_S
 from flowactor.machine import Machine
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, PAST_ALL, ActorRows, reminder_key
 from flowactor.machine.queues.counts import queue_sizes
+from flowactor.machine.queues.scheduled_times import time_in_id
 from flowactor.machine.queues.watch import ADMITTED
 from flowactor.workflow import Schedule, ScheduleEvent
 from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
@@ -68,7 +69,7 @@ def _failing_schedules(machine: Machine) -> Iterator[Finding]:
 def _blocked_schedules(machine: Machine) -> Iterator[Finding]:
     """The schedules that wait for a parked run. A rollback of the app can leave such runs."""
     parked = (run.workflow_id for run in islice(machine.parked.values(), _PARKED_RUNS_MAX))
-    by_schedule = {each.partition("@")[0]: each for each in parked if "@" in each}
+    by_schedule = {each.partition("@")[0]: each for each in parked if time_in_id(each)}
     for name, workflow_id in sorted(by_schedule.items()):
         schedule = _active_schedule(machine, f"{SCHEDULE_TYPE}/{name}")
         if schedule is not None and schedule.overlap not in ("allow_all", "terminate_other"):

@@ -153,8 +153,9 @@ class Declarations:
         return node.alive and node.incarnation != app.incarnation
 
     def _running(self) -> dict[str, Declaration]:
-        """For each actor, the declaration with the highest release among the live nodes."""
-        apps = [app for app in self._voters_apps() if self._live.nodes[app.node].alive]
+        """For each actor, the declaration with the highest release on a node that takes runs."""
+        nodes = ((self._live.nodes[app.node], app) for app in self._voters_apps())
+        apps = [app for node, app in nodes if node.alive and not node.draining]
         apps.sort(key=lambda app: (app.release, -app.node))
         return {each.actor: each for app in apps for each in app.declarations}
 

@@ -12,14 +12,15 @@ def time_of_new_run(parent_id: str, workflow_id: str, level: int) -> str:
     message is the same at every level, and schedules keep working during an upgrade.
     """
     is_scheduled = level >= SCHEDULED_TIMES and actor_of(parent_id)[0] == SCHEDULE_TYPE
-    return _time_in_id(workflow_id) if is_scheduled else ""
+    return time_in_id(workflow_id) if is_scheduled else ""
 
 
 def time_of_run(started: RunStarted, workflow_id: str) -> str:
     """The scheduled time of a run, or an empty string. Older runs have it only in their id."""
-    return started.scheduled if started.level >= SCHEDULED_TIMES else _time_in_id(workflow_id)
+    return started.scheduled if started.level >= SCHEDULED_TIMES else time_in_id(workflow_id)
 
 
-def _time_in_id(workflow_id: str) -> str:
+def time_in_id(workflow_id: str) -> str:
+    """The time after which a schedule has named a run, or an empty string for any other id."""
     text = workflow_id.partition("@")[2].partition("~")[0]
     return text if text[:4].isdecimal() else ""

@@ -229,3 +229,16 @@ async def test_a_late_report_of_a_removed_node_does_not_count(tmp_path, autojump
         await trio.sleep(5)
         assert await declared(c.client(1)) == (1, 10)
         await c.converge()
+
+
+@pytest.mark.long
+async def test_a_node_that_shuts_down_does_not_count(tmp_path, autojump_clock):
+    """Until its lease ends, the schedule would otherwise start runs that no node can take."""
+    apps = {1: release(1), 2: release(1), 3: release(2)}
+    async with cluster(tmp_path, apps, 3, lease_seconds=20) as c:
+        await trio.sleep(1)
+        await c.stop(3)
+        await trio.sleep(6)
+        [view] = await c.client(1).schedules.list()
+        assert (view.schedule.call.version, view.running) == (1, 0)
+        assert view.recent[-1].what == "started"
