@@ -1,6 +1,7 @@
 """What each kind of process imports, and that names work as if they had been imported at once."""
 
 import json
+import re
 import subprocess
 import sys
 from importlib import import_module
@@ -164,6 +165,23 @@ with fa.sync.Node(app, config) as node:
 """,
         tmp_path,
     )
+
+
+@pytest.mark.long
+def test_import_everything_leaves_nothing_for_workflow_code_to_import():
+    """It loads every module with a record, which a decoder relies on, and everything that the code
+    of workflows, values and the state machine imports inside a function.
+    """
+    needed = set()
+    for path in ROOT.rglob("*.py"):
+        parts, source = path.relative_to(ROOT.parent).with_suffix("").parts, path.read_text()
+        if re.search(r"^@record\(", source, re.MULTILINE):
+            needed.add(".".join(parts).removesuffix(".__init__"))
+        if parts[1] in {"workflow", "library", "codec", "machine", "flows"}:
+            inner = re.findall(r"^ +(?:from (\S+) import |import (\S+)$)", source, re.MULTILINE)
+            needed.update(map("".join, inner))
+    program = "from flowactor.lazy_names import import_everything; import_everything()"
+    assert needed - set(modules_after(program)) == set()
 
 
 @pytest.mark.long

@@ -14,6 +14,7 @@ from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from attrs import frozen
+from cronsim import CronSim, CronSimError
 
 from flowactor.errors import InvalidInput
 from flowactor.workflow.starting.cron_spelling import (
@@ -109,8 +110,6 @@ class Cron:
         yield from repeated
 
     def _matches(self, after: dt.datetime) -> Iterator[dt.datetime]:
-        from cronsim import CronSim, CronSimError
-
         try:
             return CronSim(" ".join(self.fields), after)
         except CronSimError as error:
