@@ -7,6 +7,8 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 from urllib.parse import quote
 
+from attrs import evolve
+
 from flowactor.client import typed_calls
 from flowactor.client.actor_handle import ActorHandle
 from flowactor.client.built_in_actors import BuiltInActors
@@ -480,13 +482,18 @@ class Client:
         return EventStream(self._sender, after, from_now=from_now)
 
     async def status(self) -> ClusterView:
-        """Return the cluster's status as the contacted node sees it, without asking other nodes.
+        """Return the cluster's status as the contacted node sees it.
 
-        Its ``problems`` are a tuple of ``Problem``: what is wrong, and what to do about it. If the
-        cluster has groups that are not on this node, use ``cluster.view(everywhere=True)`` to
-        include theirs.
+        Its ``problems`` are a tuple of ``Problem``: what is wrong in the whole cluster, and what to
+        do about it. If some groups are not on the contacted node, that node asks the others about
+        them, which takes at most a second.
         """
-        return await self.cluster.view()
+        view = await self.cluster.view()
+        local = {each.group for each in view.groups}
+        if all(each.group in local for each in view.placements):
+            return view
+        groups = (await self.cluster.view(everywhere=True)).groups
+        return evolve(view, remote_groups=tuple(each for each in groups if each.group not in local))
 
     async def backup(
         self,

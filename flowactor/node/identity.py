@@ -94,7 +94,7 @@ async def _ask_seeds(config: NodeConfig, world: World, own: str, disk_id: str) -
     async with connect(seeds, transport=world.transport, entropy=world.entropy) as client:
         admitted = await client.manage(AdmitNode(disk_id, own, world.level))
         assert isinstance(admitted, Admitted)
-        view = await client.status()
+        view = await client.cluster.view()
     # The view may come from another seed, which has not applied the admission of this node yet.
     addresses = {node.node: node.address for node in view.nodes} | {admitted.node: own}
     disks = {node.node: node.disk for node in view.nodes if node.disk}

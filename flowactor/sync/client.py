@@ -10,6 +10,8 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 from urllib.parse import quote
 
+from attrs import evolve
+
 from flowactor.client import typed_calls
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.connection.request_sender import expect
@@ -470,13 +472,18 @@ class Client:
         return EventStream(self._sender, after, from_now=from_now)
 
     def status(self) -> ClusterView:
-        """Return the cluster's status as the contacted node sees it, without asking other nodes.
+        """Return the cluster's status as the contacted node sees it.
 
-        Its ``problems`` are a tuple of ``Problem``: what is wrong, and what to do about it. If the
-        cluster has groups that are not on this node, use ``cluster.view(everywhere=True)`` to
-        include theirs.
+        Its ``problems`` are a tuple of ``Problem``: what is wrong in the whole cluster, and what to
+        do about it. If some groups are not on the contacted node, that node asks the others about
+        them, which takes at most a second.
         """
-        return self.cluster.view()
+        view = self.cluster.view()
+        local = {each.group for each in view.groups}
+        if all(each.group in local for each in view.placements):
+            return view
+        groups = (self.cluster.view(everywhere=True)).groups
+        return evolve(view, remote_groups=tuple(each for each in groups if each.group not in local))
 
     def backup(
         self,

@@ -200,6 +200,24 @@ async def test_groups_at_risk_and_totals_of_groups(autojump_clock, tmp_path):
 
 
 @pytest.mark.long
+async def test_status_has_the_problems_of_groups_on_other_nodes(autojump_clock, tmp_path):
+    """A view that lacks a group says so, instead of reporting that all is well."""
+    async with cluster(tmp_path, app(), 3, seconds=1000) as c:
+        await add_group(c, apart=True)
+        for node in (4, 5):
+            await c.stop(node)
+            await c.start(node, app=app())
+        await trio.sleep(10)
+        for key in "abcdefgh":
+            await c.client(1).get_actor(Till, key).signal(Till.jam)
+        for node in (1, 3, 5):
+            assert await found(c.client(node)) == [("failed_messages", "Till", 8)]
+        assert [each.group for each in (await c.client(1).status()).groups] == [0, 1]
+        first = (await c.client(1).cluster.view()).problems[0]
+        assert (first.kind, first.name) == ("group_unchecked", "2")
+
+
+@pytest.mark.long
 async def test_findings_reach_only_those_who_can_and_may_read_them(autojump_clock, tmp_path):
     """Old clients and nodes cannot decode them, and they may name runs of any type."""
     async with cluster(tmp_path, app(), 1) as c:

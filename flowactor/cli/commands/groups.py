@@ -222,7 +222,7 @@ async def settings(client: Client, output: Output, changes: dict[str, int]) -> N
     """
     if changes:
         await client.cluster.configure(**changes)
-    known = dict((await client.status()).settings)
+    known = dict((await client.cluster.view()).settings)
     if output.as_json:
         output.document(known)
     else:

@@ -130,7 +130,7 @@ async def check_ready(client: Client) -> NodeCheck:
     try:
         return await client.cluster.check_ready()
     except Refused:
-        return readiness_of_old_node(await client.status())
+        return readiness_of_old_node(await client.cluster.view())
 
 
 async def check_safe_to_stop(client: Client) -> NodeCheck:

@@ -119,7 +119,7 @@ async def remove(
             client, gone, timeout, f"node {node} has not left {what} yet; the removal continues"
         )
         print_result(output, node, changed, f"node {node} has left {what}")
-    elif group is None and is_gone(await client.status(), node=node):
+    elif group is None and is_gone(await client.cluster.view(), node=node):
         print_result(output, node, changed, f"node {node} is permanently removed from the cluster")
     else:
         message = f"node {node} is already leaving {what}, or has left it"
@@ -157,7 +157,7 @@ async def until(
     """
     with trio.move_on_after(float("inf") if timeout is None else timeout):
         while True:
-            if done(await client.status()):
+            if done(await client.cluster.view()):
                 return
             await trio.sleep(POLL_SECONDS)
     raise DeadlineExceeded(late)
@@ -226,7 +226,7 @@ async def transfer(client: Client, output: Output, node: int, group: int | None)
     Fails immediately if the node does not answer, and within seconds if it lags or does not take
     over. Writes wait for at most a second.
     """
-    chosen = voted_in(await client.status(), node) if group is None else [group]
+    chosen = voted_in(await client.cluster.view(), node) if group is None else [group]
     if not chosen:
         raise InvalidInput(
             f"node {node} votes in no group, so it cannot lead one: `groups list` shows the"

@@ -30,6 +30,7 @@ class Problem:
     kind: Literal[
         "group_stopped",
         "group_at_risk",
+        "group_unchecked",
         "parked_runs",
         "schedule_failing",
         "queue_stalled",
@@ -43,7 +44,8 @@ class Problem:
 
 def problems_of(view: ClusterView) -> tuple[Problem, ...]:
     """The problems of the groups in a view, beginning with those of the groups themselves."""
-    return (*_of_groups(view), *map(_problem, _combined(view)))
+    view = evolve(view, groups=(*view.groups, *view.remote_groups))
+    return (*_of_groups(view), *_unchecked(view), *map(_problem, _combined(view)))
 
 
 def _of_groups(view: ClusterView) -> Iterator[Problem]:
@@ -55,6 +57,16 @@ def _of_groups(view: ClusterView) -> Iterator[Problem]:
             yield Problem("group_stopped", name, 1, health.warning, advice)
         elif health.voters and not health.is_fault_tolerant and len(view.nodes) > 1:
             yield Problem("group_at_risk", name, 1, health.warning, _repair(health))
+
+
+def _unchecked(view: ClusterView) -> Iterator[Problem]:
+    """The groups that seem to work, but whose problems the view does not have."""
+    reported = {each.group for each in view.groups}
+    for health in health_of_groups(view).values():
+        if health.has_majority and health.group not in reported:
+            summary = f"group {health.group} did not report, so its problems are unknown"
+            advice = "Run `flowactor status` again, or connect to a node of that group."
+            yield Problem("group_unchecked", str(health.group), 1, summary, advice)
 
 
 def _repair(health: GroupHealth) -> str:

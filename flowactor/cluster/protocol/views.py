@@ -142,6 +142,8 @@ class ClusterView:
         level: the cluster's level. It is 0 if the node is too old to report it.
         level_supported: the highest level that all nodes support.
         level_held: whether an operator holds the cluster at its level.
+        remote_groups: the groups without a replica on this node, if ``client.status()`` has asked
+            for them. Nodes leave it empty.
     """
 
     cluster: str
@@ -156,10 +158,11 @@ class ClusterView:
     level: int = since(6, default=0)
     level_supported: int = since(6, default=0)
     level_held: bool = since(6, default=False)
+    remote_groups: tuple[GroupView, ...] = since(6, default=())
 
     @property
     def problems(self) -> tuple["Problem", ...]:
-        """What needs attention in ``groups``, and what to do about it."""
+        """What needs attention, and what to do about it."""
         from flowactor.cluster.protocol.problems import problems_of  # it imports this module
 
         return problems_of(self)

@@ -27,7 +27,7 @@ async def show(visit: Visit) -> Response:
     found = await wanted.select(visit).page(_ROWS + 1, after=after)
     if wanted.q and wanted == RunFilter(q=wanted.q) and (run := await _named(visit, wanted, found)):
         return visit.redirect("/run", id=run.workflow_id, run=run.run_id)
-    cluster = await visit.client.status()
+    cluster = await visit.client.cluster.view()
     types = {name.rpartition(" ")[0] for node in cluster.nodes for name in node.workflows}
     types |= {wanted.type, *(name for name, _, _ in found.counts)} - {""}
     return visit.page(
