@@ -60,16 +60,18 @@ def next_activation(
             return None
         return Activate(max(group.clock.now_ns(), run.now_ns), completed, completed)
     numbers = sorted(run.inbox)
+    offered: list[int] = []  # an actor's messages, which stay in the inbox while a handler is busy
     if actor := group.machine.actors.active.get(run.run_id):
         messages = [number for number in numbers if is_actor_message(run.inbox[number])]
         numbers = sorted(run.inbox.keys() - messages)
         if actor.current is None or (not singly and (numbers or completed or continues)):
-            numbers += messages[: 1 if singly else ACTOR_MESSAGES_MAX]
+            offered = messages[: 1 if singly else ACTOR_MESSAGES_MAX]
     # A run can end only in an activation that has all its signals.
     takes_all = bool(run.refused_ends) or group.machine.may_leave_signals
-    count, inbox_size = _fitting(run, numbers, takes_all=takes_all)
+    count, inbox_size = _fitting(run, numbers + offered, takes_all=takes_all)
     if count < len(numbers):
-        numbers, completed, size = numbers[:count], (), 0  # results must not overtake the rest
+        completed, size = (), 0  # results must not overtake the rest
+    numbers = (numbers + offered)[:count]
     if size + inbox_size >= LARGE_BYTES_MIN and not may_take(run, size + inbox_size):
         return None
     events = [*[group.machine.inbox_event(run, number) for number in numbers], *completed]

@@ -2,6 +2,8 @@
 
 import tracemalloc
 
+from dataclasses import dataclass, field
+
 import pytest
 import trio
 
@@ -52,7 +54,23 @@ class KeepsLarge:
         return [data[-1], *self.seen]
 
 
-APP = fa.App([fetches_large, KeepsLarge], queues=[LINE], release=1)
+@fa.actor
+@dataclass
+class Uploads:
+    key: str
+    seen: list[int] = field(default_factory=list)
+
+    @fa.signal
+    async def add(self, data: bytes) -> None:
+        await produce_large(0)
+        self.seen.append(data[-1])
+
+    @fa.update
+    def list_all(self) -> list[int]:
+        return self.seen
+
+
+APP = fa.App([fetches_large, KeepsLarge, Uploads], queues=[LINE], release=1)
 
 
 @pytest.fixture(autouse=True)
@@ -252,3 +270,14 @@ async def test_a_replay_reads_few_large_rows_at_once(tmp_path, autojump_clock, m
         pages = replay_history.HistoryPages(c.node(1).group, run.run_id, InlineCode())
         assert sum(len(row[-1]) for row in pages._page) < 3 * SIZE
         assert sum(map(len, pages)) > 10 * SIZE
+
+
+async def test_an_actor_works_off_a_large_backlog(tmp_path, autojump_clock):
+    """A handler gets the result of its step, although more messages wait than fit in with it."""
+    async with cluster(tmp_path, APP, 1) as c:
+        actor = c.client(1).get_actor(Uploads, "a")
+        for number in range(6):
+            await actor.signal(Uploads.add, value(number))
+        OUTSIDE.open("produce")
+        with trio.fail_after(10):
+            assert await actor.update(Uploads.list_all) == list(range(6))
