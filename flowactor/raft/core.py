@@ -72,7 +72,7 @@ class Raft:
         membership.committed(self._state.commit)
         self._state.restart_election_clock()
         self._status: Status | None = None
-        self._excused: dict[NodeId, int] = {}  # ``Receiving`` events since a peer's last message
+        self._excused: dict[NodeId, int] = {}  # ``Receiving`` events since an append or its reply
 
     def step(self, events: Iterable[RaftEvent]) -> Effects:
         """Handle all events since the last step, in order, and return the resulting effects.
@@ -140,7 +140,9 @@ class Raft:
             assert_never(event)
 
     def _receiving(self, peer: NodeId) -> None:
-        """Restart the timeouts for a peer. That confirms no entry and no read."""
+        """Restart the timeouts for a peer, for a limited time (rule *large_message_delays_timeouts*).
+        That confirms no entry and no read.
+        """
         state, role = self._state, self._state.role
         self._excused[peer] = self._excused.get(peer, 0) + 1
         if self._excused[peer] > RECEIVING_TICKS_MAX:
@@ -156,7 +158,8 @@ class Raft:
         configuration (thesis 4.1).
         """
         state, sender, message = self._state, event.sender, event.message
-        if self._excused:
+        if self._excused and isinstance(message, Append | AppendReply):
+            # Not for a vote request: its sender neither leads nor follows this node.
             self._excused.pop(sender, None)
         if isinstance(state.role, Leader):
             if sender in state.role.peers:

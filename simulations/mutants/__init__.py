@@ -127,6 +127,7 @@ RULES: Final = (
     "prevote_carries_term",
     "disruptive_server_ignored",
     "check_quorum_steps_down",
+    "large_message_delays_timeouts",
     "stalled_disk_loses_leadership",
     "readindex_waits_for_own_term",
     "transfer_times_out",

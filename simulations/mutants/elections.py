@@ -19,6 +19,7 @@ from simulations.mutants.workload import scripted
 from simulations.scenarios import an_old_copy, half_heard_leader, hanging_disk
 
 SLOW_DISKS = "tests/raft/test_slow_disks.py"
+ELECTIONS = "tests/raft/test_elections.py"
 
 # -- votes ----------------------------------------------------------------------------------------
 
@@ -141,6 +142,28 @@ def vote_requests_count_as_answers(original: Original, core: Raft, event: Receiv
     role = core._state.role
     if isinstance(role, Leader) and event.sender in role.peers:
         role.peers[event.sender].ticks_unanswered = 0
+
+
+@mutant(
+    Raft._receiving,
+    rule="large_message_delays_timeouts",
+    test=f"{ELECTIONS}::test_a_large_message_stands_in_for_heartbeats_for_a_while",
+)
+def endless_large_message(original: Original, core: Raft, peer: NodeId) -> None:
+    """A peer whose large message never ends counts as the leader forever."""
+    core._excused.clear()
+    original(core, peer)
+
+
+@mutant(
+    Raft._receive,
+    rule="large_message_delays_timeouts",
+    test=f"{ELECTIONS}::test_large_messages_of_a_former_leader_do_not_prevent_an_election",
+)
+def former_leader_stays_excused(original: Original, core: Raft, event: Receive) -> None:
+    """The vote requests of a former leader renew the time for which its large messages count."""
+    core._excused.pop(event.sender, None)
+    original(core, event)
 
 
 @mutant(

@@ -2,7 +2,7 @@
 
 from random import Random
 
-from flowactor.raft import Role, SnapshotStaged, Tick, WakeGroup
+from flowactor.raft import Receiving, Role, SnapshotStaged, Tick, WakeGroup
 from tests.raft.cluster import Cluster, Packet
 
 SMALL = {
@@ -59,6 +59,9 @@ class RandomFaults:
         if self.stalls:
             self.actions += [self.stall]
             self.odds += [0.3]
+        if seed % 4 == 1:
+            self.actions += [self.receive_part]
+            self.odds += [0.5]
         self.stalled: set[int] = set()
         self.pace = dict.fromkeys(range(1, NODES_MAX + 1), 1.0)
         self.reorder = chance.random() < 0.5
@@ -119,6 +122,12 @@ class RandomFaults:
         node = self.any_up()
         if node is not None:
             self.cluster.step(node, WakeGroup())
+
+    def receive_part(self) -> None:
+        """A part of a large message arrives from any other node, perhaps for another group."""
+        node, peer = self.any_up(), self.random.choice(self.nodes)
+        if node not in (None, peer):
+            self.cluster.step(node, Receiving(peer))
 
     def check_quiet(self, node, events, effects) -> None:
         """I16: a quiet node has only committed entries. A quiet leader has an equal log on every

@@ -2,6 +2,7 @@
 
 import pytest
 
+from flowactor.limits import RECEIVING_TICKS_MAX
 from flowactor.raft import (
     Append,
     AppendReply,
@@ -9,6 +10,7 @@ from flowactor.raft import (
     Propose,
     ReadIndex,
     Receive,
+    Receiving,
     RefusalReason,
     Restored,
     Role,
@@ -234,6 +236,45 @@ def test_vote_requests_do_not_count_for_check_quorum():
     cluster.propose(leader, b"y")
     cluster.settle()
     assert cluster.status(leader).commit_index == cluster.status(leader).last_index
+
+
+def tick_while_receiving(cluster, links, times):
+    """Tick all nodes while a large frame arrives on each link from a sender to a receiver."""
+    for _ in range(times):
+        for sender, receiver in links:
+            cluster.step(receiver, Receiving(sender))
+        cluster.tick()
+
+
+def test_a_large_message_stands_in_for_heartbeats_for_a_while():
+    """The leader stays while its heartbeats are held up, but not forever, and commits nothing."""
+    cluster = Cluster(3)
+    cluster.elect(1)
+    cluster.cut = {(1, 2), (1, 3)}
+    committed = cluster.status(1).commit_index
+    cluster.propose(1, b"x")
+    tick_while_receiving(cluster, cluster.cut, RECEIVING_TICKS_MAX)
+    assert (cluster.leader(), cluster.status(1).commit_index) == (1, committed)
+    tick_while_receiving(cluster, cluster.cut, 60)
+    assert cluster.leader() in (2, 3)
+
+
+def test_large_messages_of_a_former_leader_do_not_prevent_an_election():
+    """A restarted leader sends large messages for another group, and vote requests for this one."""
+    cluster = Cluster(3)
+    cluster.elect(1)
+    cluster.restart(1)
+    tick_while_receiving(cluster, [(1, 2), (1, 3)], RECEIVING_TICKS_MAX + 60)
+    assert cluster.leader() is not None
+
+
+def test_large_messages_and_vote_requests_do_not_count_for_check_quorum():
+    """A leader that no follower hears steps down, whatever else the followers send it."""
+    cluster = Cluster(3)
+    cluster.elect(1)
+    cluster.cut = {(1, 2), (1, 3), (2, 3), (3, 2)}
+    tick_while_receiving(cluster, [(2, 1), (3, 1)], RECEIVING_TICKS_MAX + 60)
+    assert cluster.status(1).role is not Role.LEADER
 
 
 def test_a_quorum_keeps_its_leader():

@@ -86,7 +86,7 @@ class _NodeView:
         begun_ns: start of the process on that clock.
         has_begun: True after its first step. Messages handled there may have waited for any time.
         heard_ns: peer -> time of its last message in this group.
-        excused: peer -> ``Receiving`` events since its last message.
+        excused: peer -> ``Receiving`` events since its last append or reply to an append.
     """
 
     members: Members
@@ -248,7 +248,8 @@ class LeadershipChecker:
                 if view.has_begun:
                     view.heard_ns[event.sender] = view.clock.monotonic_ns()
                 self._heard(view, event.sender, event.message)
-                view.excused.pop(event.sender, None)
+                if type(event.message) in (Append, AppendReply):
+                    view.excused.pop(event.sender, None)
                 if type(event.message) is Append and event.message.term >= view.term:
                     leader = event.sender
             elif type(event) is Receiving:
