@@ -140,8 +140,8 @@ class Raft:
             assert_never(event)
 
     def _receiving(self, peer: NodeId) -> None:
-        """Restart the timeouts for a peer, for a limited time (rule *large_message_delays_timeouts*).
-        That confirms no entry and no read.
+        """Restart the timeouts for a peer, for a limited time. That confirms no entry and no read
+        (rule *large_message_delays_timeouts*).
         """
         state, role = self._state, self._state.role
         self._excused[peer] = self._excused.get(peer, 0) + 1

@@ -1,7 +1,6 @@
 """Bursts of large values need a bounded amount of memory, and enter the log once."""
 
 import tracemalloc
-
 from dataclasses import dataclass, field
 
 import pytest
