@@ -13,7 +13,7 @@ from flowactor.backups.manifest import (
     cluster_in_name,
     decode_manifest,
 )
-from flowactor.errors import ConfigurationError, NotFound, StorageCorrupt
+from flowactor.errors import ConfigurationError, InvalidInput, NotFound, StorageCorrupt
 from flowactor.limits import NANOSECONDS
 from flowactor.stores import Store, StoredObject, read_object
 
@@ -42,25 +42,48 @@ def list_backups(store: Store) -> Catalog:
     return _catalog(store, _folders(store))
 
 
-def find_backup(store: Store, name: str | None = None) -> Backup:
-    """Return the backup with this name, or the newest one.
+def newest_backups(store: Store) -> list[Backup]:
+    """Return the newest backup of each cluster in the store. The newest of all comes last.
 
     Raises:
-        NotFound: there is no such backup.
-        StorageCorrupt, ConfigurationError: its manifest cannot be used. An older backup is never
-            chosen instead, because that would silently lose more data.
+        NotFound: there is no complete backup.
+        StorageCorrupt, ConfigurationError: the manifest of one of them cannot be used. An older
+            backup is never chosen instead, because that would silently lose more data.
     """
     catalog = list_backups(store)
-    if name is None:
-        newest = catalog.backups[-1] if catalog.backups else None
-        known = backup_name(newest.cluster, newest.time_ns, "") if newest else ""
-        newer = [each for each in catalog.unreadable if cluster_in_name(each) and each > known]
-        name = max(newer, default=newest.name if newest else None)
-    if name is None:
+    newest = {(backup.cluster, backup.origin): backup for backup in catalog.backups}
+    readable = {b.cluster: backup_name(b.cluster, b.time_ns, "") for b in catalog.backups}
+    for name in sorted(catalog.unreadable, reverse=True):
+        if (cluster := cluster_in_name(name)) and name > readable.get(cluster, ""):
+            raise catalog.unreadable[name]
+    if not newest:
         raise NotFound(
             f"there is no complete backup in {store.where}: give the location that was used to"
             " create the backups, without the name of a backup"
         )
+    return sorted(newest.values(), key=_age_order)
+
+
+def find_backup(store: Store, name: str | None = None) -> Backup:
+    """Return the backup with this name, or the newest one.
+
+    Raises:
+        InvalidInput: there is no name, and the store has backups of several clusters. The newest
+            may then be of a test copy, or of an empty cluster that has replaced a lost one.
+        NotFound: there is no such backup.
+        StorageCorrupt, ConfigurationError: its manifest cannot be used.
+    """
+    if name is None:
+        newest = newest_backups(store)
+        if len(newest) > 1:
+            choices = ", ".join(f"{each.name} ({each.size_bytes:,} bytes)" for each in newest)
+            raise InvalidInput(
+                f"{store.where} has backups of {len(newest)} clusters, such as a test copy or a"
+                " cluster that was restored or founded again: add the name of the backup after the"
+                f" URL. The newest backup of each cluster: {choices}"
+            )
+        return newest[0]
+    catalog = list_backups(store)
     name = name.rstrip("/")
     if name in catalog.unreadable:
         raise catalog.unreadable[name]
@@ -77,8 +100,9 @@ def prune(store: Store, new: Backup, keep: int | None) -> Iterator[str]:
     """Delete what the complete backup ``new`` makes obsolete, and yield the name of each complete
     backup that is deleted.
 
-    Only folders whose generated name has the cluster of ``new`` are touched. A backup that is newer
-    than ``new`` always stays, so that two concurrent backups cannot delete each other.
+    Only folders whose generated name has the cluster of ``new`` are touched, and only backups with
+    its origin are counted and deleted. A backup that is newer than ``new`` always stays, so that
+    two concurrent backups cannot delete each other.
 
     Args:
         store: the store.
@@ -99,7 +123,8 @@ def prune(store: Store, new: Backup, keep: int | None) -> Iterator[str]:
         if is_idle and not _has_manifest(name, objects):
             delete_backup(store, name)
     if keep is not None:
-        for old in _catalog(store, folders).backups[:-keep]:
+        ours = [each for each in _catalog(store, folders).backups if each.origin == new.origin]
+        for old in ours[:-keep]:
             if _age_order(old) < _age_order(new):
                 delete_backup(store, old.name)
                 yield old.name

@@ -67,6 +67,8 @@ class Backup:
     Attributes:
         name: the name of its folder in the store.
         cluster: the id of the cluster that it was taken from.
+        origin: the random id of the data directory of the cluster's first node. It tells apart
+            clusters that were founded with the same peers, and therefore have the same id.
         time_ns: the instant that it captures, in nanoseconds since 1970.
         level: the feature level of the cluster. A restore needs a flowactor that supports it.
         groups: the copy of each Raft group.
@@ -76,6 +78,7 @@ class Backup:
 
     name: str
     cluster: ClusterId
+    origin: str
     time_ns: int
     level: int
     groups: tuple[GroupCopy, ...] = field(repr=False)
@@ -120,6 +123,7 @@ def encode_manifest(backup: Backup) -> bytes:
     document = {
         "format": FORMAT,
         "cluster": backup.cluster,
+        "origin": backup.origin,
         "time": backup.time.isoformat(),
         "time_ns": backup.time_ns,
         "level": backup.level,
@@ -160,7 +164,8 @@ def decode_manifest(name: str, data: bytes, where: str) -> Backup:
             f" {FORMAT}: install a newer flowactor"
         )
     groups = tuple(map(_decode_group, document["groups"]))
-    return Backup(name, document["cluster"], document["time_ns"], document["level"], groups)
+    cluster, origin = document["cluster"], document["origin"]
+    return Backup(name, cluster, origin, document["time_ns"], document["level"], groups)
 
 
 def _encode_part(part: Part) -> dict[str, object]:

@@ -93,16 +93,16 @@ class BackupWriter:
 
     Args:
         store: where to write.
-        cluster, time_ns, level: see ``Backup``.
+        cluster, origin, time_ns, level: see ``Backup``.
         token: random hexadecimal digits, which make the name unique.
     """
 
     def __init__(
-        self, store: Store, *, cluster: ClusterId, time_ns: int, level: int, token: str
+        self, store: Store, *, cluster: ClusterId, origin: str, time_ns: int, level: int, token: str
     ) -> None:
         self.name: Final = backup_name(cluster, time_ns, token)
         self._folder: Final = _Folder(store, self.name)
-        self._empty: Final = Backup(self.name, cluster, time_ns, level, ())
+        self._empty: Final = Backup(self.name, cluster, origin, time_ns, level, ())
         self._groups: Final[dict[GroupId, GroupWriter]] = {}
 
     async def __aenter__(self) -> Self:

@@ -251,6 +251,7 @@ class _Attempt:
         async with BackupWriter(
             store,
             cluster=cut.cluster,
+            origin=cut.origin,
             time_ns=cut.time_ns,
             level=cut.cluster_level,
             token=self._entropy.token_hex(2),

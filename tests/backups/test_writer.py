@@ -50,7 +50,9 @@ def store(monkeypatch):
 
 
 def writer_at(store, second, cluster="ours"):
-    return BackupWriter(store, cluster=cluster, time_ns=second * 10**9, level=6, token="ab")
+    return BackupWriter(
+        store, cluster=cluster, origin="", time_ns=second * 10**9, level=6, token="ab"
+    )
 
 
 async def fill(writer, state=STATE):

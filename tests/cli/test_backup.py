@@ -4,6 +4,7 @@ import os
 import pty
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import time
@@ -11,9 +12,12 @@ from contextlib import ExitStack, suppress
 
 import pytest
 import trio
+from attrs import evolve
 from trio.testing import MockClock
 
 import flowactor as fa
+from flowactor.backups.catalog import find_backup
+from flowactor.backups.manifest import backup_name, encode_manifest
 from flowactor.stores import MemoryStore, open_store
 from tests.cluster.harness import cluster
 from tests.docs.blocks import DOCS, files_of
@@ -50,12 +54,32 @@ def test_list_verify_and_restore_print_json(command, names, tmp_path):
     """The newest backup is the default, and a name selects another."""
     listed = command.json("backup", "list", "store")["backups"]
     assert [each["name"] for each in listed] == names
-    assert command.json("backup", "verify", "store") == listed[1] | {"runs": {}, "actors": 0}
+    content = {"runs": {}, "actors": 0, "others": []}
+    assert command.json("backup", "verify", "store") == listed[1] | content
     (tmp_path / "new" / "lost+found").mkdir(parents=True)
     restored = command.json("backup", "restore", "store", names[0], "--data", "new")
     assert (restored["backup"], restored["node"]) == (listed[0], 2)
     again = command.json("backup", "restore", "store", "--data", "new", code=4)
     assert "is not empty" in again["message"]
+
+
+def test_backups_of_another_cluster_do_not_hide_ours(command, names, tmp_path):
+    """Restore asks for a name, and verify checks the newest backup of each cluster."""
+    store = open_store("store")
+    ours = find_backup(store)
+    time_ns = ours.time_ns + 10**9
+    theirs = evolve(ours, name=backup_name("test", time_ns, "ab"), cluster="test", time_ns=time_ns)
+    shutil.copytree(tmp_path / "store" / ours.name, tmp_path / "store" / theirs.name)
+    store.put(f"{theirs.name}/manifest.json", encode_manifest(theirs))
+    said = command.json("backup", "restore", "store", "--data", "new", code=4)["message"]
+    assert [name in said for name in (*names, theirs.name)] == [False, True, True]
+    assert not (tmp_path / "new").exists()
+    command.json("backup", "restore", "store", ours.name, "--data", "new")
+    verified = command.json("backup", "verify", "store")
+    assert [each["name"] for each in (*verified["others"], verified)] == [ours.name, theirs.name]
+    for file in ("group-1/state-000000", "manifest.json"):
+        store.put(f"{ours.name}/{file}", b"")
+        assert f"{file} is damaged" in command.json("backup", "verify", "store", code=1)["message"]
 
 
 @pytest.mark.parametrize("file", ["manifest.json", "group-1/state-000000"])

@@ -10,7 +10,7 @@ from typing import Any
 import click
 from rich.filesize import decimal
 
-from flowactor.backups.catalog import find_backup, list_backups
+from flowactor.backups.catalog import find_backup, list_backups, newest_backups
 from flowactor.backups.manifest import Backup
 from flowactor.backups.restore import not_empty, restore_backup
 from flowactor.backups.verify import verify_backup
@@ -121,34 +121,40 @@ def list_command(store: Store, as_json: bool) -> None:
 @name_argument
 @json_option
 def verify(store: Store, name: str | None, as_json: bool) -> None:
-    """Check that the backup NAME, or the newest one, can be restored.
+    """Check that the backup NAME, or the newest one of each cluster, can be restored.
 
     This restores the backup into a temporary directory, so TMPDIR needs room for it. No workflow
-    code runs. The exit code is 1 if the backup is damaged.
+    code runs. The exit code is 1 if a backup is damaged.
     """
     output = Output(as_json)
 
     def body() -> Exit:
         try:
-            found = find_backup(store, name)
-            with (
-                TemporaryDirectory(prefix="flowactor-verify-") as folder,
-                closing(DirectoryDisk(folder)) as disk,
-                _progress_bar(output, "verifying") as progress,
-            ):
-                content = verify_backup(store, found, disk, progress)
+            chosen = newest_backups(store) if name is None else [find_backup(store, name)]
+            *others, newest = (_verify(store, found, output) for found in chosen)
         except StorageCorrupt as error:
             output.error(error)
             return Exit.RUN_ENDED_BADLY
         if as_json:
-            output.document({**_document(found), "runs": content.runs, "actors": content.actors})
-        else:
-            runs = ", ".join(f"{count} {status}" for status, count in content.runs.items())
-            output.text(f"{found.name} is intact ({decimal(found.size_bytes)})")
-            output.text(f"runs: {runs or 'none'}; actors: {content.actors}")
+            output.document({**newest, "others": others})
         return Exit.OK
 
     call_to_exit(body, output)
+
+
+def _verify(store: Store, found: Backup, output: Output) -> dict[str, Any]:
+    """Verify one backup, and return its JSON document. Without --json, also print the result."""
+    with (
+        TemporaryDirectory(prefix="flowactor-verify-") as folder,
+        closing(DirectoryDisk(folder)) as disk,
+        _progress_bar(output, "verifying") as progress,
+    ):
+        content = verify_backup(store, found, disk, progress)
+    if not output.as_json:
+        runs = ", ".join(f"{count} {status}" for status, count in content.runs.items())
+        output.text(f"{found.name} is intact ({decimal(found.size_bytes)})")
+        output.text(f"runs: {runs or 'none'}; actors: {content.actors}")
+    return {**_document(found), "runs": content.runs, "actors": content.actors}
 
 
 @backup.command()
@@ -175,8 +181,8 @@ def verify(store: Store, name: str | None, as_json: bool) -> None:
 def restore(store: Store, name: str | None, data: Path, address: str, as_json: bool) -> None:
     """Restore the backup NAME, or the newest one, as a new cluster with one node.
 
-    Stop all nodes of the old cluster before you start the new node. Other nodes can then join it,
-    in any number and at any address.
+    NAME is required if URL has backups of several clusters. Stop all nodes of the old cluster
+    before you start the new node. Other nodes can then join it, in any number and at any address.
     """
     output = Output(as_json)
 

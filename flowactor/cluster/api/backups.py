@@ -105,8 +105,10 @@ class BackupService:
         indexes = await backup_cut.cut(leaders, partial(self._ask_leader, onward))
         if isinstance(indexes, NoCut):
             return indexes
-        level = management.machine.topology.feature_level
-        return Cut(self._cluster, time_ns, level, tuple(indexes[group] for group in body.groups))
+        topology = management.machine.topology
+        origin = topology.nodes[min(topology.nodes)].disk  # the topology never forgets a node
+        ends = tuple(indexes[group] for group in body.groups)
+        return Cut(self._cluster, origin, time_ns, topology.feature_level, ends)
 
     async def _ask_leader(self, request: Request, body: HoldWrites | ReleaseWrites) -> Held | NoCut:
         if body.node != self._node and not self._peers.connected(body.node):

@@ -88,9 +88,12 @@ class CutGroups(_BackupRequest):
 @record(1186)
 @frozen
 class Cut:
-    """A confirmed cut. ``indexes`` has the last log index of each group in the request."""
+    """A confirmed cut. ``indexes`` has the last log index of each group in the request.
+    ``origin`` is as in ``Backup``.
+    """
 
     cluster: ClusterId
+    origin: str
     time_ns: int
     cluster_level: int
     indexes: tuple[int, ...]

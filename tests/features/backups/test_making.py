@@ -7,6 +7,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.backups.catalog import find_backup
 from flowactor.client.backups import make_backup
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.cluster.api.access import Access
@@ -338,3 +339,16 @@ async def test_old_node_is_not_asked(tmp_path, autojump_clock):
     async with cluster(tmp_path, APP, 3, level=BACKUPS - 1) as c:
         with pytest.raises(fa.Refused, match=r"a backup needs level .* upgrade"):
             await c.client(follower(c)).backup(MemoryStore())
+
+
+async def test_a_cluster_that_is_founded_again_keeps_the_old_backups(tmp_path, autojump_clock):
+    """After the loss of all disks, the same peers found an empty cluster with the same id."""
+    store = MemoryStore()
+    async with cluster(tmp_path / "lost", APP, 2) as c:
+        valuable = await c.client(1).backup(store)
+    async with cluster(tmp_path / "empty", APP, 2, seed=7) as c:
+        first, second = [await c.client(n).backup(store, keep=1) for n in (1, 2)]
+    assert first.cluster == valuable.cluster
+    assert (first.deleted, second.deleted) == ((), (first.name,))
+    with pytest.raises(fa.InvalidInput, match=valuable.name):
+        find_backup(store)
