@@ -43,7 +43,7 @@ from flowactor.codec.payload_readers import reader_of
 from flowactor.codec.payload_types import TypeMismatch
 from flowactor.codec.payload_writers import head, writer_of
 from flowactor.codec.truncation import shown
-from flowactor.errors import InvalidInput, UnencodableValue
+from flowactor.errors import InvalidInput, UnencodableValue, WorkflowMisuse
 from flowactor.limits import COLLECTIONS_MAX, LEVEL, PAYLOAD_BYTES_MAX
 
 T = TypeVar("T")
@@ -369,6 +369,8 @@ def _write_quickly(
                 out += _LEFT_OUT_BYTES
             else:
                 writer_of(hint, compact)(value, out, depth)
+    except WorkflowMisuse:  # a call that was not awaited reports itself only once
+        raise
     except Exception:  # noqa: BLE001  # the reference finds the message and the path
         return None
     finally:

@@ -20,6 +20,7 @@ import flowactor as fa
 from flowactor import flows, testing
 from flowactor.simulation.faults import Crash, SlowLink
 from flowactor.simulation.scenario import Start
+from flowactor.stores import Store
 
 MODULES = (
     "flowactor",
@@ -71,6 +72,9 @@ def alternatives(hint: object) -> set[object]:
     return {typing.get_origin(member) or member for member in members}
 
 
+IMPORTED_LATER = {"Backup": fa.Backup, "Store": Store}
+
+
 @cache
 def public_parameters() -> list[tuple[str, str, set[object]]]:
     """Each parameter's function, name and accepted types, including overloads and ``**options``."""
@@ -82,7 +86,7 @@ def public_parameters() -> list[tuple[str, str, set[object]]]:
                 if name == "return":
                     continue
                 if isinstance(hint, str) and re.search("float|Span|timedelta|Path", hint):
-                    hint = typing.get_type_hints(variant)[name]  # noqa: PLW2901
+                    hint = typing.get_type_hints(variant, localns=IMPORTED_LATER)[name]  # noqa: PLW2901
                 options = {name: hint}
                 if typing.get_origin(hint) is typing.Unpack:
                     [packed] = typing.get_args(hint)

@@ -529,9 +529,17 @@ def test_the_library_uses_public_names_only():
                 for name in {name.name for name in node.names} - {*fa.__all__}:
                     private.setdefault(path.stem, set()).add(name)
     assert private == {
+        "__init__": {"import_on_first_use"},
         "debounce": {"DEBOUNCE_TYPE", "built_in", "postpone"},
-        "queues": {"QUEUE_TYPE", "built_in", "admit"},
-        "schedules": {"SCHEDULE_TYPE", "built_in", "ScheduleEvent", "DUE_TIMES_STAY", "has_level"},
+        "queues": {"QUEUE_TYPE", "built_in", "admit", "APP_ROLLBACKS", "has_level"},
+        "schedules": {
+            "SCHEDULE_TYPE",
+            "built_in",
+            "ScheduleEvent",
+            "DUE_TIMES_STAY",
+            "APP_ROLLBACKS",
+            "has_level",
+        },
         "timetables": {
             "Cron",
             "checked_cron",
