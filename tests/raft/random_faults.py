@@ -31,9 +31,10 @@ class RandomFaults:
         seed: decides everything.
         count: number of nodes.
         quiet: whether idle groups go quiet.
+        large: whether parts of large messages arrive.
     """
 
-    def __init__(self, seed: int, count: int, *, quiet: bool = False) -> None:
+    def __init__(self, seed: int, count: int, *, quiet: bool = False, large: bool = False) -> None:
         self.random = Random(seed)
         self.quiet = quiet
         self.cluster = Cluster(count, seed, **SMALL | {"quiet_ticks": QUIET_TICKS * quiet})
@@ -59,7 +60,7 @@ class RandomFaults:
         if self.stalls:
             self.actions += [self.stall]
             self.odds += [0.3]
-        if seed % 4 == 1:
+        if large:
             self.actions += [self.receive_part]
             self.odds += [0.5]
         self.stalled: set[int] = set()

@@ -53,9 +53,9 @@ MARKS = (
 QUIET_MARKS = ("quiet", "quiet without the dead", "leader changed", "members changed")
 
 
-def run_faults(seed, *, quiet=False):
+def run_faults(seed, *, quiet=False, large=False):
     """Run random faults, and let the cluster recover. Returns the situations that it reached."""
-    faults = RandomFaults(seed, count=3 if seed % 2 else 5, quiet=quiet)
+    faults = RandomFaults(seed, count=3 if seed % 2 else 5, quiet=quiet, large=large)
     try:
         faults.run(EVENTS)
         faults.recover()
@@ -95,6 +95,15 @@ def test_quiet_groups_wake_after_random_faults(runs):
     """
     marks = run_many(range(runs), quiet=True)
     assert marks.missing(QUIET_MARKS) == []
+
+
+@pytest.mark.long
+def test_invariants_hold_while_large_messages_arrive():
+    """Counting parts of messages as signs of life breaks no invariant, in quiet groups either."""
+    marks = Coverage()
+    for seed in range(12):
+        marks.update(run_faults(seed, quiet=seed % 3 == 0, large=True))
+    assert marks.missing(("leader changed", "leader without a quorum")) == []
 
 
 def test_run_is_repeatable():
