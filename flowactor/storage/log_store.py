@@ -374,7 +374,7 @@ class LogStore:
             guard=self._guarded,
             before_exchange="DROP INDEX entry_configuration; DROP VIEW log_entry",
             after_exchange=";".join(f"CREATE {SCHEMA[name]}" for name in dependents),
-        ).run(lambda: self.checkpoint_due() and self.checkpoint())
+        ).run(lambda: self.checkpoint() if self.checkpoint_due() else None)
 
     def checkpoint_due(self) -> bool:
         """Whether the WAL is large enough for a ``checkpoint``."""
