@@ -39,6 +39,7 @@ _FORMATS: Final = {
     **dict(zip(("b1", "f2", "f4", "f8", "m8", "M8"), "?efdqq", strict=True)),
 }
 _KINDS: Final = {"i": "int", "u": "uint", "f": "float", "c": "complex"}
+_STORED_AS_BUILTIN: Final[dict[type, str]] = {float: "float64", str: "str_", bytes: "bytes_"}
 _DIMENSIONS_MAX: Final = 32
 _LISTS_PER_BYTE_MAX: Final = 2
 """A shape such as ``(1000000, 0)`` needs many lists for few bytes, so JSON shows it as stored."""
@@ -66,6 +67,14 @@ def as_builtin(value: Any, cls: type) -> Any:
     if not is_supported(value) or type_name(type(value)) == ARRAY:
         return None
     return value.item() if value.dtype.kind in kinds and _DTYPE.fullmatch(value.dtype.str) else None
+
+
+def as_scalar(value: Any) -> Any:
+    """The NumPy scalar that was stored as this ``float``, ``str`` or ``bytes``. Any other value
+    stays as it is.
+    """
+    name = _STORED_AS_BUILTIN.get(type(value))
+    return value if name is None else getattr(_numpy(), name)(value)
 
 
 def to_wire_form(value: Any) -> CBORTag:

@@ -12,8 +12,8 @@ from flowactor.limits import LEVEL
 FAITHFUL_VALUES: Final = 6
 """In runs that start at this level or a later one, an object of a subclass of a supported type
 comes back equal or is refused, an exception keeps its type and the fields that can be stored, and a
-duration that ends after the year 9999 never ends. Older runs may get a changed value,
-``StepFailed`` or ``OverflowError``.
+duration that ends after the year 9999 never ends. A model with ``use_enum_values`` keeps its plain
+values. Older runs may get a changed value, ``StepFailed`` or ``OverflowError``.
 """
 
 CONVERTER_ADVICE: Final = 6

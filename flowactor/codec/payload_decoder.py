@@ -288,7 +288,7 @@ class _Reader:
 
         def decode(value: Any, _: Any) -> Any:
             found = numpy_values.from_json(value, hint) if self.json else self.any(value)
-            if isinstance(found, cls):
+            if isinstance(found := numpy_values.as_scalar(found), cls):
                 return found
             raise expected(type_name(cls), value)
 

@@ -233,6 +233,8 @@ def _kind_encoder(cls: type) -> Encode:
     def encode(value: Any) -> Any:
         if type(value) is cls:
             return annotated(name, NO_FIRST_FORM, write(value))
+        if isinstance(value, cls) and numpy_values.is_supported(value):  # ``numpy.complex128``
+            return numpy_values.to_wire_form(value)
         raise unstorable(value) or expected(name, value)
 
     return encode

@@ -1,11 +1,20 @@
 """Pydantic models. They are rebuilt from their parts, so validators do not run a second time."""
 
-from collections.abc import Callable, Iterator
+import enum
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from cbor2 import CBORTag
 
-from flowactor.codec.payload_forms import NO_FIRST_FORM, UNDECLARED, annotated, is_annotated
+from flowactor.codec.payload_context import FAITHFUL_VALUES, level_in_effect
+from flowactor.codec.payload_forms import (
+    ARRAYS,
+    NO_FIRST_FORM,
+    UNDECLARED,
+    annotated,
+    is_annotated,
+    reordered,
+)
 from flowactor.codec.payload_guard import (
     OBJECT_HOOKS,
     check_methods,
@@ -13,7 +22,8 @@ from flowactor.codec.payload_guard import (
     check_validation,
 )
 from flowactor.codec.payload_json import without_types
-from flowactor.codec.payload_types import TypeMismatch, inside, type_name
+from flowactor.codec.payload_types import BUILTIN, TypeMismatch, inside, type_name
+from flowactor.limits import LEVEL
 
 Hook = Callable[[Any], Callable[[Any], Any]]
 
@@ -93,6 +103,8 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
                 values[name] = any_from_wire(plain[name].value[2])
             else:
                 values[name] = from_wire(field.annotation)(plain[name])
+                if uses_enum_values(cls):
+                    values[name] = with_enum_values(values[name], plain[name])
         except Exception as error:  # noqa: BLE001  # runs users' code
             raise inside(f".{name}", error) from None
     extra, private = any_from_wire(extra), any_from_wire(private)
@@ -117,6 +129,35 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
         object.__setattr__(made, _EXTRA, extra)
         object.__setattr__(made, _PRIVATE, private)
     return made
+
+
+def uses_enum_values(cls: Any) -> bool:
+    """True for a model whose fields hold plain values where their hints name enums."""
+    return bool(cls.model_config.get("use_enum_values"))
+
+
+def with_enum_values(value: Any, plain: Any) -> Any:
+    """Correct a field of a model that ``uses_enum_values``, which was decoded from ``plain``.
+
+    A member of an enum that extends a builtin type is stored with its class name. If there is no
+    name, the field held a plain value, and decoding has turned that value into a member.
+    """
+    kind = type(value)
+    if isinstance(value, enum.Enum):
+        was_plain = type(plain) in BUILTIN and isinstance(value, type(plain))
+        return plain if was_plain and level_in_effect(LEVEL) >= FAITHFUL_VALUES else value
+    if kind in ARRAYS and isinstance(plain, ARRAYS):
+        return kind(map(with_enum_values, value, plain))
+    if kind in (set, frozenset) and isinstance(plain, ARRAYS):
+        stored = {item: item for item in plain if type(item) in BUILTIN}
+        return kind(with_enum_values(item, stored.get(item)) for item in value)
+    match plain:
+        case CBORTag(value=["dict", first, {"order": order}]):
+            plain = reordered(first, order)
+    if kind is dict and isinstance(plain, Mapping) and len(plain) == len(value):
+        keys = map(with_enum_values, value, plain)
+        return dict(zip(keys, map(with_enum_values, value.values(), plain.values()), strict=True))
+    return value
 
 
 def with_decoded_fields(

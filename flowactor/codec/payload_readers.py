@@ -36,6 +36,7 @@ from flowactor.codec.payload_forms import (
 )
 from flowactor.codec.payload_guard import check_constructor, needs_check
 from flowactor.codec.payload_kinds import class_for, kind_named
+from flowactor.codec.payload_models import uses_enum_values, with_enum_values
 from flowactor.codec.payload_types import (
     TAGGED,
     TEXTS,
@@ -263,7 +264,15 @@ class _Readers:
             lines.append(f"if (private or {{}}).keys() < {private_names}: {_OTHER}")
         check = f"if type({{x}}) is CBORTag and {{x}}.value[0] == {UNDECLARED!r}: {_OTHER}"
         values = ", ".join(f"{field!r}: x{index}" for index, field in enumerate(hints))
-        lines += [*self._fields(hints, source, check), "made = new(cls)"]
+        lines += self._fields(hints, source, check)
+        if uses_enum_values(cls):
+            correct = source.name(with_enum_values)
+            lines += [
+                f"x{index} = {correct}(x{index}, fields[{field!r}])"
+                for index, (field, hint) in enumerate(hints.items())
+                if hint not in ATOMS
+            ]
+        lines.append("made = new(cls)")
         for attribute, value in (
             ("__dict__", f"{{{values}}}"),
             ("__pydantic_fields_set__", "given"),

@@ -175,7 +175,17 @@ def origin_of(hint: Any) -> Any:
 
 
 def is_any(hint: Any) -> bool:
-    return hint is Any or hint is object or isinstance(hint, typing.TypeVar)
+    if hint is Any or hint is object or isinstance(hint, typing.TypeVar):
+        return True
+    return _ARRAY_LIKE in sys.modules and is_union(hint) and _has_array_like(hint)
+
+
+_ARRAY_LIKE: Final = "numpy._typing._array_like"
+
+
+def _has_array_like(union: Any) -> bool:
+    """``numpy.typing.ArrayLike`` is a union of protocols, which cannot be checked."""
+    return any(getattr(x, "__module__", "") == _ARRAY_LIKE for x in typing.get_args(union))
 
 
 def is_union(hint: Any) -> bool:

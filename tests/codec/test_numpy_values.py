@@ -10,7 +10,7 @@ import cbor2
 import numpy as np
 import pydantic
 import pytest
-from numpy.typing import NDArray
+from numpy.typing import ArrayLike, NDArray
 
 import flowactor as fa
 from flowactor.codec.payload_forms import NO_FIRST_FORM, annotated
@@ -180,3 +180,34 @@ print("numpy" in sys.modules, decode_payload(data, None, "x").sum())
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     )
     assert done.stdout.splitlines() == ["[2, 3]", "True", "False 15.0"]
+
+
+@pytest.mark.parametrize(
+    ("value", "hint"),
+    [
+        (GRID.astype(np.float64).mean(), np.floating[Any]),
+        (np.float64(1.5), np.number),
+        (np.float64(1.5), np.floating | None),
+        (np.str_("tea"), np.generic),
+        (np.bytes_(b"tea"), np.character),
+        (np.complex128(1j), np.complex128),
+    ],
+    ids=["mean", "number", "optional", "str", "bytes", "complex"],
+)
+def test_a_scalar_that_extends_a_builtin_keeps_its_type_under_a_numpy_hint(value, hint):
+    """``mean()`` is annotated with ``np.floating``, and returns a subclass of ``float``."""
+    assert_same(back(value, hint), value)
+
+
+def test_a_scalar_of_another_kind_does_not_match_an_abstract_hint():
+    """A recorded float does not become an integer."""
+    with pytest.raises(fa.InvalidInput, match=r"expected numpy\.integer"):
+        decode_payload(encode_payload(1.5, float, "x"), np.integer, "x")
+
+
+@pytest.mark.parametrize("hint", [ArrayLike, ArrayLike | None], ids=["plain", "optional"])
+def test_array_like_accepts_arrays_lists_and_numbers(hint):
+    """Each comes back as what it was."""
+    assert_same(back(GRID, hint), GRID)
+    for value in ([[1.0], [2.0]], (1, 2), 0.5):
+        assert back(value, hint) == value

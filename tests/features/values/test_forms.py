@@ -1,5 +1,6 @@
 """Runs at level 6 record compact values, and every reader, old or new, gets the same from them."""
 
+import enum
 import itertools
 from types import SimpleNamespace
 
@@ -10,7 +11,7 @@ import pytest
 import flowactor as fa
 from flowactor.cluster.protocol.validation import readable_at
 from flowactor.codec.compact_form import comparable, may_have_short_models, without_short_models
-from flowactor.codec.payload_context import COMPACT_VALUES
+from flowactor.codec.payload_context import COMPACT_VALUES, FAITHFUL_VALUES
 from flowactor.codec.payloads import decode_payload, encode_exact, encode_payload, payload_to_json
 from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine import input_digests
@@ -23,6 +24,21 @@ class Order(pydantic.BaseModel):
     id: str
     stage: int = 0
     notes: dict[str, float] = {}
+
+
+class Color(enum.StrEnum):
+    RED = "red"
+    BLUE = "blue"
+
+
+class Paint(pydantic.BaseModel, use_enum_values=True):
+    color: Color
+    trim: Color | None = None
+    coats: list[Color] = []
+    stock: dict[Color, Color] = {}
+    seen: set[Color] = set()
+    default: Color = Color.RED  # Pydantic does not convert a default
+    anything: object = Color.RED
 
 
 ORDER = Order(id="o", notes={"z": 1.5, "a": 0.1})
@@ -72,11 +88,21 @@ async def parent() -> int:
     return await fa.execute_child(size, large("za"), id="child")
 
 
+@fa.step
+async def repaint(paint: Paint) -> Paint:
+    return Paint(color=paint.color)
+
+
+@fa.workflow
+async def painting(paint: Paint) -> list[str]:
+    return [type(each.color).__name__ for each in (paint, await repaint(paint))]
+
+
 def large(keys):
     return dict.fromkeys(keys, "x" * LARGE_BYTES_MIN)
 
 
-APP = fa.App([shipping, unordered, doubling, size, parent])
+APP = fa.App([shipping, unordered, doubling, size, parent, painting])
 
 
 async def payloads_of(run):
@@ -147,6 +173,28 @@ def test_a_short_model_may_gain_and_lose_fields():
     found = decode_payload(encode_payload(ORDER, Order, ""), changed, "")
     assert found.model_dump() == {"id": "o", "stage": 0, "rush": True}
     assert found.model_fields_set == {"id"}
+
+
+@pytest.mark.parametrize("encode", [encode_payload, encode_exact], ids=["compact", "exact"])
+def test_a_model_with_use_enum_values_keeps_its_plain_values(encode):
+    """Plain values do not become members, and members stay members, also if the class changes."""
+    stock = {"blue": "red", "red": "blue"}
+    paint = Paint(color="red", trim="red", coats=["red"], stock=stock, seen={"red"})
+    data = encode(paint, Paint, "")
+    assert repr(decode_payload(data, Paint, "")) == repr(paint)
+    changed = pydantic.create_model("Paint", __base__=Paint, __module__=__name__, new=(int, 0))
+    assert repr(decode_payload(data, changed, "")) == repr(paint).replace(">)", ">, new=0)")
+
+
+@pytest.mark.parametrize(
+    ("level", "name"), [(FAITHFUL_VALUES - 1, "Color"), (FAITHFUL_VALUES, "str")]
+)
+async def test_older_runs_still_get_members_of_enums(tmp_path, autojump_clock, level, name):
+    """Workflow code can observe the type, so the level of the run decides it."""
+    async with cluster(tmp_path, APP, 1, level=level) as c:
+        run = await c.client(1).start(painting, Paint(color="red"))
+        assert await run.result() == [name, name]
+        replay_histories(APP, [await run.export()]).check()
 
 
 def test_callers_cannot_send_short_models():
