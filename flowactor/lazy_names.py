@@ -75,7 +75,8 @@ class _Package:
                     return self._import(name)
                 with FIRST_USE:
                     return self._import(name)
-            if name.isidentifier() and find_spec(f"{self._name}.{name}"):
+            is_package = "__path__" in self._namespace
+            if is_package and name.isidentifier() and find_spec(f"{self._name}.{name}"):
                 return import_module(f"{self._name}.{name}")
         raise AttributeError(f"module {self._name!r} has no attribute {name!r}")
 

@@ -20,7 +20,7 @@ from flowactor.codec.escaping import escaped_json
 from flowactor.codec.record_layouts import record
 from flowactor.errors import MalformedDataError
 from flowactor.identity import NodeId, RunId
-from flowactor.machine.forks.imports import RunDetails
+from flowactor.machine.forks.imported import RunDetails
 from flowactor.machine.history import Closed, HistoryRecord, Opened
 from flowactor.workflow import Activated, RunInfo, activations
 

@@ -14,7 +14,7 @@ from flowactor.identity import NodeId
 from flowactor.limits import IMPORT_PIECE_BYTES, IMPORT_PIECE_ROWS, LEVEL
 from flowactor.machine.commands import CompleteRun, FailRun, SetAttributes
 from flowactor.machine.events import Forked, RunStarted
-from flowactor.machine.forks.imports import ImportedRow, RunDetails
+from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.forks.plan import ForkedFrom
 from flowactor.machine.history import Arrived, Closed, Opened, OwnerAssigned
 from flowactor.machine.input_digests import input_digest

@@ -8,16 +8,18 @@ actor sends belong to the trace of the message that it is handling.
 import re
 from collections.abc import Sequence
 from hashlib import blake2b
-from typing import Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from attrs import evolve, frozen
 
 from flowactor.machine.actors.state import ACTORS
 from flowactor.machine.commands import BeginMessage, Command, EndMessage, Send
 from flowactor.machine.events import RunEvent
-from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import SendSignal, SendUpdate, StartChild
 from flowactor.machine.operations import Advance, InboxRef
+
+if TYPE_CHECKING:
+    from flowactor.machine.live_state import LiveState
 
 TRACES: Final = 4
 """From this level on, requests and runs carry the trace of their caller."""
@@ -76,7 +78,7 @@ def _derived_id(name: str, size: int) -> int:
 
 
 def traced_commands(
-    live: LiveState, advance: Advance, events: Sequence[RunEvent]
+    live: "LiveState", advance: Advance, events: Sequence[RunEvent]
 ) -> Sequence[Command]:
     """Add trace contexts to the commands of an actor's activation that consumed ``events``."""
     if not any(isinstance(command, Send) for command in advance.commands):

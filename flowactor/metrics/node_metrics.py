@@ -44,10 +44,10 @@ from flowactor.metrics.group_metrics import GroupMetrics, GroupTotals
 from flowactor.metrics.step_metrics import MeasuredSteps, StepTotals
 from flowactor.metrics.system import disk_readings, process_readings
 from flowactor.metrics.zero_series import zero_series
+from flowactor.observability.connection_events import CertificateChanged
 from flowactor.observability.event_log import EVENT_LEVELS
 from flowactor.observability.events import (
     AttemptFailed,
-    CertificateChanged,
     ObservedEvent,
     RunFailed,
     SnapshotFailed,

@@ -5,8 +5,9 @@ from typing import TYPE_CHECKING
 from flowactor.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
+    from flowactor.observability.connection_events import ignore
     from flowactor.observability.event_log import EventSink
-    from flowactor.observability.events import ObservedEvent, Observer, describe, ignore
+    from flowactor.observability.events import ObservedEvent, Observer, describe
 else:
     import_on_first_use()
 

@@ -18,14 +18,18 @@ from flowactor.limits import OUTPUT_FLUSH_SECONDS
 from flowactor.machine.notices import RunParked
 from flowactor.observability.audit_file import AuditFile
 from flowactor.observability.background import BackgroundQueue
+from flowactor.observability.connection_events import (
+    CertificateProblem,
+    ConnectionRefused,
+    RequestFailed,
+    ignore,
+)
 from flowactor.observability.events import (
     AccountActed,
     AccountRefused,
     ActorFailed,
     AttemptFailed,
-    CertificateProblem,
     ClocksDiffer,
-    ConnectionRefused,
     DeclarationIgnored,
     ForeignCluster,
     JoinIgnored,
@@ -34,7 +38,6 @@ from flowactor.observability.events import (
     NodeOverloaded,
     ObservedEvent,
     Observer,
-    RequestFailed,
     RunDiverged,
     RunEnded,
     RunFailed,
@@ -49,7 +52,6 @@ from flowactor.observability.events import (
     StorageFailed,
     WorkflowBlocked,
     describe,
-    ignore,
 )
 from flowactor.observability.tracing import SpanRecorder
 

@@ -14,6 +14,12 @@ from flowactor.codec.escaping import escaped
 from flowactor.identity import GroupId, NodeId, RunId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.notices import OwnerChanged, RunParked
+from flowactor.observability.connection_events import (
+    CertificateChanged,
+    CertificateProblem,
+    ConnectionRefused,
+    RequestFailed,
+)
 
 
 @frozen
@@ -152,12 +158,6 @@ class LinkDown:
 
 
 @frozen
-class ConnectionRefused:
-    remote: str
-    reason: str
-
-
-@frozen
 class AccountActed:
     """Somebody with a certificate or token has changed something, or tried to: ``outcome`` is
     ``done``, or the error.
@@ -188,21 +188,6 @@ class DeclarationIgnored:
     """The app declares a queue or schedule otherwise than the cluster knows it."""
 
     name: str
-    reason: str
-
-
-@frozen
-class CertificateChanged:
-    """The node uses another certificate from now on."""
-
-    name: str
-    expires_ns: int
-
-
-@frozen
-class CertificateProblem:
-    """A certificate ends soon, or changed files cannot be used."""
-
     reason: str
 
 
@@ -334,16 +319,6 @@ class ActorFailed:
 
 
 @frozen
-class RequestFailed:
-    """A bug struck while this node answered a request, named by its type; the node keeps
-    running.
-    """
-
-    request: str
-    error: str
-
-
-@frozen
 class NodeOverloaded:
     """The node has refused a change with ``Overloaded``. ``waiting`` changes are queued, and it has
     ``refused`` this many since it started. Reported at most every 10 seconds.
@@ -402,10 +377,6 @@ ObservedEvent = (
     | WorkflowBlocked
 )
 Observer = Callable[[ObservedEvent], None]
-
-
-def ignore(_: ObservedEvent) -> None:
-    """The observer of those who do not look."""
 
 
 def describe(event: ObservedEvent) -> str:

@@ -19,7 +19,7 @@ from flowactor.errors import (
 )
 from flowactor.limits import FRAME_BYTES_MAX, LINK_CONNECTIONS_MAX
 from flowactor.observability import Observer, ignore
-from flowactor.observability.events import ConnectionRefused
+from flowactor.observability.connection_events import ConnectionRefused
 from flowactor.ports import Connection
 
 Handler = Callable[[Connection], Awaitable[None]]

@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -22,9 +22,12 @@ from flowactor.limits import (
     RECEIVE_BYTES_MAX,
     RECEIVE_BYTES_MIN,
 )
-from flowactor.observability.events import CertificateChanged, CertificateProblem, Observer
+from flowactor.observability.connection_events import CertificateChanged, CertificateProblem
 from flowactor.security.certificates import Certificate, Credentials
 from flowactor.transport.handshake import NothingSaid
+
+if TYPE_CHECKING:
+    from flowactor.observability.events import Observer
 
 HANDSHAKE: Final = b"\x16"
 """The first byte of a TLS connection. No HTTP request begins with it."""
@@ -281,7 +284,7 @@ class Tls:
             or self.credentials.is_revoked(certificate)
         )
 
-    async def keep_fresh(self, observe: Observer) -> None:
+    async def keep_fresh(self, observe: "Observer") -> None:
         """Use changed certificates, and report those that end soon. Never returns."""
         self._is_watched = True
         reported, problem = None, ""

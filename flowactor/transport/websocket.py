@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 import trio
 
@@ -32,8 +32,7 @@ from flowactor.limits import (
     RECEIVE_BYTES_MAX,
     RECEIVE_BYTES_MIN,
 )
-from flowactor.observability import Observer, ignore
-from flowactor.observability.events import ConnectionRefused
+from flowactor.observability.connection_events import ConnectionRefused, ignore
 from flowactor.ports import Connection
 from flowactor.transport import websocket_frames as framing
 from flowactor.transport.addresses import format_address, parse_address
@@ -42,6 +41,9 @@ from flowactor.transport.network import StreamNetwork
 from flowactor.transport.system import BareSocket, TcpNetwork, random_mask
 from flowactor.transport.tls import Tls, TlsStream
 from flowactor.transport.websocket_frames import Close, FrameReader, Ping, ProtocolViolation
+
+if TYPE_CHECKING:
+    from flowactor.observability.events import Observer
 
 Handler = Callable[[Connection], Awaitable[None]]
 
@@ -338,7 +340,7 @@ class WebSocketTransport:
         self,
         network: StreamNetwork | None = None,
         *,
-        observe: Observer = ignore,
+        observe: "Observer" = ignore,
         connections_max: int = LINK_CONNECTIONS_MAX,
         tls: Tls | None = None,
         random_masks: bool = True,

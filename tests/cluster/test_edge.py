@@ -30,7 +30,8 @@ from flowactor.identity import RunId
 from flowactor.limits import CLIENT_REQUESTS_MAX
 from flowactor.machine.replies import Done, Rejected
 from flowactor.machine.requests import RetryRun, SignalRun
-from flowactor.observability.events import LinkDown, LinkUp, RequestFailed
+from flowactor.observability.connection_events import RequestFailed
+from flowactor.observability.events import LinkDown, LinkUp
 from flowactor.transport import Hello, with_facts
 from flowactor.transport import message_batches as frames
 from tests.cluster.harness import TrioClock, cluster

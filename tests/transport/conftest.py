@@ -14,7 +14,7 @@ import pytest
 import trio
 import trio.testing
 
-from flowactor.observability.events import CertificateChanged
+from flowactor.observability.connection_events import CertificateChanged
 from flowactor.ports import Transport
 from flowactor.security import Account, Role
 from flowactor.security.authority import Authority

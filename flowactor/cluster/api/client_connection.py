@@ -25,7 +25,8 @@ from flowactor.limits import (
 )
 from flowactor.machine.level import OVERLOAD_RETRIES, TRACEBACKS
 from flowactor.machine.replies import Rejected
-from flowactor.observability.events import Observer, ignore
+from flowactor.observability.connection_events import ignore
+from flowactor.observability.events import Observer
 from flowactor.ports import Connection
 from flowactor.transport import Outbox, pump
 from flowactor.transport import message_batches as frames

@@ -59,7 +59,8 @@ from flowactor.machine.requests import (
     WriteVariable,
 )
 from flowactor.machine.sessions import is_expired
-from flowactor.observability.events import Observer, ignore
+from flowactor.observability.connection_events import ignore
+from flowactor.observability.events import Observer
 from flowactor.placement import MANAGEMENT_GROUP, Topology
 from flowactor.placement.operations import AdmitNode, ManagementBody, ManagementRequest
 

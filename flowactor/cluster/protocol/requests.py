@@ -32,7 +32,7 @@ from flowactor.errors import InvalidInput
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.machine.failures import Failure
-from flowactor.machine.forks.imports import RunDetails
+from flowactor.machine.forks.imported import RunDetails
 from flowactor.machine.level import (
     IMPORTS,
     QUEUE_APART,

@@ -8,7 +8,7 @@ import typing
 from collections.abc import Awaitable, Callable
 from enum import Enum
 from functools import cache
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import attrs
 
@@ -55,17 +55,20 @@ from flowactor.limits import (
     REQUEST_NUMBER_MAX,
     TEXT_BYTES_MAX,
 )
-from flowactor.machine.actors.lifecycle import NOT_STARTED
+from flowactor.machine.actors.refusals import NOT_STARTED
 from flowactor.machine.failures import Failure
-from flowactor.machine.forks.imports import ImportedRow, RunDetails
+from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.forks.plan import ForkedFrom, ForkPlan
 from flowactor.machine.level import FAITHFUL_FORKS, UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.machine.retention.attributes import Filing, check_filing
 from flowactor.machine.start_policy import StartPolicy
-from flowactor.observability.events import Observer, RequestFailed
+from flowactor.observability.connection_events import RequestFailed
 from flowactor.workflow import Signature, WorkflowDefinition, encode_failure
+
+if TYPE_CHECKING:
+    from flowactor.observability.events import Observer
 
 T = TypeVar("T")
 
@@ -377,7 +380,7 @@ def _readable_fields(answer: Answer, level: int) -> Answer:
 async def respond(
     request: Request,
     serve: Serve,
-    observer: Observer,
+    observer: "Observer",
     wrap: Callable[[Response], object] = lambda response: response,
 ) -> bytes:
     """Answer a request and return the encoded response, wrapped by ``wrap``. If the answer is too

@@ -19,7 +19,8 @@ from flowactor.errors import StorageError
 from flowactor.identity import GroupId, RunId
 from flowactor.limits import SUSPICION_MAX
 from flowactor.machine.operations import Suspect
-from flowactor.observability.events import Observer, RunSuspected, ignore
+from flowactor.observability.connection_events import ignore
+from flowactor.observability.events import Observer, RunSuspected
 from flowactor.ports import Disk
 
 FILE: Final = "at-work"

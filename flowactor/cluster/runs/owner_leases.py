@@ -24,7 +24,8 @@ from flowactor.machine.operations import AnnounceNode, ReassignRuns
 from flowactor.machine.queues.declarations import Declare, DeclareApp
 from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.retention.attributes import DeclareRetention, Keep
-from flowactor.observability.events import DeclarationIgnored, Observer, ignore
+from flowactor.observability.connection_events import ignore
+from flowactor.observability.events import DeclarationIgnored, Observer
 from flowactor.placement import Topology
 from flowactor.ports import Clock
 

@@ -31,7 +31,7 @@ from flowactor.errors import (
     UnknownWorkflowType,
 )
 from flowactor.identity import ACTOR_VERSION
-from flowactor.machine.actors.lifecycle import NEVER_ENDS
+from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Ending, Moved, Rejected, RunStatus
 from flowactor.machine.requests import RunControl, SignalRun, StartRun

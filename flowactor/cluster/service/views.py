@@ -38,7 +38,7 @@ from flowactor.machine.events import (
     handler_name,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.forks.imports import RunDetails
+from flowactor.machine.forks.imported import RunDetails
 from flowactor.machine.interaction.promises import token_of
 from flowactor.machine.level import IMPORTS
 from flowactor.machine.messages.kinds import describe_message

@@ -73,17 +73,10 @@ IDLE: Final = "idle"
 """The ``reason`` of an idle actor."""
 DELETED: Final = "deleted"
 """The ``reason`` that clients see for a deleted actor."""
-NOT_STARTED: Final = (
-    "{0} is an actor type, and is not started: send an update to get_actor({0}, key), or to the id"
-    " {0}/KEY"
-)
 NO_ACTOR_TYPE: Final = ", and no node has registered an actor type {!r}"
 """The end of a ``NotFound`` message for an id that looks like an actor id. The check of per-type
 permissions relies on it.
 """
-NEVER_ENDS: Final = (
-    "{!r} is a keyed actor, which never ends: query it, skip its message, or delete its state"
-)
 SKIPPED: Final = "flowactor.errors.WorkflowTerminated"
 """The error of a message that an operator has skipped."""
 

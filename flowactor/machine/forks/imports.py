@@ -11,16 +11,15 @@ from attrs import frozen
 
 from flowactor.codec import records
 from flowactor.codec.record_layouts import record, since
-from flowactor.identity import NodeId, RunId
+from flowactor.identity import RunId
 from flowactor.limits import IMPORT_PATIENCE_SECONDS, NANOSECONDS
 from flowactor.machine.commands import AnswerUpdate, Command, SendValue, SetVariable
-from flowactor.machine.forks.plan import ForkedFrom
-from flowactor.machine.history import ELSEWHERE, HISTORY, KINDS, Held, HistoryRecord
+from flowactor.machine.forks.imported import ImportedRow, RunDetails
+from flowactor.machine.history import ELSEWHERE, HISTORY, KINDS, Held
 from flowactor.machine.level import IMPORTS, QUEUE_APART
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import RunImported
 from flowactor.machine.operations import Advance
-from flowactor.machine.retention.attributes import Filing
 from flowactor.machine.retention.deletion import Deletion
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import declare_table
@@ -31,29 +30,6 @@ from flowactor.machine.state import RunState
 UNFINISHED_IMPORTS: Final = declare_table(
     "imports", (("imported_run_id", "TEXT"),), (("record", "BLOB"),), order=53
 )
-
-
-@record(800)
-@frozen
-class RunDetails:
-    """What a group knows about a closed run in addition to its history."""
-
-    closed_ns: int
-    epoch: int
-    input_digest: bytes
-    filing: Filing | None = None
-    forked_from: ForkedFrom | None = None
-    replaced_by: str = ""
-
-
-@record(801)
-@frozen
-class ImportedRow:
-    """A history row, with the log time and the owner at the time it was first written."""
-
-    fact: HistoryRecord
-    stamp_ns: int
-    node: NodeId
 
 
 @record(802)

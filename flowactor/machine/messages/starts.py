@@ -5,7 +5,7 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, slot_of
-from flowactor.machine.actors.lifecycle import NEVER_ENDS
+from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.commands import Send
 from flowactor.machine.forks.lineage import Starter
 from flowactor.machine.input_digests import input_digest

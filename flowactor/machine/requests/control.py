@@ -12,14 +12,13 @@ from attrs import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import ACTOR_VERSION
 from flowactor.limits import INBOX_ITEMS_MAX
-from flowactor.machine import holds
-from flowactor.machine.actors.lifecycle import NEVER_ENDS
+from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.events import CancelRequested
 from flowactor.machine.level import FAILED_MESSAGES, KEYED_ACTORS, REPAIR, RETENTION
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
+from flowactor.machine.requests import rules
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.state import RunState, StepState
-from flowactor.machine.steps import retry_at_once
 from flowactor.security import Role
 
 
@@ -116,7 +115,7 @@ class PauseRun(_Control):
 
     def change(self, run: RunState, state: MachineState) -> bool:
         """Hold the run."""
-        return holds.pause(state.live, run, self.reason)
+        return rules.holds.pause(state.live, run, self.reason)
 
 
 @record(45)
@@ -146,7 +145,7 @@ class ResumeRun(_Control):
 
     def change(self, run: RunState, state: MachineState) -> bool:
         """End the pause, and assign an owner."""
-        was_paused = holds.unpause(state.live, run)
+        was_paused = rules.holds.unpause(state.live, run)
         if was_paused:
             state.actors.resumed(run)
         return state.ownership.resume(run) or was_paused
@@ -168,12 +167,12 @@ class RetryRun(_Control):
     def change(self, run: RunState, state: MachineState) -> bool:
         """End the back-off of every step. A parked run has no node that could run them."""
         if state.live.hold_of(run.run_id):
-            return holds.end_delay(state.live, run)
+            return rules.holds.end_delay(state.live, run)
         waiting = [key for key, step in run.steps.items() if step.state is StepState.BACKING_OFF]
         if run.status is not RunStatus.RUNNING:
             return False
         for key in sorted(waiting):
-            retry_at_once(state.live, run, key)
+            rules.steps.retry_at_once(state.live, run, key)
         return bool(waiting)
 
 

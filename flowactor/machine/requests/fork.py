@@ -1,27 +1,29 @@
 """Fork a run: start one that has a history already. ``client.forks`` decides what is in it."""
 
+from typing import TYPE_CHECKING
+
 from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId, StepKey
 from flowactor.machine import events
-from flowactor.machine.advance import Terminal, perform_command
 from flowactor.machine.commands import ArmTimer, BeginMessage, ContinueAsNew, EndMessage, Send
 from flowactor.machine.forks.plan import ForkPlan, ForkStart, KeptActivation
-from flowactor.machine.holds import begin_fork, delay
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS, PendingUpdate
 from flowactor.machine.level import FAITHFUL_FORKS
-from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Rerun, SendUpdate, StartChild, id_of_message
-from flowactor.machine.notices import RunForked
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import Rejected, Reply, Started
+from flowactor.machine.requests import rules
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.security import Role
+
+if TYPE_CHECKING:
+    from flowactor.machine.live_state import LiveState
 
 
 @record(743)
@@ -65,7 +67,9 @@ class ForkRun:
             and all(kept.events for kept in self.plan.kept[:1])
             and not any(isinstance(event, events.Reminder) for event in given)
             and not any(
-                isinstance(command, Terminal | ContinueAsNew | BeginMessage | EndMessage)
+                isinstance(
+                    command, rules.advance.Terminal | ContinueAsNew | BeginMessage | EndMessage
+                )
                 for command in self.plan.commands
             )
         ):
@@ -95,7 +99,7 @@ class ForkRun:
         for event in plan.inbox:
             arrive(live, run, event)
             if delay_ns and isinstance(event, events.RunStarted):
-                delay(live, run, plan.until_ns)
+                rules.holds.delay(live, run, plan.until_ns)
         for timer, _ in plan.deadlines:
             live.timers.disarm(run, timer)
         again = dict(plan.again)
@@ -107,8 +111,8 @@ class ForkRun:
         )
         start = ForkStart(plan.deadlines, tuple(sends))
         if self.start.place is None:
-            begin_fork(live, run, start)
-        live.notices.append(RunForked(run.run_id, plan, tuple(run.timers.items())))
+            rules.holds.begin_fork(live, run, start)
+        live.notices.append(rules.notices.RunForked(run.run_id, plan, tuple(run.timers.items())))
         self.start.join_queue(state, run, start)
         return Started(run.workflow_id, run.run_id, run.version, created=True)
 
@@ -128,7 +132,7 @@ class ForkRun:
         return Rejected("AlreadyExists", text)
 
 
-def _note_rerun(live: LiveState, run: RunState, plan: ForkPlan, *, takes_over: bool) -> None:
+def _note_rerun(live: "LiveState", run: RunState, plan: ForkPlan, *, takes_over: bool) -> None:
     """Note which children the fork starts again: those that the origin started after the point."""
     lineage, origin, first = live.lineage, plan.origin, plan.events[0]
     assert isinstance(first, events.RunStarted), "a plan without it is malformed"
@@ -146,7 +150,7 @@ def _note_rerun(live: LiveState, run: RunState, plan: ForkPlan, *, takes_over: b
         lineage.keep_starts(run.run_id, workflow_id, tuple(keys))
 
 
-def _inherit_answers(live: LiveState, run: RunState, plan: ForkPlan) -> None:
+def _inherit_answers(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
     """They count as answers of an earlier history, so they expire like those."""
     if plan.answers:
         live.old_answers.continued(run.run_id)
@@ -156,7 +160,7 @@ def _inherit_answers(live: LiveState, run: RunState, plan: ForkPlan) -> None:
         live.old_answers.continued(run.run_id)
 
 
-def _copy(live: LiveState, run: RunState, kept: KeptActivation) -> None:
+def _copy(live: "LiveState", run: RunState, kept: KeptActivation) -> None:
     consumed = []
     for event in kept.events:
         arrive(live, run, event)
@@ -170,12 +174,12 @@ def _copy(live: LiveState, run: RunState, kept: KeptActivation) -> None:
         if isinstance(command, ArmTimer):
             live.timers.disarm(run, command.timer)  # nothing has checked that it is armed only once
         if not isinstance(command, Send):
-            perform_command(live, run, command)
+            rules.advance.perform_command(live, run, command)
         elif isinstance(command.message, StartChild):
             live.lineage.add_child(run.run_id, command)
 
 
-def arrive(live: LiveState, run: RunState, event: events.RunEvent) -> None:
+def arrive(live: "LiveState", run: RunState, event: events.RunEvent) -> None:
     """Add an event to the inbox, and change the run as the rule that made the event did."""
     match event:
         case events.StepCompleted() | events.StepEnded():
@@ -193,7 +197,7 @@ def arrive(live: LiveState, run: RunState, event: events.RunEvent) -> None:
     live.enqueue(run, event)
 
 
-def _again(live: LiveState, run: RunState, send: Send, update_id: str, sent_ns: int) -> Send:
+def _again(live: "LiveState", run: RunState, send: Send, update_id: str, sent_ns: int) -> Send:
     if isinstance(start := send.message, StartChild):
         if live.level >= FAITHFUL_FORKS:
             passed_ns = max(live.clock_ns - sent_ns, 0)

@@ -7,7 +7,7 @@ from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId
 from flowactor.limits import IMPORT_PATIENCE_SECONDS, IMPORTS_UNFINISHED_MAX
 from flowactor.machine.failures import Failure
-from flowactor.machine.forks.imports import ImportedRow, RunDetails
+from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.history import Closed
 from flowactor.machine.level import IMPORTS
 from flowactor.machine.replies import Received, Rejected, Reply, Started

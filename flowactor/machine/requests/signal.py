@@ -1,5 +1,7 @@
 """Signal a run."""
 
+from typing import TYPE_CHECKING
+
 from attrs import frozen
 
 from flowactor.codec.record_layouts import record, since
@@ -7,11 +9,13 @@ from flowactor.limits import ENDS_REFUSED_MAX, INBOX_ITEMS_MAX
 from flowactor.machine.events import SignalReceived
 from flowactor.machine.interaction.signal_ids import AcceptedSignal
 from flowactor.machine.level import REPEATABLE_SIGNALS, UPDATES
-from flowactor.machine.live_state import LiveState
 from flowactor.machine.replies import Done, Ending, Rejected, Reply
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
 from flowactor.security import Role
+
+if TYPE_CHECKING:
+    from flowactor.machine.live_state import LiveState
 
 
 @record(42)
@@ -69,7 +73,7 @@ class SignalRun:
             state.live.signal_ids.add(run, self.id, self.name, state.live.clock_ns)
         return Done()
 
-    def _repeated(self, live: LiveState) -> AcceptedSignal | None:
+    def _repeated(self, live: "LiveState") -> AcceptedSignal | None:
         """The accepted signal that this request repeats, if any.
 
         With ``start``, the request is addressed to the workflow id, so every run of that id counts.

@@ -1,6 +1,6 @@
 """Start a run."""
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
 
@@ -12,8 +12,7 @@ from flowactor.identity import (
     NodeId,
     RunId,
 )
-from flowactor.machine import holds
-from flowactor.machine.actors.lifecycle import NOT_STARTED
+from flowactor.machine.actors.refusals import NOT_STARTED
 from flowactor.machine.events import RunStarted
 from flowactor.machine.forks.plan import ForkStart
 from flowactor.machine.input_digests import input_digest
@@ -25,16 +24,18 @@ from flowactor.machine.level import (
     RETENTION,
     version_in_reply,
 )
-from flowactor.machine.notices import RunParked
-from flowactor.machine.ownership import Ownership
 from flowactor.machine.queues.queued_runs import QueuedRun
 from flowactor.machine.replies import Rejected, Reply, RunStatus, Started
+from flowactor.machine.requests import rules
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.retention.attributes import Filing
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.machine.start_policy import IfTaken, QueuePlace, StartPolicy
 from flowactor.machine.state import Parking, RunState, RunSummary
 from flowactor.security import Role
+
+if TYPE_CHECKING:
+    from flowactor.machine.ownership import Ownership
 
 _DEFAULT: Final = StartPolicy()
 _UNLESS_OPEN: Final = StartPolicy(IfTaken.ATTACH, IfTaken.REPLACE)
@@ -85,7 +86,7 @@ class StartRun:
             return run
         live.enqueue(run, RunStarted(self.arguments, live.level, scheduled=scheduled))
         if policy.delay_ns:
-            holds.delay(live, run, min(live.clock_ns + policy.delay_ns, INTEGER_MAX))
+            rules.holds.delay(live, run, min(live.clock_ns + policy.delay_ns, INTEGER_MAX))
         self.join_queue(state, run)
         return Started(self.workflow_id, self.run_id, run.version, created=True)
 
@@ -98,7 +99,7 @@ class StartRun:
         """Let the run that was opened wait for its queue, if it has one."""
         if place := self.place:
             actor = state.declarations.shard_for(place, run.run_id)
-            holds.wait_in_queue(
+            rules.holds.wait_in_queue(
                 state.live, run, QueuedRun(actor, place, self.timeout_ns, fork=fork)
             )
             if fork is not None:  # its history has set attributes before it had its queue
@@ -163,7 +164,7 @@ class StartRun:
         reply = evolve(self, policy=evolve(_UNLESS_OPEN, place=self.place)).apply(state)
         return reply if isinstance(reply, Rejected) else None
 
-    def _choose_version(self, ownership: Ownership, level: int) -> int | Rejected:
+    def _choose_version(self, ownership: "Ownership", level: int) -> int | Rejected:
         """The exact version to run, or the reason why there is none."""
         name = self.workflow_type
         if name in BUILT_IN_TYPES:
@@ -214,7 +215,7 @@ class StartRun:
         queue = None if live.level < QUEUE_APART else place.queue if place else ""
         live.retention.opened(run, _with_queue(self.filing, place), live.nodes.values(), queue)
         if run.status is RunStatus.PARKED:
-            live.notices.append(RunParked(run.run_id, run.workflow_id, run.reason))
+            live.notices.append(rules.notices.RunParked(run.run_id, run.workflow_id, run.reason))
         return run
 
 

@@ -1,30 +1,34 @@
 """The parts of the state that requests may read and change."""
 
+from typing import TYPE_CHECKING
+
 from attrs import frozen
 
 from flowactor.identity import ACTOR_VERSION
-from flowactor.machine.actors.lifecycle import KeyedActors
-from flowactor.machine.cluster_variables import Variables
-from flowactor.machine.forks.imports import Imports
-from flowactor.machine.live_state import LiveState
-from flowactor.machine.ownership import Ownership
-from flowactor.machine.queues.declarations import Declarations
 from flowactor.machine.replies import Rejected
-from flowactor.machine.retention.deletion import Deletion
 from flowactor.machine.state import RunState
+
+if TYPE_CHECKING:
+    from flowactor.machine.actors.lifecycle import KeyedActors
+    from flowactor.machine.cluster_variables import Variables
+    from flowactor.machine.forks.imports import Imports
+    from flowactor.machine.live_state import LiveState
+    from flowactor.machine.ownership import Ownership
+    from flowactor.machine.queues.declarations import Declarations
+    from flowactor.machine.retention.deletion import Deletion
 
 
 @frozen
 class MachineState:
     """The parts of a machine that are passed to a request's ``apply``."""
 
-    live: LiveState
-    ownership: Ownership
-    variables: Variables
-    actors: KeyedActors
-    deletion: Deletion
-    imports: Imports
-    declarations: Declarations
+    live: "LiveState"
+    ownership: "Ownership"
+    variables: "Variables"
+    actors: "KeyedActors"
+    deletion: "Deletion"
+    imports: "Imports"
+    declarations: "Declarations"
 
     def receiver(self, workflow_id: str, run_id: str, salt: str = "") -> RunState | Rejected:
         """Like ``open_run``, for a signal or an update: the first one creates a keyed actor."""

@@ -15,7 +15,7 @@ from flowactor.errors import (
 )
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, FRAME_BYTES_MAX, LINK_CONNECTIONS_MAX
 from flowactor.observability import Observer, ignore
-from flowactor.observability.events import ConnectionRefused
+from flowactor.observability.connection_events import ConnectionRefused
 from flowactor.ports import Connection
 from flowactor.simulation.network.endpoints import Endpoint
 from flowactor.simulation.network.streams import Host, SimulatedListener

@@ -15,7 +15,8 @@ from flowactor.codec.records import decode
 from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import CancelRun
-from flowactor.observability.events import NodeOverloaded, ignore
+from flowactor.observability.connection_events import ignore
+from flowactor.observability.events import NodeOverloaded
 from tests.cluster.harness import cluster
 
 LARGE = bytes(LARGE_BYTES_MIN)

@@ -14,7 +14,8 @@ from flowactor.codec import records
 from flowactor.identity import RunId
 from flowactor.limits import LEVEL
 from flowactor.machine import history
-from flowactor.observability.events import AttemptFailed, RunFailed, ignore
+from flowactor.observability.connection_events import ignore
+from flowactor.observability.events import AttemptFailed, RunFailed
 from flowactor.workflow import encode_failure, without_traceback
 from tests.cluster.harness import OUTSIDE, cluster
 

@@ -1,0 +1,15 @@
+"""The parts of the state machine that requests call in ``apply``.
+
+A client creates requests but never applies them, so these modules are imported on first use.
+"""
+
+from typing import TYPE_CHECKING
+
+from flowactor.lazy_names import import_on_first_use
+
+if TYPE_CHECKING:
+    from flowactor.machine import advance, holds, notices, steps
+else:
+    import_on_first_use()
+
+__all__ = ["advance", "holds", "notices", "steps"]

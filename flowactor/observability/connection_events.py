@@ -1,0 +1,40 @@
+"""The events of code that clients share with nodes. They are apart from ``events``, so that a
+client does not have to import all the others.
+"""
+
+from attrs import frozen
+
+
+@frozen
+class ConnectionRefused:
+    remote: str
+    reason: str
+
+
+@frozen
+class CertificateChanged:
+    """The node uses another certificate from now on."""
+
+    name: str
+    expires_ns: int
+
+
+@frozen
+class CertificateProblem:
+    """A certificate ends soon, or changed files cannot be used."""
+
+    reason: str
+
+
+@frozen
+class RequestFailed:
+    """A bug struck while this node answered a request, named by its type; the node keeps
+    running.
+    """
+
+    request: str
+    error: str
+
+
+def ignore(_: object) -> None:
+    """An observer that does nothing."""
