@@ -127,7 +127,12 @@ def test_list_imports_the_client_but_not_the_engine(tmp_path):
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
     with fa.sync.Node(fa.App([]), config) as node:
         modules = modules_after(COMMAND, "list", "--connect", node.address)
-    rules = ("flowactor.machine.live_state", "flowactor.machine.notices")
+    rules = (
+        "flowactor.machine.live_state",
+        "flowactor.machine.notices",
+        "flowactor.placement.state",
+        "flowactor.raft.messages",
+    )
     unneeded = ("flowactor.observability.events", "flowactor.library", "rich")
     assert within(modules, *ENGINE, *rules, *unneeded) == []
 

@@ -63,15 +63,13 @@ if TYPE_CHECKING:
         GroupReport,
         GroupState,
         Liveness,
-        MoveId,
-        MovePhase,
         NodeRecord,
         NodeState,
-        Pin,
         SlotMove,
         Topology,
     )
     from flowactor.placement.tables import TABLES
+    from flowactor.placement.terms import MoveId, MovePhase, Pin
     from flowactor.placement.voter_selection import desired_management_configuration
 else:
     import_on_first_use()

@@ -64,11 +64,11 @@ from flowactor.placement.state import (
     GroupMembers,
     GroupRecord,
     GroupReport,
-    MoveId,
     NodeRecord,
     SlotMove,
 )
 from flowactor.placement.tables import read_clock_ns, read_topology, rows_of
+from flowactor.placement.terms import MoveId
 from flowactor.ports import RowReader, RowWrite
 
 K = TypeVar("K", bound=int)

@@ -17,14 +17,8 @@ from flowactor.placement.operations import (
 )
 from flowactor.placement.quorum_safety import QuorumAtRisk, quorum_at_risk
 from flowactor.placement.replies import Admitted
-from flowactor.placement.state import (
-    MANAGEMENT_GROUP,
-    Liveness,
-    NodeRecord,
-    NodeState,
-    Pin,
-    Topology,
-)
+from flowactor.placement.state import MANAGEMENT_GROUP, Liveness, NodeRecord, NodeState, Topology
+from flowactor.placement.terms import Pin
 from flowactor.placement.voter_selection import choose_voters
 
 NODE_ID_MAX: Final = 2**31

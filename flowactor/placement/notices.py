@@ -6,7 +6,7 @@ from attrs import frozen
 
 from flowactor.identity import GroupId, NodeId, SessionId
 from flowactor.placement.replies import ManagementReply
-from flowactor.placement.state import MoveId
+from flowactor.placement.terms import MoveId
 
 
 @frozen

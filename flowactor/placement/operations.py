@@ -12,7 +12,7 @@ from attrs import frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import GroupId, NodeId, SessionId, Slot
 from flowactor.machine.operations import OpenSession
-from flowactor.placement.state import MoveId, MovePhase, Pin
+from flowactor.placement.terms import MoveId, MovePhase, Pin
 from flowactor.security import Role
 
 

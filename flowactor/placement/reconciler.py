@@ -37,11 +37,10 @@ from flowactor.placement.state import (
     GroupMembers,
     GroupRecord,
     Liveness,
-    MoveId,
-    MovePhase,
     SlotMove,
     Topology,
 )
+from flowactor.placement.terms import MoveId, MovePhase
 from flowactor.placement.voter_selection import desired_management_configuration, next_membership
 
 # -- input ----------------------------------------------------------------------------------------

@@ -20,9 +20,9 @@ from flowactor.placement.state import (
     Liveness,
     NodeRecord,
     NodeState,
-    Pin,
     Topology,
 )
+from flowactor.placement.terms import Pin
 
 
 def replace_members(

@@ -14,7 +14,8 @@ from attrs import evolve
 
 from flowactor.identity import GroupId, Slot
 from flowactor.limits import NANOSECONDS
-from flowactor.placement.state import MoveId, MovePhase, SlotMove, Topology
+from flowactor.placement.state import SlotMove, Topology
+from flowactor.placement.terms import MoveId, MovePhase
 
 FAULT_TOLERANT_VOTERS: Final = 3
 OVERDUE_SECONDS: Final = 10

@@ -8,20 +8,17 @@ restored from rows: sort before emitting.
 import enum
 from collections import Counter
 from itertools import groupby
-from typing import NewType
 
 from attrs import Factory, define, frozen
 
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.limits import SLOTS
 from flowactor.placement.settings import Settings
+from flowactor.placement.terms import MoveId, MovePhase, Pin
 
 MANAGEMENT_GROUP = GroupId(0)
 NOBODY = GroupId(0)
 """The owner of each slot before any group exists."""
-
-MoveId = NewType("MoveId", int)
-"""Counts from 1 and is never reused. It fences all messages about a move."""
 
 
 class NodeState(enum.Enum):
@@ -52,44 +49,11 @@ class Liveness(enum.Enum):
     DEAD = "dead"
 
 
-class Pin(enum.Enum):
-    """The role that an operator assigned to a node in the management group."""
-
-    NONE = "none"
-    VOTER = "voter"
-    LEARNER = "learner"
-
-
 class GroupState(enum.Enum):
     """A group that has ended is removed from the state. Its id is never reused."""
 
     ACTIVE = "active"
     DRAINING = "draining"
-
-
-class MovePhase(enum.Enum):
-    r"""The next action in a move. The slot table changes on entering ``ACTIVATE``: from then on the
-    move cannot be aborted, and before that the target cannot serve the slots.
-
-    ::
-
-        FREEZE -> COPY -> ACTIVATE -> FORGET -> done
-             \    |
-              `---+--> THAW -> DISCARD -> done
-    """
-
-    FREEZE = "freeze"
-    """The source must freeze the slots, and serves them no more."""
-    COPY = "copy"
-    """The slots are frozen: the source must send their contents, the target must import them."""
-    ACTIVATE = "activate"
-    """Everything is copied and the table names the target, which must start to serve the slots."""
-    FORGET = "forget"
-    """The target serves the slots: the source must delete its copy."""
-    THAW = "thaw"
-    """The move is aborted: the source must serve the slots again."""
-    DISCARD = "discard"
-    """The move is aborted and the source serves the slots: the target must delete its copy."""
 
 
 @frozen

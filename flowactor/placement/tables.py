@@ -21,14 +21,12 @@ from flowactor.placement.state import (
     GroupReport,
     GroupState,
     Liveness,
-    MoveId,
-    MovePhase,
     NodeRecord,
     NodeState,
-    Pin,
     SlotMove,
     Topology,
 )
+from flowactor.placement.terms import MoveId, MovePhase, Pin
 from flowactor.ports import RowReader, Table
 
 META_KEY: Final = ("management",)

@@ -3,7 +3,8 @@
 from collections.abc import Iterable
 
 from flowactor.identity import NodeId
-from flowactor.placement.state import GroupMembers, Liveness, NodeRecord, NodeState, Pin, Topology
+from flowactor.placement.state import GroupMembers, Liveness, NodeRecord, NodeState, Topology
+from flowactor.placement.terms import Pin
 
 
 def choose_voters(nodes: Iterable[NodeRecord], voters_max: int) -> frozenset[NodeId]:

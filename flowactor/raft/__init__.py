@@ -86,6 +86,7 @@ if TYPE_CHECKING:
         Role,
         Status,
     )
+    from flowactor.raft.entries import Entry, EntryKind
     from flowactor.raft.events import (
         ChangeConfiguration,
         EntriesLoaded,
@@ -104,8 +105,6 @@ if TYPE_CHECKING:
     from flowactor.raft.messages import (
         Append,
         AppendReply,
-        Entry,
-        EntryKind,
         HardState,
         InstallSnapshot,
         Message,

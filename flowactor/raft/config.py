@@ -8,7 +8,8 @@ from flowactor import limits
 from flowactor.errors import ConfigurationError, StorageCorrupt
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Configuration
-from flowactor.raft.messages import Entry, HardState
+from flowactor.raft.entries import Entry
+from flowactor.raft.messages import HardState
 
 
 @frozen

@@ -7,8 +7,9 @@ from attrs import Factory, define
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Snapshot
 from flowactor.raft.effects import LogWrite
+from flowactor.raft.entries import Entry, EntryKind
 from flowactor.raft.log import RaftLog
-from flowactor.raft.messages import Entry, EntryKind, HardState
+from flowactor.raft.messages import HardState
 
 
 @define(eq=False)

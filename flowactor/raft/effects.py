@@ -7,7 +7,8 @@ from attrs import Factory, define, frozen
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Configuration, Snapshot
-from flowactor.raft.messages import Entry, HardState, Message
+from flowactor.raft.entries import Entry
+from flowactor.raft.messages import HardState, Message
 
 
 class Role(enum.Enum):

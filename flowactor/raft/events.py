@@ -5,7 +5,8 @@ from attrs import frozen
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Configuration, Snapshot
-from flowactor.raft.messages import Entry, Message
+from flowactor.raft.entries import Entry
+from flowactor.raft.messages import Message
 
 
 @frozen

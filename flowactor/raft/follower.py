@@ -2,7 +2,8 @@
 
 from flowactor.identity import NodeId
 from flowactor.raft import quiescence
-from flowactor.raft.messages import Append, AppendReply, Entry, InstallSnapshot
+from flowactor.raft.entries import Entry
+from flowactor.raft.messages import Append, AppendReply, InstallSnapshot
 from flowactor.raft.roles import Follower, Leader
 from flowactor.raft.state import RaftState
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from flowactor.raft.messages import Entry
+from flowactor.raft.entries import Entry
 
 ENTRY_OVERHEAD_BYTES: Final = 64
 """The cost of an entry besides its data, so that limits also apply to empty entries."""

@@ -12,7 +12,7 @@ from attrs import define, field
 from flowactor.codec.records import decode, encode
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Configuration
-from flowactor.raft.messages import Entry, EntryKind
+from flowactor.raft.entries import Entry, EntryKind
 
 
 @define(eq=False)

@@ -1,34 +1,12 @@
 """The messages between Raft nodes, and the records that they store."""
 
-import enum
-
 from attrs import frozen
 
 from flowactor.codec.record_layouts import record
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Snapshot
-
-
-class EntryKind(enum.IntEnum):
-    """``BLANK`` is the no-op of a new leader. The data of ``CONFIGURATION`` is an encoded
-    ``Configuration``.
-    """
-
-    PAYLOAD = 0
-    BLANK = 1
-    CONFIGURATION = 2
-
-
-@record(100)
-@fast_frozen
-class Entry:
-    """One log entry. ``data`` is opaque to this package."""
-
-    term: int
-    index: int
-    kind: EntryKind
-    data: bytes
+from flowactor.raft.entries import Entry
 
 
 @fast_frozen

@@ -5,9 +5,10 @@ from collections.abc import Iterable
 from flowactor.identity import NodeId
 from flowactor.raft import handover, quiescence
 from flowactor.raft.effects import LoadEntries, RefusalReason
+from flowactor.raft.entries import Entry, EntryKind
 from flowactor.raft.events import EntriesLoaded, Propose, ReadIndex, ShareCommit, SnapshotStaged
 from flowactor.raft.log import ENTRY_OVERHEAD_BYTES
-from flowactor.raft.messages import Append, AppendReply, Entry, EntryKind, InstallSnapshot
+from flowactor.raft.messages import Append, AppendReply, InstallSnapshot
 from flowactor.raft.progress import FollowerProgress, ReplicationMode
 from flowactor.raft.quorum import VoteResult, reached, verdict
 from flowactor.raft.roles import Leader

@@ -11,9 +11,10 @@ from flowactor.raft.config import RaftConfig
 from flowactor.raft.configuration import Snapshot
 from flowactor.raft.durability import Durability
 from flowactor.raft.effects import Effects, RefusalReason
+from flowactor.raft.entries import Entry
 from flowactor.raft.log import RaftLog
 from flowactor.raft.membership import ConfigurationHistory
-from flowactor.raft.messages import Entry, Message, Vote
+from flowactor.raft.messages import Message, Vote
 from flowactor.raft.roles import Follower, Leader, RoleState
 
 NOBODY = NodeId(0)

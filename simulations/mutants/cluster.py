@@ -22,7 +22,8 @@ from flowactor.placement import nodes, quorum_safety
 from flowactor.placement.operations import AdmitNode
 from flowactor.placement.quorum_safety import QuorumAtRisk
 from flowactor.placement.replies import Admitted
-from flowactor.placement.state import MovePhase, SlotMove, Topology
+from flowactor.placement.state import SlotMove, Topology
+from flowactor.placement.terms import MovePhase
 from flowactor.raft import (
     Configuration,
     Snapshot,

@@ -16,7 +16,8 @@ from flowactor.codec import records
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.entries import Batch, decode_batch, encode_batch, encode_kept
 from flowactor.machine.history import Arrived
-from flowactor.raft.messages import Append, Entry, EntryKind
+from flowactor.raft.entries import Entry, EntryKind
+from flowactor.raft.messages import Append
 from flowactor.testing.replay import replay_histories
 from flowactor.transport import MemoryNetwork, MemoryTransport
 from flowactor.transport import message_batches as frames

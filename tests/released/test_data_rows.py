@@ -10,7 +10,7 @@ from flowactor.machine import TABLES as EXECUTION_TABLES
 from flowactor.machine.entries import decode_batch
 from flowactor.placement import MANAGEMENT_GROUP, ManagementMachine
 from flowactor.placement import TABLES as MANAGEMENT_TABLES
-from flowactor.raft.messages import EntryKind
+from flowactor.raft.entries import EntryKind
 from flowactor.storage import DirectoryDisk, InlineWorker, StateFiles
 from flowactor.storage.log_store import LogStore
 from tests.released.opening import unpack
