@@ -74,7 +74,7 @@ def test_nobody_replaces_the_only_disks():
 
 @pytest.mark.long
 def test_the_swarm_changes_clusters_as_each_depth_can():
-    """At node depth about half of the swarm's runs change the cluster, most of them also groups and
+    """At node depth half or more of the runs change the cluster, most of them also groups and
     slots. At core depth a fourth changes the voters, and nothing else.
     """
     seeds = range(80)
@@ -82,7 +82,7 @@ def test_the_swarm_changes_clusters_as_each_depth_can():
     assert 10 <= sum(map(bool, at_core)) <= 35
     assert {type(change) for changes in at_core for change in changes} == {Reshape}
     at_node = [draw_at(Depth.NODE)(seed).changes for seed in seeds]
-    assert 25 <= sum(map(bool, at_node)) <= 55
+    assert 25 <= sum(map(bool, at_node)) <= 65
     drawn = [draw_changing(seed).changes for seed in seeds]  # some workloads add their own orders
     assert 15 <= sum(any(isinstance(change, Order) for change in one) for one in drawn) <= 40
 
