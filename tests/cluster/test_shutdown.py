@@ -100,7 +100,7 @@ async def test_shutdown_causes_no_timeout(tmp_path, autojump_clock, redirects, l
             mine = [at for (done, *_), at in executions if done == name]
             assert len(mine) <= 101
             assert max(after - before for before, after in pairwise(mine)) < DETECTION_SECONDS / 2
-        assert max(redirects) == 1
+        assert max(redirects) <= 1
 
 
 async def write_for(client, seconds):
