@@ -411,7 +411,9 @@ class Assembly:
                 replica, lambda: self.controller.topology, lambda: self.router.request, self._links
             ),
             lease_seconds=self._config.owner_lease_seconds,
-            level=lambda: common_level(self.controller.topology, self._world.level),
+            level=lambda: common_level(
+                self.controller.topology, self._world.level, self._incarnation
+            ),
             version=version("flowactor"),
             clock=self._world.clock,
             observer=self._observe,

@@ -39,19 +39,22 @@ _DECLARATIONS_KEY: Final = NodeId(-2)
 class CommonLevel:
     """The highest level that all nodes of the cluster support, as far as this node knows.
 
-    ``may_rise`` is True while a node that never announced itself keeps it down.
+    ``may_rise`` is True while a node keeps it down that has yet to announce what it supports.
     """
 
     number: int
     may_rise: bool = False
 
 
-def common_level(topology: Topology, supported: int) -> CommonLevel:
-    """The common level; this node supports ``supported``."""
+def common_level(topology: Topology, supported: int, incarnation: str = "") -> CommonLevel:
+    """The common level. This process supports ``supported``, and announces that with its
+    ``incarnation``.
+    """
     if topology.feature_level >= supported:
         return CommonLevel(supported)
     present = [node for node in topology.nodes.values() if not node.state.is_gone]
-    may_rise = not present or any(not node.announcements for node in present)
+    is_announced = not incarnation or any(node.incarnation == incarnation for node in present)
+    may_rise = not (present and is_announced and all(node.announcements for node in present))
     return CommonLevel(topology.feature_level, may_rise)
 
 
