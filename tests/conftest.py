@@ -20,7 +20,7 @@ import_everything()
 
 settings.register_profile(
     "fast",
-    max_examples=50,  # .ci/run goes through all properties again with "ci"
+    max_examples=50,  # `.ci/run --soak` uses "ci"
     derandomize=True,  # a commit passes or fails; "nightly" looks for new examples
     deadline=None,  # a shared machine stalls now and then; pytest-timeout bounds the whole test
     print_blob=True,  # a failure prints what reproduces it, on another machine too
@@ -44,6 +44,11 @@ SHARING = frozenset(
 )
 LASTING_SECONDS = frozenset({"simulation", "testing", "workflow"})
 LONG_SECONDS_MAX = 400
+SOAK = tuple(
+    f"tests/{line}"
+    for line in Path(__file__).with_name("soak.txt").read_text().splitlines()
+    if line and not line.startswith("#")
+)
 
 # A shell starts background jobs with Ctrl-C ignored, and processes of tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -84,11 +89,14 @@ def engine_logger():
         logger.setLevel(level)
 
 
+@pytest.hookimpl(tryfirst=True)  # before -m selects by markers
 def pytest_collection_modifyitems(items):
     """What takes longest starts first, or one worker would end with it alone."""
     for item in items:
         if item.get_closest_marker("long") is not None:
             item.add_marker(pytest.mark.timeout(LONG_SECONDS_MAX))
+            if item.nodeid.startswith(SOAK):
+                item.add_marker(pytest.mark.soak)
     items.sort(key=urgency)
 
 
