@@ -22,7 +22,7 @@ _MOVES: Final = (
         "flowactor.machine.forks.plan",
         ("ForkPlan", "ForkedFrom", "KeptActivation"),
     ),
-    ("flowactor.machine.imports", "flowactor.machine.forks.imports", ("RunDetails",)),
+    ("flowactor.machine.imports", "flowactor.machine.forks.imported", ("RunDetails",)),
     (
         "flowactor.machine.message_kinds",
         "flowactor.machine.messages.kinds",
@@ -52,6 +52,12 @@ _MOVES: Final = (
         "flowactor.machine.migration.slots",
         ("SlotPlacement", "SlotState"),
     ),
+    (
+        "flowactor.observability.events",
+        "flowactor.observability.connection_events",
+        ("CertificateChanged", "CertificateProblem", "ConnectionRefused", "RequestFailed"),
+    ),
+    ("flowactor.placement.state", "flowactor.placement.terms", ("MovePhase", "Pin")),
     (
         "flowactor.workflow.command_matching",
         "flowactor.workflow.engine.command_matching",
