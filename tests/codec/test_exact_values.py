@@ -147,7 +147,7 @@ def test_a_text_without_a_utf8_form_is_refused_with_its_path():
 def test_the_first_form_can_be_read_without_types(pair):
     """Older runs write it directly; for others it is made from the bytes. Both are the same."""
     hint, value = pair
-    data = encode_payload(value, hint, WHERE)
+    data = encode_payload(value, hint, WHERE, compact=False)
     with suppress(UnencodableValue):  # the first release could not store it
         assert first_form(data) == encode_payload(value, hint, WHERE, level=2)
 

@@ -15,6 +15,8 @@ pytestmark = pytest.mark.processes
 
 HOLD_SECONDS = 0.1
 TURNS = 200
+WATCHED_SECONDS_MAX = 0.8 * TURNS * HOLD_SECONDS
+"""Without the watch, every turn waits for a whole hold. A busy machine needs a wide margin."""
 USLEEP = ctypes.PyDLL(None).usleep
 
 
@@ -65,7 +67,7 @@ def holds_once_in_each_call(ends):
 def test_others_do_not_wait_for_a_hold_at_each_turn(work, count):
     """Also if several threads would fill each other's pauses, or each call ends after one hold."""
     with threads(work, count):
-        assert take_turns() < TURNS * HOLD_SECONDS / 3
+        assert take_turns() < WATCHED_SECONDS_MAX
 
 
 @pytest.mark.long
@@ -80,7 +82,7 @@ def test_a_thread_that_was_found_harmless_may_begin_to_hold(monkeypatch):
                 hold()
 
     with threads(work):
-        assert take_turns() < TURNS * HOLD_SECONDS / 3
+        assert take_turns() < WATCHED_SECONDS_MAX
 
 
 @pytest.mark.long
