@@ -43,7 +43,7 @@ class Problem:
 
 
 def problems_of(view: ClusterView) -> tuple[Problem, ...]:
-    """The problems of the groups in a view, beginning with those of the groups themselves."""
+    """All problems in a view. Problems with the groups themselves come first."""
     view = evolve(view, groups=(*view.groups, *view.remote_groups))
     return (*_of_groups(view), *_unchecked(view), *map(_problem, _combined(view)))
 
