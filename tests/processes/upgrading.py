@@ -44,7 +44,7 @@ class Digests:
     def of(cls, folder: Path) -> "Digests":
         at = defaultdict(set)
         for path in folder.glob("data-*.*"):
-            for line in path.read_text().splitlines():
+            for line in path.read_text().split("\n")[:-1]:  # a node may be writing the last line
                 group, index, level, digest = line.split()
                 node = int(path.stem.removeprefix("data-"))
                 noted = Noted(path.suffix[1:], node, int(level), digest)
