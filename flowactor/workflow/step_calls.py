@@ -45,6 +45,7 @@ class StepCall:
         is_undo: a saga calls it as a compensation.
         at_most_once: as declared by this node's code, which may be newer than the call.
         run_level: the level at which the calling run started.
+        on: the label of the workers or the executor that must run it; empty for the run's owner.
     """
 
     name: str
@@ -60,6 +61,7 @@ class StepCall:
     is_undo: bool = False
     at_most_once: bool = False
     run_level: int = 1
+    on: str = ""
 
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
@@ -77,6 +79,7 @@ class StepCall:
             self.is_undo,
             self.at_most_once,
             self.run_level,
+            self.on,
         )
 
     async def invoke(self) -> bytes:

@@ -41,7 +41,7 @@ from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature, looks_async, signature_of
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
 from flowactor.workflow.guards.awaits import StepBody, must_await, watched, watched_in_step
-from flowactor.workflow.names import checked_name
+from flowactor.workflow.names import checked_label, checked_name
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.step_calls import IS_UNDOING, LoopKind, StepCall
 
@@ -142,6 +142,7 @@ class _Plan:
     loop: LoopKind | None = None
     slots: int = 1
     heartbeat: float = 0.0
+    on: str = ""
     declared: "_Plan | None" = None
     where: str = field(init=False)
     retry_of_new_runs: RetryRule = field(init=False)
@@ -287,6 +288,7 @@ class Step(Generic[P, R]):
         process: bool = False,
         loop: LoopKind | None = None,
         at_most_once: bool = False,
+        on: str | None = None,
     ) -> None:
         _check_function(function)
         if loop is not None:
@@ -319,8 +321,14 @@ class Step(Generic[P, R]):
             loop=loop,
             heartbeat=_limit_ns(f"step {self.name}", "heartbeat", heartbeat) / NANOSECONDS,
             slots=_slots(f"step {self.name}", slots),
+            on="" if on is None else checked_label(f"step {self.name}: on", on),
         )
         functools.update_wrapper(self, function)
+
+    @property
+    def on(self) -> str | None:
+        """The label of the workers that execute the step, or None if the run's owner does."""
+        return self._plan.on or None
 
     def options(
         self,
@@ -456,6 +464,7 @@ def step(
     heartbeat: Span | None = None,
     slots: int = 1,
     at_most_once: bool = False,
+    on: str | None = None,
 ) -> _Decorator: ...
 @overload
 def step(
@@ -468,6 +477,7 @@ def step(
     heartbeat: Span | None = None,
     slots: int = 1,
     at_most_once: bool = False,
+    on: str | None = None,
 ) -> _AsyncDecorator: ...
 @overload
 def step(
@@ -480,6 +490,7 @@ def step(
     heartbeat: Span | None = None,
     slots: int = 1,
     at_most_once: bool = False,
+    on: str | None = None,
 ) -> _PlainDecorator: ...
 def step(
     function: Callable[..., Any] | None = None,
@@ -494,6 +505,7 @@ def step(
     process: bool = False,
     loop: LoopKind | None = None,
     at_most_once: bool = False,
+    on: str | None = None,
 ) -> Any:
     """Declare a function as a durable step.
 
@@ -522,6 +534,9 @@ def step(
         at_most_once: never start the body a second time for one call. An error raised by the body
             is not retried. If a crash, a shutdown or a timeout interrupts the body, the workflow
             gets ``StepOutcomeUnknown``.
+        on: a label, such as ``"gpu"``. The step then runs on a ``Worker`` that has this label, and
+            waits until there is one. A node executes it only if the label is among its own
+            ``NodeConfig.labels``. You can add, change or remove the label while runs are open.
 
     Raises:
         ConfigurationError: ``function`` is not a function, or a setting is invalid.
@@ -540,6 +555,7 @@ def step(
             process=process,
             loop=loop,
             at_most_once=at_most_once,
+            on=on,
         )
 
     return decorate if function is None else decorate(function)
@@ -622,6 +638,7 @@ class AwaitedStep(Wait):
             self.is_undo,
             plan.retry.at_most_once,
             self._scheduler.level,
+            plan.on,
         )
 
 

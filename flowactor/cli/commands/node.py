@@ -176,6 +176,14 @@ Example:
     help="Number of worker processes for steps with process=True.",
 )
 @click.option(
+    "--label",
+    "labels",
+    multiple=True,
+    metavar="LABEL",
+    help="Execute the steps that are declared with on=LABEL on this node, instead of on workers."
+    " Can be repeated. '*' stands for all labels.",
+)
+@click.option(
     "--idle-runs",
     type=click.IntRange(min=0),
     default=IDLE_RUNS_MAX,
