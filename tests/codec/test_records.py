@@ -45,7 +45,7 @@ def test_every_kind_of_field_round_trips():
 
 def all_layouts() -> list[Any]:
     for module in pkgutil.walk_packages(flowactor.__path__, "flowactor."):
-        if not module.name.endswith("__main__"):
+        if not module.name.endswith("__main__") and not module.name.startswith("flowactor.ext."):
             importlib.import_module(module.name)
     return [layout for _, layout in sorted(record_layouts.BY_TAG.items())]
 

@@ -15,6 +15,8 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
+INTEGRATION_PAGES = [page for page in PAGES if page.parent == DOCS / "integrations"]
+"""Their programs need other libraries, so ``tests/ext`` runs them."""
 BLOCK = re.compile(r"^```(python|py)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 FILE_NAME = re.compile(r"# (\w+\.py)\b")
 PROGRAM = "program.py"

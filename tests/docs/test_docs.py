@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.blocks import DOCS, PAGES, PROGRAM, files_of, name, save_files
+from tests.docs.blocks import DOCS, INTEGRATION_PAGES, PAGES, PROGRAM, files_of, name, save_files
 
 LINK = re.compile(r"\[[^\]]*\]\(([^)#:]*)(?:#([^)]+))?\)")
 CODE = re.compile(r"^ *```.*?^ *```$|`[^`]*`", re.DOTALL | re.MULTILINE)
@@ -17,7 +17,11 @@ HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("page", [page for page in PAGES if PROGRAM in files_of(page)], ids=name)
+@pytest.mark.parametrize(
+    "page",
+    [page for page in PAGES if PROGRAM in files_of(page) and page not in INTEGRATION_PAGES],
+    ids=name,
+)
 def test_code_of_the_page_runs(page, tmp_path, monkeypatch):
     """The Python blocks of the page, in order and in one file, run without an error."""
     save_files(page, tmp_path)

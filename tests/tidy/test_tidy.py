@@ -167,8 +167,10 @@ def the_world_enters_by_ports(source: Source) -> Iterator[str]:
 
 
 def nobody_imports_the_facade(source: Source) -> Iterator[str]:
-    """Inside the package a name is imported from the module that owns it."""
-    if not source.within("flowactor"):
+    """Inside the package a name is imported from the module that owns it. Integrations import
+    what users import.
+    """
+    if not source.within("flowactor") or source.within("flowactor/ext"):
         return
     for node in source.of(ast.Import, ast.ImportFrom):
         if "flowactor" not in modules_imported(node):

@@ -1,0 +1,1 @@
+"""Integrations with other libraries. Each needs an extra, and uses only flowactor's public API."""
