@@ -14,6 +14,7 @@ from trio._core import _run
 
 from flowactor.lazy_names import import_everything
 from tests.processes.warm import warm_starter
+from tests.soak import is_soak
 
 # A module that is first imported during a monkey patch would keep the replacement.
 import_everything()
@@ -44,11 +45,6 @@ SHARING = frozenset(
 )
 LASTING_SECONDS = frozenset({"simulation", "testing", "workflow"})
 LONG_SECONDS_MAX = 400
-SOAK = tuple(
-    f"tests/{line}"
-    for line in Path(__file__).with_name("soak.txt").read_text().splitlines()
-    if line and not line.startswith("#")
-)
 
 # A shell starts background jobs with Ctrl-C ignored, and processes of tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -98,8 +94,11 @@ def pytest_collection_modifyitems(items):
     for item in items:
         if item.get_closest_marker("long") is not None:
             item.add_marker(pytest.mark.timeout(LONG_SECONDS_MAX))
-            if item.nodeid.startswith(SOAK):
+            if is_soak(item.nodeid):
                 item.add_marker(pytest.mark.soak)
+        elif folder_of(item) == "ext" and is_soak(item.nodeid):
+            item.add_marker(pytest.mark.long)
+            item.add_marker(pytest.mark.soak)
     items.sort(key=urgency)
 
 
