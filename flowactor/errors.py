@@ -335,6 +335,16 @@ class StepTimedOut(StepError):
         self.kind = kind
 
 
+class WorkerLost(StepError):
+    """The worker or executor that was running an attempt of a step failed or became unreachable.
+
+    The attempt counts as failed, and the step's retry policy applies. The body may have had its
+    effect, and may still be running.
+    """
+
+    outcome_unknown = True
+
+
 class NonRetryableError(FlowactorError):
     """Raise this, or a subclass, in a step to fail it immediately, regardless of its retry policy.
 

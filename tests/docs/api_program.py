@@ -432,7 +432,7 @@ def what_to_do(error: fa.FlowactorError) -> str:
             return "ask for the role that the message names"
         case fa.ConfigurationError() | fa.WorkflowMisuse() | fa.CallerError():
             return "change the call"
-        case fa.StepOutcomeUnknown():
+        case fa.StepOutcomeUnknown() | fa.WorkerLost():
             return "check whether the step had its effect"
         case fa.StepFailed() | fa.StepError() | fa.RunError():
             return "look at the run's history"
