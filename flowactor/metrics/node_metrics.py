@@ -98,7 +98,7 @@ class NodeMetrics:
 
     def __init__(self, clock: Clock, data: Path) -> None:
         self._clock: Final = clock
-        self._data: Final = data
+        self.data = data
         self._groups: Final = GroupTotals()
         self._steps: Final = StepTotals()
         self._problems: Final = Counter()
@@ -170,7 +170,7 @@ class NodeMetrics:
         for name, counted in self._counters().items():
             numbers[name] = {**readings.get(name, {}), **counted}
         process = () if "\nprocess_" in others else process_readings()
-        for name, value in (*process, *disk_readings(self._data)):
+        for name, value in (*process, *disk_readings(self.data)):
             numbers[name] = {(): value}
         numbers["flowactor_certificate_expiry_timestamp_seconds"] = self._expiry
         if self._parts is not None:

@@ -6,15 +6,17 @@
 - ``identity``: finds out which member a node is, from its data directory or by joining a cluster.
 - ``leaving``: takes a node out of its cluster before it stops.
 - ``sharing``: one node for several processes, such as the workers of a web server.
+- ``redirection``: lets a test give the program's node another data directory and clock.
 """
 
 import logging
 import math
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
     asynccontextmanager,
+    contextmanager,
     nullcontext,
     suppress,
 )
@@ -25,6 +27,7 @@ from typing import Final, Self
 
 import sniffio
 import trio
+from attrs import evolve
 
 from flowactor.client import Client
 from flowactor.cluster.api.router import FIRST_GROUP
@@ -59,6 +62,7 @@ from flowactor.limits import LEAVE_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node.assembly import Assembly
 from flowactor.node.leaving import leave
+from flowactor.node.redirection import REDIRECTIONS
 from flowactor.node.sharing import SharedNode, using_directory
 from flowactor.node_config import NodeConfig, World, is_seconds, open_sink, open_tokens, open_world
 from flowactor.placement import NodeState
@@ -100,21 +104,33 @@ class Node:
     ) -> None:
         config.check()
         import_everything()
-        self.app: Final = app
-        self.config: Final = config
+        self._given: Final = app, config, world
         self.metrics: Final = NodeMetrics(world.clock if world else SystemClock(), config.data)
-        self._observe: Final = open_sink(config, world, self.metrics.observe)
-        self._world: Final = open_world(config, world, self._observe)
-        self._tokens: Final = open_tokens(config, self._observe)
         self._embedded: Final = embedded
         self._is_simulated: Final = world is not None
         self._resources: Final = Resources()
         self._has_resources = False
-        self._assembly = self._new_assembly()
+        self._configure()
         self._shared: SharedNode | None = None
         self.leave_error: FlowactorError | None = None
         """Why ``NodeConfig.leave`` did not succeed. Set when the block ends."""
         self._is_serving = False
+
+    def _configure(self) -> None:
+        """Apply the given settings, or those that a test puts in their place."""
+        app, config, world = self._given
+        redirection = self._redirection = None if self._is_simulated else REDIRECTIONS.active
+        if redirection is not None:
+            app, config = redirection.settings(app, config)
+        self.app: App = app
+        self.config: NodeConfig = config
+        self.metrics.data = config.data
+        self._observe = open_sink(config, world, self.metrics.observe)
+        self._world = open_world(config, world, self._observe)
+        if redirection is not None:
+            self._world = evolve(self._world, clock=redirection.clock)
+        self._tokens = open_tokens(config, self._observe)
+        self._assembly = self._new_assembly()
 
     def _new_assembly(self) -> Assembly:
         return Assembly(
@@ -282,7 +298,7 @@ class Node:
     @asynccontextmanager
     async def serve(self, host: EventLoop | None) -> AsyncIterator[None]:
         """Run the node in this Trio event loop. ``host`` is the loop of the surrounding program."""
-        try:
+        with self._serving():
             await self._check_sockets()
             self._deliver_events_to(host)
             self._resources.share()
@@ -293,7 +309,22 @@ class Node:
             async with self._run(host) if self._shared is None else self._shared.joined():
                 self._is_serving = True
                 yield
+
+    @contextmanager
+    def _serving(self) -> Iterator[None]:
+        """Wraps the life of the node. What counts is the redirection at its start, because a node
+        that was created at import may be started by a test.
+        """
+        try:
+            if not self._is_simulated and self._redirection is not REDIRECTIONS.active:
+                self._observe.close()
+                self._configure()
+            if not self._is_simulated and self._redirection is None:
+                REDIRECTIONS.unredirected.add(self)
+            with nullcontext() if self._redirection is None else self._redirection.serving(self):
+                yield
         finally:
+            REDIRECTIONS.unredirected.discard(self)
             self._is_serving = False
             self._observe.close()
 

@@ -192,7 +192,7 @@ def _log(record: logging.LogRecord) -> None:
     logger = logging.getLogger(record.name)
     if logger.hasHandlers():
         logger.handle(record)
-    elif record.levelno >= logging.WARNING and logging.lastResort is not None:
+    elif record.levelno >= logging.WARNING and logging.lastResort and logger.filter(record):
         _print(record.getMessage())
 
 

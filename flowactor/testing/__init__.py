@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from flowactor.testing.scenario_check import ScenarioFailed, check
     from flowactor.testing.simulated_cluster import SimulatedCluster
     from flowactor.testing.simulated_test import simulate_test
+    from flowactor.testing.skipping_clock import SkippingClock, skipping_time
     from flowactor.testing.stateful import SimulatedMachine
     from flowactor.testing.step_attempts import StepAttempt, step_attempt
     from flowactor.testing.strategies import (
@@ -39,6 +40,7 @@ __all__ = [
     "ScenarioFailed",
     "SimulatedCluster",
     "SimulatedMachine",
+    "SkippingClock",
     "StepAttempt",
     "World",
     "assert_replays",
@@ -51,5 +53,6 @@ __all__ = [
     "replay_histories",
     "scenarios",
     "simulate_test",
+    "skipping_time",
     "step_attempt",
 ]

@@ -5,7 +5,7 @@ takes a quarter of a second and most runs of pytest simulate nothing. ``flowacto
 is imported only for simulated tests.
 """
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import pytest
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 APP = "flowactor_app"
+CLOCK = "flowactor_clock"
 FIXTURES = frozenset({"simulated_client", "simulated_cluster", "simulated_world"})
 MARKER = (
     "simulated(nodes=3, seeds=1, seed=None, sockets=False, settle_seconds=60.0, "
@@ -87,10 +88,28 @@ def flowactor_app() -> NoReturn:
     )
 
 
+@pytest.fixture
+def flowactor_clock() -> Iterator[Any]:
+    """The clock of ``flowactor.testing.skipping_time``. The app's node gets a temporary data
+    directory, and ``await flowactor_clock.skip(days=3)`` fires its timers.
+    """
+    from flowactor.testing import skipping_time
+
+    with skipping_time() as clock:
+        yield clock
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Add the fixture ``flowactor_app`` to every simulated test."""
-    if isinstance(item, pytest.Function) and _is_simulated(item) and APP not in item.fixturenames:
+    """Add the fixture ``flowactor_app`` to every simulated test. Set up ``flowactor_clock`` before
+    all other fixtures, because one of them may start the node.
+    """
+    if not isinstance(item, pytest.Function):
+        return
+    if _is_simulated(item) and APP not in item.fixturenames:
         item.fixturenames.append(APP)
+    if CLOCK in item.fixturenames:
+        item.fixturenames.remove(CLOCK)
+        item.fixturenames.insert(0, CLOCK)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
