@@ -198,6 +198,12 @@ FRAME_BYTES_TARGET: Final = 512 * 1024
 """A link adds no more messages to a frame beyond this size, so that heartbeats never wait long."""
 PAYLOAD_BYTES_MAX: Final = 4 * 1024 * 1024
 """One input, result, signal or variable value."""
+CONTEXT_BYTES_MAX: Final = 2048
+"""The context that ``fa.context`` may build. It is stored with every start, signal and update."""
+MERGED_CONTEXT_BYTES_MAX: Final = 8 * CONTEXT_BYTES_MAX
+"""A stored context. It may be larger, because a handler passes on the context of its run together
+with the context of its caller.
+"""
 EXPANDED_ELEMENTS_MAX: Final = 65_536
 """Elements of the ranges and networks in a caller's value, in places where they may be converted to
 lists. ``range(10**9)`` takes 20 bytes, and its list 40 GB.

@@ -18,6 +18,7 @@ from flowactor.client import Call, call
 from flowactor.client.results import outcome
 from flowactor.cluster.protocol.requests import Ended
 from flowactor.cluster.protocol.run_views import RunView
+from flowactor.codec.context_envelope import without_context
 from flowactor.errors import (
     DeadlineExceeded,
     DeterminismViolation,
@@ -194,7 +195,7 @@ def _run_or_continue(
     Starting it again would repeat its steps, so a variable records the last delivered run.
     """
     prefix = f"{request.name:.200}-"
-    name = prefix + _digest(request.arguments)
+    name = prefix + _digest(without_context(request.arguments))
     delivered = client.variable(f"flowactor.run/{_digest(name.encode())}", str)
     for other in client.select(status=RunStatus.RUNNING, id_prefix=prefix):
         # An argument that differs each time, such as a timestamp, would otherwise go unnoticed.

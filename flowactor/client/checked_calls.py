@@ -8,7 +8,7 @@ from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.cluster.protocol.calls import CheckCall
 from flowactor.cluster.protocol.requests import PayloadAnswer
 from flowactor.errors import Refused
-from flowactor.workflow import Call
+from flowactor.workflow import Call, attach_context_to_json
 
 
 async def check_call(sender: RequestSender, call: Call) -> None:
@@ -19,5 +19,7 @@ async def check_call(sender: RequestSender, call: Call) -> None:
 
 async def with_json(sender: RequestSender, call: Call, arguments_json: str) -> Call:
     """Return the call with these arguments, which a node converts to the workflow's types."""
-    answer = await sender.read(CheckCall(call.name, call.version, arguments=arguments_json))
+    answer = await sender.read(
+        CheckCall(call.name, call.version, arguments=attach_context_to_json(arguments_json))
+    )
     return evolve(call, arguments=expect(answer, PayloadAnswer).payload)

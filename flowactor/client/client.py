@@ -59,7 +59,15 @@ from flowactor.machine.retention.attributes import Attribute, encode_attributes
 from flowactor.observability.tracing import is_tracing
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
-from flowactor.workflow import Call, Queue, RunOptions, Span, actor_id, definition_of
+from flowactor.workflow import (
+    Call,
+    Queue,
+    RunOptions,
+    Span,
+    actor_id,
+    attach_context_to_json,
+    definition_of,
+)
 from flowactor.workflow.functions import Startable, WorkflowType
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.starting.checks import checked_seconds
@@ -193,7 +201,7 @@ class Client:
         body = StartJson(
             workflow_id=entropy.token_hex(16) if id is None else id,
             run_id=RunId(entropy.token_hex(16)),
-            arguments=arguments_json,
+            arguments=attach_context_to_json(arguments_json),
             **start_fields(Call(workflow_type, b"", Any), version, timeout, options),
         )
         return expect(await self._sender.change(body), Started)

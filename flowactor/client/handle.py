@@ -46,7 +46,7 @@ from flowactor.machine.requests import (
     TerminateRun,
     UpdateRun,
 )
-from flowactor.workflow import HandlerKind, Span, Stream, span_seconds
+from flowactor.workflow import HandlerKind, Span, Stream, attach_context_to_json, span_seconds
 from flowactor.workflow.names import checked_signal_id
 from flowactor.workflow.starting.calls import Call
 
@@ -210,7 +210,9 @@ class WorkflowHandle(Generic[R]):
     ) -> Any:
         """Like ``update``, with arguments and result as JSON values."""
         chosen = updates.update_id(id, self._sender.entropy)
-        body = UpdateRunJson(self.id, self.run_id, chosen, name, arguments_json)
+        body = UpdateRunJson(
+            self.id, self.run_id, chosen, name, attach_context_to_json(arguments_json)
+        )
         with request_span(body, self._sender.entropy) as trace:
             answer = await self._sender.run(updates.send_update, body, span_seconds(timeout), trace)
             return updates.json_of(answer)
@@ -255,12 +257,20 @@ class WorkflowHandle(Generic[R]):
         """Like ``signal``, with the arguments as JSON: an array, or a single value for one
         argument.
         """
-        body = SignalJson(self.id, self.run_id, name, arguments_json, checked_signal_id(id))
+        body = SignalJson(
+            self.id,
+            self.run_id,
+            name,
+            attach_context_to_json(arguments_json),
+            checked_signal_id(id),
+        )
         await self._sender.change(body)
 
     async def query_json(self, name: str, arguments_json: str) -> Any:
         """Like ``query``, with arguments and result as JSON values."""
-        answer = await self._sender.read(QueryJson(self.id, self.run_id, name, arguments_json))
+        answer = await self._sender.read(
+            QueryJson(self.id, self.run_id, name, attach_context_to_json(arguments_json))
+        )
         return payloads.payload_to_json(expect(answer, PayloadAnswer).payload)
 
     async def cancel(self, reason: str = "") -> bool:

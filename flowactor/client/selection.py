@@ -17,7 +17,7 @@ from flowactor.cluster.protocol.selection import Criteria, ListPlace, Placed, Se
 from flowactor.concurrency.bridge import checkpoint
 from flowactor.identity import RunId
 from flowactor.limits import COUNTED_RUNS_MAX, REQUEST_NUMBER_MAX
-from flowactor.workflow import HandlerKind
+from flowactor.workflow import HandlerKind, attach_context_to_json
 
 Ts = TypeVarTuple("Ts")
 
@@ -94,6 +94,8 @@ class Selection:
         """
         run_id = RunId(self._sender.entropy.token_hex(16))
         ids, criteria = (f"bulk-{run_id}", run_id), reached_by(self._criteria, action)
+        if action in ("signal", "update") and isinstance(arguments, str):
+            arguments = attach_context_to_json(arguments)
         given = (arguments, "") if isinstance(arguments, bytes) else (b"", arguments)
         await self._sender.change(StartBulk(*ids, criteria, action, reason, name, *given, version))
         return BulkOperation(WorkflowHandle(self._sender, *ids, BulkReport))

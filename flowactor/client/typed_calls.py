@@ -16,7 +16,14 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import StartRun
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.ports import Entropy
-from flowactor.workflow import HandlerKind, Stream, definition_of, encode_failure, handler_of
+from flowactor.workflow import (
+    HandlerKind,
+    Stream,
+    attach_context,
+    definition_of,
+    encode_failure,
+    handler_of,
+)
 from flowactor.workflow.functions import Startable
 from flowactor.workflow.starting.calls import Call, RunOptions, check_options
 
@@ -69,7 +76,7 @@ def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | No
         run_id,
         given.name,
         given.version,
-        given.arguments,
+        attach_context(given.arguments),
         NodeId(0),
         given.timeout_ns,
         filing=given.filing,
@@ -87,7 +94,7 @@ def workflow_call(workflow: Callable[..., Any] | type | str, args: tuple[Any, ..
         return _untyped(workflow, args, f"arguments of {workflow}")
     definition = definition_of(workflow)
     signature = definition.run
-    arguments = payloads.for_request(signature.encode, args, {})
+    arguments = attach_context(payloads.for_request(signature.encode, args, {}))
     return Call(definition.name, arguments, signature.returns, definition.version)
 
 
@@ -102,7 +109,7 @@ def handler_call(
     if isinstance(handler, str):
         return _untyped(handler, args, f"arguments of {kind.value} {handler}")
     found = handler_of(handler, kind)
-    arguments = payloads.for_request(found.signature.encode, args, {})
+    arguments = attach_context(payloads.for_request(found.signature.encode, args, {}))
     return Call(found.name, arguments, found.signature.returns)
 
 
@@ -150,4 +157,5 @@ def workflow_name(workflow: Callable[..., Any] | type | str) -> str:
 
 def _untyped(name: str, args: tuple[Any, ...], where: str) -> Call:
     """Encode a call by name. The types are unknown here, so the node checks the arguments."""
-    return Call(name, payloads.for_request(payloads.encode_exact, list(args), Any, where), Any)
+    arguments = payloads.for_request(payloads.encode_exact, list(args), Any, where)
+    return Call(name, attach_context(arguments), Any)

@@ -17,6 +17,7 @@ import cbor2
 from flowactor.codec import numpy_values
 from flowactor.codec.cbor import count_opening_bytes, has_too_many_collections, load_one
 from flowactor.codec.compact_form import expanded, may_have_short_models
+from flowactor.codec.context_envelope import context_of, without_context
 from flowactor.codec.declared_classes import declare
 from flowactor.codec.payload_context import (
     ACTIVE,
@@ -52,6 +53,7 @@ Ts = TypeVarTuple("Ts")
 LEFT_OUT: Final = object()
 """An argument that was left out, although a later one is given."""
 _ARRAY: Final = 0x80
+_TAG: Final = b"\xd8"
 _DEFAULT: Final = "default"
 _LEFT_OUT_BYTES: Final = cbor2.dumps(annotated(_DEFAULT, NO_FIRST_FORM))
 _TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
@@ -210,7 +212,7 @@ def decode_arguments(
 ) -> tuple[Any, ...]:
     """Decode arguments that ``encode_arguments`` encoded. ``strict`` is for arguments from a
     caller. It adds the checks of ``payload_guard``, and refuses fields that their class does not
-    have. Recorded values drop such fields.
+    have. Recorded values drop such fields. A context is validated and left out.
 
     Raises:
         InvalidInput: there are too few or too many, or one does not match its type; names the path,
@@ -218,6 +220,9 @@ def decode_arguments(
     """
     if strict:
         check_collections(data, where)
+    if data[:1] == _TAG:
+        context_of(data)  # whoever reads the context later can rely on this check
+        data = without_context(data)
     plain = _read(data, where)
     if type(plain) is list and _are_flat(plain, hints):
         return tuple(plain)
@@ -484,6 +489,7 @@ def _allows_short_models(data: bytes) -> bool:
 
 
 def _read_expanded(data: bytes, where: str) -> Any:
+    data = without_context(data)
     plain = _read(data, where)
     return expanded(plain) if _allows_short_models(data) else plain
 

@@ -7,19 +7,22 @@ So whoever proposes a large input computes the digest in advance, away from the 
 from hashlib import blake2b
 from typing import Final
 
+from flowactor.codec.context_envelope import without_context
 from flowactor.codec.payload_forms import EXACT_VALUES, first_form
 from flowactor.limits import LARGE_BYTES_MIN
-from flowactor.machine.level import DIGESTS_IN_ADVANCE
+from flowactor.machine.level import CONTEXTS, DIGESTS_IN_ADVANCE
 
 _DIGEST_BYTES: Final = 16
 
 
 def input_digest(arguments: bytes, level: int, given: bytes = b"") -> bytes:
-    """Inputs are compared by their first form, which ignores the order of a dict. ``given`` is the
-    result of ``digest_in_advance``.
+    """Inputs are compared by their first form, which ignores the order of a dict, and without their
+    context. ``given`` is the result of ``digest_in_advance``.
     """
     if len(given) == _DIGEST_BYTES and level >= DIGESTS_IN_ADVANCE:
         return given
+    if level >= CONTEXTS:
+        arguments = without_context(arguments)
     compared = first_form(arguments) if level >= EXACT_VALUES else arguments
     return blake2b(compared, digest_size=_DIGEST_BYTES).digest()
 

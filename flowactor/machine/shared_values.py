@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from flowactor.codec import records
+from flowactor.codec.context_envelope import without_context
 from flowactor.codec.record_layouts import record
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import RunId
@@ -216,4 +217,4 @@ def _source(row: int, value: bytes) -> Source:
 
 def _items(arguments: bytes) -> bytes:
     """Encoded arguments without the first byte, which says how many there are."""
-    return arguments[1:]
+    return without_context(arguments)[1:]

@@ -28,7 +28,7 @@ from flowactor.limits import EXIT_SECONDS, STEP_GRACE_SECONDS, WORKER_IDLE_SECON
 from flowactor.steps.outcomes import Outcome
 from flowactor.steps.process_logs import current_levels, handle_records
 from flowactor.steps.process_reports import Report, ReportReader
-from flowactor.steps.worker import WorkerJob, preparation
+from flowactor.steps.worker import WorkerJob, pickled_hooks, preparation
 from flowactor.workflow import Cancelled, Reporter, StepCall, StepInfo, encode_failure
 
 _GUARD: Final = Path(__file__).with_name("worker_guard.py")
@@ -172,6 +172,8 @@ class _Worker:
             None if info.reporter is None else info.reporter.last_details,
             current_levels(),
             call.run_level,
+            dict(call.context),
+            pickled_hooks(call),
         )
         await self._started.wait()
         data, self._unsent = memoryview(self._unsent + pickle.dumps(job)), b""

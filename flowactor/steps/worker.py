@@ -14,15 +14,24 @@ from importlib import import_module
 from multiprocessing import resource_tracker, spawn
 from pathlib import Path
 from threading import Event
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from attrs import evolve, frozen
 
+from flowactor.errors import ConfigurationError
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.steps.process_logs import LogForwarder, LogLevels
 from flowactor.steps.process_reports import PipeReporter, Report, ReportWriter
-from flowactor.workflow import Signature, Step, StepCall, StepInfo, encode_failure, step_context
+from flowactor.workflow import (
+    Hook,
+    Signature,
+    Step,
+    StepCall,
+    StepInfo,
+    encode_failure,
+    step_context,
+)
 
 WORKER_SETUP: Final = "FLOWACTOR_WORKER_SETUP"
 """An environment variable: ``MODULE:FUNCTION`` that each worker process calls at its start."""
@@ -37,7 +46,8 @@ class WorkerJob:
     Attributes:
         module, name: where the worker finds the function.
         last_details: see ``Reporter``. None if the attempt has no reporter.
-        run_level: see ``StepCall``.
+        run_level, context: see ``StepCall``.
+        hooks: the result of ``pickled_hooks``.
     """
 
     module: str
@@ -47,6 +57,26 @@ class WorkerJob:
     last_details: bytes | None
     levels: LogLevels
     run_level: int
+    context: dict[str, str]
+    hooks: bytes
+
+
+def pickled_hooks(call: StepCall) -> bytes:
+    """Pickle the hooks of a call for another process. If that is impossible, the result is a hook
+    that fails the attempt with an explanation.
+    """
+    try:
+        return pickle.dumps(call.around)
+    except Exception as error:  # noqa: BLE001  # users' objects may raise anything
+        text = (
+            f"{call.where} runs in another process, which cannot import a hook of App(around=):"
+            f" {error}. Define the hook at the top level of its module"
+        )
+        return pickle.dumps((partial(_refuse, text),))
+
+
+def _refuse(text: str, _call: object) -> NoReturn:
+    raise ConfigurationError(text)
 
 
 def preparation() -> dict[str, Any]:
@@ -126,6 +156,7 @@ def _perform(job: WorkerJob, reports: ReportWriter, logs: LogForwarder) -> tuple
             with logs.importing():
                 import_module(job.module)
         function = _found(job.module, job.name)
+        hooks = pickle.loads(job.hooks)  # noqa: S301  # from the node
     except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
         return encode_failure(error, level=job.info.level), set()
     helpers = _children()
@@ -134,7 +165,7 @@ def _perform(job: WorkerJob, reports: ReportWriter, logs: LogForwarder) -> tuple
     reporter = PipeReporter(reports, job.last_details or b"")
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
     try:
-        return copy_context().run(_call, function, job, info), helpers
+        return copy_context().run(_call, function, hooks, job, info), helpers
     finally:
         reporter.is_over = True
 
@@ -153,7 +184,9 @@ def _found(module: str, name: str) -> Callable[..., Any]:
     return function
 
 
-def _call(function: Callable[..., Any], job: WorkerJob, info: StepInfo) -> Outcome:
+def _call(
+    function: Callable[..., Any], hooks: tuple[Hook, ...], job: WorkerJob, info: StepInfo
+) -> Outcome:
     # Unlike other context variables, the context of decimal is changed in place.
     decimal.setcontext(decimal.getcontext().copy())
     step_name = info.step[1]
@@ -168,6 +201,8 @@ def _call(function: Callable[..., Any], job: WorkerJob, info: StepInfo) -> Outco
             where,
             is_plain=True,
             run_level=job.run_level,
+            context=job.context,
+            around=hooks,
         )
         with step_context(info):
             result = call.invoke_plainly()

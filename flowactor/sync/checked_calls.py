@@ -12,7 +12,7 @@ from flowactor.cluster.protocol.calls import CheckCall
 from flowactor.cluster.protocol.requests import PayloadAnswer
 from flowactor.errors import Refused
 from flowactor.sync.request_sender import BlockingSender
-from flowactor.workflow import Call
+from flowactor.workflow import Call, attach_context_to_json
 
 
 def check_call(sender: BlockingSender, call: Call) -> None:
@@ -23,5 +23,7 @@ def check_call(sender: BlockingSender, call: Call) -> None:
 
 def with_json(sender: BlockingSender, call: Call, arguments_json: str) -> Call:
     """Return the call with these arguments, which a node converts to the workflow's types."""
-    answer = sender.read(CheckCall(call.name, call.version, arguments=arguments_json))
+    answer = sender.read(
+        CheckCall(call.name, call.version, arguments=attach_context_to_json(arguments_json))
+    )
     return evolve(call, arguments=expect(answer, PayloadAnswer).payload)

@@ -50,7 +50,7 @@ from flowactor.machine.requests import (
 )
 from flowactor.sync.request_sender import BlockingSender
 from flowactor.sync.streams import RunEventStream, StreamReader, newest_events
-from flowactor.workflow import HandlerKind, Span, Stream, span_seconds
+from flowactor.workflow import HandlerKind, Span, Stream, attach_context_to_json, span_seconds
 from flowactor.workflow.names import checked_signal_id
 from flowactor.workflow.starting.calls import Call
 
@@ -214,7 +214,9 @@ class WorkflowHandle(Generic[R]):
     ) -> Any:
         """Like ``update``, with arguments and result as JSON values."""
         chosen = updates.update_id(id, self._sender.entropy)
-        body = UpdateRunJson(self.id, self.run_id, chosen, name, arguments_json)
+        body = UpdateRunJson(
+            self.id, self.run_id, chosen, name, attach_context_to_json(arguments_json)
+        )
         with request_span(body, self._sender.entropy) as trace:
             answer = self._sender.run(updates.send_update, body, span_seconds(timeout), trace)
             return updates.json_of(answer)
@@ -259,12 +261,20 @@ class WorkflowHandle(Generic[R]):
         """Like ``signal``, with the arguments as JSON: an array, or a single value for one
         argument.
         """
-        body = SignalJson(self.id, self.run_id, name, arguments_json, checked_signal_id(id))
+        body = SignalJson(
+            self.id,
+            self.run_id,
+            name,
+            attach_context_to_json(arguments_json),
+            checked_signal_id(id),
+        )
         self._sender.change(body)
 
     def query_json(self, name: str, arguments_json: str) -> Any:
         """Like ``query``, with arguments and result as JSON values."""
-        answer = self._sender.read(QueryJson(self.id, self.run_id, name, arguments_json))
+        answer = self._sender.read(
+            QueryJson(self.id, self.run_id, name, attach_context_to_json(arguments_json))
+        )
         return payloads.payload_to_json(expect(answer, PayloadAnswer).payload)
 
     def cancel(self, reason: str = "") -> bool:

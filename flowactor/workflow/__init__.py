@@ -45,6 +45,12 @@ if TYPE_CHECKING:
         wait_condition,
         workflow_info,
     )
+    from flowactor.workflow.contexts import (
+        attach_context,
+        attach_context_to_json,
+        context,
+        current_context,
+    )
     from flowactor.workflow.continuation import continue_as_new
     from flowactor.workflow.definition import (
         HandlerDefinition,
@@ -83,6 +89,7 @@ if TYPE_CHECKING:
     from flowactor.workflow.guards.awaits import must_await
     from flowactor.workflow.handles import RunHandle, get_handle
     from flowactor.workflow.heartbeats import heartbeat, last_heartbeat
+    from flowactor.workflow.hooks import Hook, Invocation
     from flowactor.workflow.keyed.collections import Log, Map
     from flowactor.workflow.keyed.definition import actor, actor_id
     from flowactor.workflow.keyed.handles import ActorRef, get_actor
@@ -145,7 +152,9 @@ __all__ = [
     "Divergence",
     "HandlerDefinition",
     "HandlerKind",
+    "Hook",
     "Interpreter",
+    "Invocation",
     "Lifespan",
     "Lock",
     "Log",
@@ -184,12 +193,16 @@ __all__ = [
     "actor",
     "actor_id",
     "admit",
+    "attach_context",
+    "attach_context_to_json",
     "built_in",
     "checked_cron",
     "checkpoint",
     "compare",
     "compute",
+    "context",
     "continue_as_new",
+    "current_context",
     "decode_failure",
     "definition_of",
     "deprecate_patch",

@@ -12,6 +12,7 @@ from flowactor.workflow.attributes import Retention, encode_retention
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
 from flowactor.workflow.functions import WorkflowType
 from flowactor.workflow.guards.set_order import order_sets
+from flowactor.workflow.hooks import Hook, checked_hooks
 from flowactor.workflow.lifespans import Lifespan
 from flowactor.workflow.starting.declared import declarations_of, listed
 from flowactor.workflow.starting.queues import Queue
@@ -98,6 +99,9 @@ class App:
         values: additional classes that callers may pass even though no type hint mentions them. A
             node never runs the constructor or validators of any other class on behalf of a caller.
         backups: a ``Backups`` object, to back up the cluster on a schedule.
+        around: hooks that surround every step attempt, run, signal handler and update handler. A
+            hook takes an ``Invocation`` and returns a context manager. The first hook is the
+            outermost.
 
     Raises:
         ConfigurationError: ``workflows`` is not a list, a class is not a workflow, a (type,
@@ -117,6 +121,7 @@ class App:
         release: int = 0,
         values: Iterable[type] = (),
         backups: ScheduledBackups | None = None,
+        around: Iterable[Hook] = (),
     ) -> None:
         given: object = workflows
         if isinstance(given, type) or not isinstance(given, Iterable):
@@ -135,6 +140,7 @@ class App:
             )
         self.lifespan = lifespan
         self.release = release
+        self.around = checked_hooks(around)
         try:
             self.keep = encode_retention(retention)
             self.queues, self.schedules = listed(queues, Queue), listed(schedules, Schedule)
@@ -161,7 +167,7 @@ class App:
                 )
             definition.resolve()
             order_sets(definition.cls)
-            definitions[key] = definition
+            definitions[key] = definition.with_hooks(self.around)
         self._definitions = dict(sorted(definitions.items()))
 
     @property

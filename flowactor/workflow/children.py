@@ -157,6 +157,7 @@ def _start_of(
     if isinstance(workflow, Call):
         if args:
             raise InvalidInput(f"{what}: a fa.call has its arguments already")
+        workflow = workflow.in_current_context()
         call = Encoded(workflow.name, workflow.arguments, None)
     elif isinstance(workflow, str):
         call = encoded(checked_name(workflow, "workflow type"), None, args)

@@ -7,6 +7,7 @@ from flowactor.errors import WorkflowMisuse
 from flowactor.machine.commands import ContinueAsNew
 from flowactor.machine.level import CONTINUE_IN_NEW_VERSION
 from flowactor.workflow.cancellation import ContinuedAsNew
+from flowactor.workflow.contexts import attach_context
 from flowactor.workflow.definition import DEFINITION
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import current
@@ -70,7 +71,7 @@ def continue_as_new(run: Callable[..., Awaitable[object]], /, *args: object) -> 
     moves = definition.version != info.version
     if moves:
         _check_move(scheduler, definition.version)
-    arguments = definition.run.encode(args, {}, level=_PAYLOAD_LEVEL)
+    arguments = attach_context(definition.run.encode(args, {}, level=_PAYLOAD_LEVEL))
     site, version = call_sites.here(task.site), definition.version if moves else 0
     scheduler.continuation = ContinueAsNew(arguments, site=site, version=version)
     raise ContinuedAsNew

@@ -1,10 +1,12 @@
 """The decorators for workflows, signal handlers and queries."""
 
+import copy
 import enum
 import inspect
 import types
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, Final, Literal, ParamSpec, Protocol, TypeVar, overload
+from functools import partial
+from typing import Any, Final, Literal, ParamSpec, Protocol, Self, TypeVar, overload
 
 from attrs import field, frozen
 
@@ -12,6 +14,7 @@ from flowactor.errors import ConfigurationError, InvalidInput, NotFound
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.signatures import Signature, looks_async
 from flowactor.workflow.functions import WorkflowFunction
+from flowactor.workflow.hooks import Hook, Invocation, await_in_hooks, call_in_hooks
 from flowactor.workflow.names import checked_name
 
 C = TypeVar("C", bound=type)
@@ -51,6 +54,22 @@ class HandlerDefinition:
     validators: list[Callable[..., Any]] = field(factory=list)
     is_awaited: bool = False
 
+    def call(
+        self,
+        around: tuple[Hook, ...],
+        instance: Any,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+    ) -> Any:
+        """Call a signal or update handler inside the hooks. An async one returns a coroutine."""
+        if not around:
+            return self.function(instance, *args, **kwargs)
+        call = Invocation(
+            "signal" if self.kind is HandlerKind.SIGNAL else "update", self.name, self.is_async
+        )
+        in_hooks = await_in_hooks if self.is_async else call_in_hooks
+        return in_hooks(around, call, partial(self.function, instance, *args, **kwargs))
+
 
 @frozen(eq=False)
 class WorkflowDefinition:
@@ -62,6 +81,7 @@ class WorkflowDefinition:
         cls: the class of the run's object. For a function, a class whose ``run`` is that function.
         standby: which nodes interpret a run; see ``workflow``.
         run: the signature of the main method, without ``self``.
+        around: the hooks of the app that this copy of the definition belongs to.
     """
 
     name: str
@@ -72,10 +92,19 @@ class WorkflowDefinition:
     signals: Mapping[str, HandlerDefinition] = field(repr=False)
     queries: Mapping[str, HandlerDefinition] = field(repr=False)
     updates: Mapping[str, HandlerDefinition] = field(repr=False, factory=dict)
+    around: tuple[Hook, ...] = field(repr=False, default=(), init=False)
 
     def __attrs_post_init__(self) -> None:
         place = (self.version, self.cls.__module__, self.cls.__qualname__)
         _IMPORTED.setdefault(self.name, {})[place] = self
+
+    def with_hooks(self, around: tuple[Hook, ...]) -> Self:
+        """Return the definition for an app with these hooks. Other apps may have other hooks."""
+        if not around:
+            return self
+        hooked = copy.copy(self)
+        object.__setattr__(hooked, "around", around)
+        return hooked
 
     def signal_named(self, name: str) -> HandlerDefinition:
         """The signal handler of this name.

@@ -8,6 +8,7 @@ from flowactor.errors import by_code
 from flowactor.machine.events import ReplyReceived
 from flowactor.machine.messages.kinds import Message, Wanted, describe_message
 from flowactor.machine.replies import Done, Rejected
+from flowactor.workflow.contexts import attach_context
 from flowactor.workflow.definition import HandlerKind, handler_of
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.outgoing import Queued, Sent
@@ -31,16 +32,17 @@ class Encoded(NamedTuple):
 
 
 def encoded(name: str, signature: Signature | None, args: tuple[Any, ...]) -> Encoded:
-    """Encode a call in the form of the calling run.
+    """Encode a call in the form of the calling run, with the caller's context.
 
     Raises:
         InvalidInput: the arguments do not fit.
     """
     level = current(name).level
     if signature is not None:
-        return Encoded(name, signature.encode(args, {}, level=level), signature)
-    data = payloads.encode_exact(list(args), Any, f"arguments of {name}", level=level)
-    return Encoded(name, data, None)
+        data = signature.encode(args, {}, level=level)
+    else:
+        data = payloads.encode_exact(list(args), Any, f"arguments of {name}", level=level)
+    return Encoded(name, attach_context(data), signature)
 
 
 def encoded_call(

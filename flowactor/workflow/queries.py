@@ -9,6 +9,7 @@ import copy
 from collections.abc import Callable
 from typing import Any, Final
 
+from flowactor.codec.context_envelope import without_context
 from flowactor.errors import ConfigurationError, WorkflowMisuse
 from flowactor.machine.level import RUN_QUERIES
 from flowactor.workflow.definition import HandlerKind
@@ -71,4 +72,5 @@ async def query_run(
     call = encoded_call(HandlerKind.QUERY, query, args)
     typed_step = copy.copy(query_step)
     typed_step.signature = _QuerySignature(call, scheduler.level)
-    return await typed_step(*to, call.name, call.arguments)
+    # Replays compare the arguments of a step, so the context travels as the step's own context.
+    return await typed_step(*to, call.name, without_context(call.arguments))

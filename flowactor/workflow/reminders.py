@@ -11,6 +11,7 @@ from flowactor.errors import InvalidInput, WorkflowMisuse
 from flowactor.machine.actors.rows import reminder_key
 from flowactor.machine.events import Reminder
 from flowactor.machine.rows.tables import INTEGER_MAX
+from flowactor.workflow.contexts import attach_context
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.guards.awaits import refuse_await
@@ -61,7 +62,7 @@ def remind(
         checked_name(key, "reminder")
     if after is not None:
         due_ns = min(current("remind").now_ns + max(0, span_ns(after)), INTEGER_MAX)
-        arguments = found.signature.encode(args, {})
+        arguments = attach_context(found.signature.encode(args, {}))
         value = records.encode(Reminder(found.name, key, arguments, due_ns, handling.number))
     handling.reminders[reminder_key(found.name, key)] = value
     refuse_await("fa.remind")

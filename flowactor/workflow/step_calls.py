@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, Protocol
 from attrs import evolve, field, frozen
 
 from flowactor.codec import payloads
+from flowactor.codec.context_envelope import NO_CONTEXT, Context
 from flowactor.codec.payload_context import COMPACT_VALUES
 from flowactor.errors import ConfigurationError, InvalidInput, WorkflowMisuse
 from flowactor.fast_frozen import fast_frozen
@@ -23,10 +24,12 @@ from flowactor.identity import ACTOR_VERSION, RunId, StepKey, describe_key
 from flowactor.machine.commands import MarkUndo
 from flowactor.machine.failures import Failure, Frame
 from flowactor.machine.level import FAITHFUL_FORKS
+from flowactor.workflow.contexts import CONTEXT, in_context
 from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.guards.awaits import StepBody
+from flowactor.workflow.hooks import Hook, Invocation, await_in_hooks, call_in_hooks
 
 LoopKind = Literal["trio", "asyncio"]
 """The library that an async function is written for."""
@@ -46,6 +49,8 @@ class StepCall:
         at_most_once: as declared by this node's code, which may be newer than the call.
         run_level: the level at which the calling run started.
         on: the label of the workers or the executor that must run it; empty for the run's owner.
+        context: the ``fa.context`` of the code that called the step.
+        around: the hooks of the app that executes the body.
     """
 
     name: str
@@ -62,6 +67,8 @@ class StepCall:
     at_most_once: bool = False
     run_level: int = 1
     on: str = ""
+    context: Context = NO_CONTEXT
+    around: tuple[Hook, ...] = ()
 
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
@@ -80,6 +87,8 @@ class StepCall:
             self.at_most_once,
             self.run_level,
             self.on,
+            self.context,
+            self.around,
         )
 
     async def invoke(self) -> bytes:
@@ -92,6 +101,13 @@ class StepCall:
         """
         if self.is_plain:
             return self.invoke_plainly()
+        if self.context or self.around or CONTEXT.get():
+            with in_context(self.context):
+                call = Invocation("step", self.name, is_async=True)
+                return await await_in_hooks(self.around, call, self._await_body)
+        return await self._await_body()
+
+    async def _await_body(self) -> bytes:
         with StepBody(is_plain=False):
             result = self._call()
             if inspect.isawaitable(result):
@@ -100,6 +116,12 @@ class StepCall:
 
     def invoke_plainly(self) -> bytes:
         """Like ``invoke``, for a plain function."""
+        if self.context or self.around or CONTEXT.get():
+            with in_context(self.context):
+                return call_in_hooks(self.around, Invocation("step", self.name), self._call_body)
+        return self._call_body()
+
+    def _call_body(self) -> bytes:
         with StepBody(is_plain=True):
             result = self._call()
         if inspect.iscoroutine(result):

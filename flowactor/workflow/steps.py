@@ -639,6 +639,8 @@ class AwaitedStep(Wait):
             plan.retry.at_most_once,
             self._scheduler.level,
             plan.on,
+            self.task.values,
+            self._scheduler.around,
         )
 
 

@@ -1,8 +1,8 @@
 """A program that uses every public name. ``test_api.py`` runs it and checks that it is complete."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from datetime import timedelta
 from pathlib import Path
 
@@ -484,8 +484,22 @@ async def audit() -> str:
     return await check_own_run(Sku("tea"))
 
 
+@contextmanager
+def name_the_caller(call: fa.Invocation) -> Iterator[None]:
+    with fa.context(caller=call.name):
+        yield
+
+
+@fa.step
+def read_context() -> dict[str, str]:
+    return fa.current_context()
+
+
 if __name__ == "__main__":
     trio.run(run_nodes)
     run_script()
     assert fa.run(crawl) == 2
+    with fa.context(tenant="acme"):
+        seen = fa.run(read_context.run, app=fa.App([read_context], around=[name_the_caller]))
+    assert seen == {"caller": "read_context", "tenant": "acme"}
     assert fa.run(audit) == "tea is running"

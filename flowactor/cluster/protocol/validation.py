@@ -32,6 +32,7 @@ from flowactor.cluster.protocol.requests import (
 from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import Criteria, ListPlace
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
+from flowactor.codec.context_envelope import has_context, split_json, with_context
 from flowactor.codec.payload_guard import from_caller
 from flowactor.codec.payload_types import TypeMismatch
 from flowactor.codec.payloads import at_level
@@ -59,7 +60,7 @@ from flowactor.machine.actors.refusals import NOT_STARTED
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.forks.plan import ForkedFrom, ForkPlan
-from flowactor.machine.level import FAITHFUL_FORKS, UPDATES
+from flowactor.machine.level import CONTEXTS, FAITHFUL_FORKS, UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.machine.retention.attributes import Filing, check_filing
@@ -131,10 +132,24 @@ def check_level(body: Body, known: int, node: str) -> None:
     wanted = getattr(body, "level", 1)
     if wanted > known:
         what = getattr(body, "feature", "") or getattr(body, "command", type(body).__name__)
-        raise Refused(
-            f"{what} needs level {wanted}, {node} knows level {known}: upgrade all"
-            " nodes of the cluster first, and release the level if it is held"
-        )
+        raise _needs_level(what, wanted, known, node)
+    if known < CONTEXTS:
+        for part in (body, getattr(body, "start", None)):
+            for field in ("arguments", "payload"):
+                check_context_level(getattr(part, field, None), known, node)
+
+
+def check_context_level(arguments: object, known: int, node: str) -> None:
+    """Raise ``Refused`` if the arguments have a context, and the level ``known`` is too low."""
+    if known < CONTEXTS and has_context(arguments):
+        raise _needs_level("a request inside fa.context", CONTEXTS, known, node)
+
+
+def _needs_level(what: object, wanted: int, known: int, node: str) -> Refused:
+    return Refused(
+        f"{what} needs level {wanted}, {node} knows level {known}: upgrade all"
+        " nodes of the cluster first, and release the level if it is held"
+    )
 
 
 def check_limits(request: Request) -> None:
@@ -308,7 +323,8 @@ def checked_payload(given: str | bytes, signature: Signature) -> bytes:
     if isinstance(given, bytes):
         signature.decode(given, strict=True)
         return given
-    return signature.encode_json(given)
+    text, context = split_json(given)
+    return with_context(signature.encode_json(text), context)
 
 
 def check_from_caller(where: str, decode: Callable[[T], object], given: T) -> None:

@@ -11,6 +11,7 @@ from attrs import evolve
 
 from flowactor.cluster.protocol.requests import PayloadAnswer, Query, Request
 from flowactor.cluster.protocol.validation import Serve
+from flowactor.codec.context_envelope import with_context
 from flowactor.errors import UnknownWorkflowType, WorldError, by_code
 from flowactor.identity import SessionId
 from flowactor.limits import REQUEST_TIMEOUT_SECONDS
@@ -36,7 +37,7 @@ async def run_in_engine(call: StepCall, serve: Serve) -> bytes | Failure:
     try:
         if call.function is query_step.function:
             return await _query(call, serve)
-        return await call.invoke()
+        return await evolve(call, around=()).invoke()  # hooks must not block the engine
     except Exception as error:  # noqa: BLE001  # it is recorded, and the step is retried
         return encode_failure(error)
     finally:
@@ -45,8 +46,8 @@ async def run_in_engine(call: StepCall, serve: Serve) -> bytes | Failure:
 
 async def _query(call: StepCall, serve: Serve) -> bytes | Failure:
     """Pass the payloads through without decoding them, because that could run users' code."""
-    arguments, _ = query_step.signature.decode(call.arguments)
-    query = Query(*arguments)
+    (workflow_id, run_id, name, arguments), _ = query_step.signature.decode(call.arguments)
+    query = Query(workflow_id, run_id, name, with_context(arguments, call.context))
     answer = await serve(Request(0, _QUERY_MS, SessionId(""), 0, 0, query))
     if isinstance(answer, PayloadAnswer):
         return answer.payload

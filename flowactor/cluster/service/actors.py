@@ -54,7 +54,7 @@ from flowactor.machine.events import Reminder, ReplyReceived, SignalReceived, ha
 from flowactor.machine.level import KEYED_ACTORS
 from flowactor.machine.requests import RunControl, SignalRun, SkipMessage, UpdateRun
 from flowactor.machine.runs.inbox import waiting_signals
-from flowactor.workflow import App, Call, HandlerDefinition, RunInfo, Schedule, WorkflowDefinition
+from flowactor.workflow import Call, HandlerDefinition, RunInfo, Schedule, WorkflowDefinition
 from flowactor.workflow.keyed.definition import DELETE
 
 _Message = UpdateRun | UpdateRunJson | SignalRun | SignalJson | Query | QueryJson
@@ -126,18 +126,23 @@ async def _require_actors_level(context: RequestContext) -> None:
 async def _arguments(context: RequestContext, body: _Message, handler: HandlerDefinition) -> bytes:
     arguments = await context.payload(body.arguments, handler.signature)
     if actor_of(body.workflow_id)[0] in (DEBOUNCE_TYPE, SCHEDULE_TYPE):
-        await context.code.call(partial(_check_later_starts, context.app, handler, arguments))
+        await context.code.call(partial(_check_later_starts, context, handler, arguments))
     return arguments
 
 
-def _check_later_starts(app: App, handler: HandlerDefinition, arguments: bytes) -> None:
+def _check_later_starts(
+    context: RequestContext, handler: HandlerDefinition, arguments: bytes
+) -> None:
     """Validate the caller's arguments for the runs that a debounce or a schedule will start."""
     for given in handler.signature.decode(arguments)[0]:
         if not isinstance(given, Schedule | bytes):
             continue
         call = Call.from_bytes(given if isinstance(given, bytes) else given.start)
+        validation.check_context_level(
+            call.arguments, context.group.machine.level, context.group.name
+        )
         with suppress(UnknownWorkflowType):  # then this node lacks its classes too
-            run = app.get(call.name, call.version).run
+            run = context.app.get(call.name, call.version).run
             validation.check_from_caller(run.where, run.decode, call.arguments)
 
 

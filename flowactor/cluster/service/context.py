@@ -30,6 +30,7 @@ from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.service.queries import RunQueries
 from flowactor.cluster.service.queued_starts import wait_until_queued
 from flowactor.cluster.user_code import UserCode, has_plain_types
+from flowactor.codec.context_envelope import has_context
 from flowactor.codec.payloads import at_level
 from flowactor.concurrency.window import Window
 from flowactor.errors import (
@@ -47,6 +48,7 @@ from flowactor.identity import (
 )
 from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine.entries import ClientOperation
+from flowactor.machine.level import CONTEXTS
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import (
     Done,
@@ -248,8 +250,15 @@ class RequestContext:
         """Call ``check``. That happens on the workflow side if ``signature`` involves users'
         classes, or if the ``given`` arguments are so large that decoding would stall the engine.
         """
+        await self.check_context(given)
         is_quick = len(given) < LARGE_BYTES_MIN and has_plain_types(signature)
         return check() if is_quick else await self.code.call(check)
+
+    async def check_context(self, arguments: bytes | str) -> None:
+        """Raise ``Refused`` if the arguments have a context that older nodes could not read."""
+        if self.group.machine.level < CONTEXTS and has_context(arguments):
+            await self.leases.announced()
+            validation.check_context_level(arguments, self.group.machine.level, self.group.name)
 
     async def payload(self, given: bytes | str, signature: Signature) -> bytes:
         """Validate arguments, which are a payload or JSON, and return them as a payload."""

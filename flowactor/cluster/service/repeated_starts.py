@@ -12,6 +12,7 @@ from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.user_code import UserCode, has_plain_types
+from flowactor.codec.context_envelope import without_context
 from flowactor.codec.new_fields import with_new_fields_unset
 from flowactor.codec.payload_forms import first_form
 from flowactor.codec.payloads import payload_to_json
@@ -59,6 +60,7 @@ async def run_with_same_input(
 
 def is_same_input(signature: Signature, recorded: bytes, given: bytes) -> bool:
     """True if two inputs are equal once the fields that they lack have their defaults."""
+    recorded, given = without_context(recorded), without_context(given)
     try:
         completed = [
             signature.encode(*signature.decode(with_new_fields_unset(data, other)))

@@ -3,10 +3,11 @@
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.codec import payloads
 from flowactor.codec.compact_form import comparable
+from flowactor.codec.context_envelope import without_context
 from flowactor.errors import EndlessLoop, ForeignAwait, InvalidInput, WorkflowMisuse
 from flowactor.identity import describe_key
 from flowactor.machine.actors.rows import subject_of
@@ -93,9 +94,9 @@ def compare(
     """The first difference between the commands of two activations, or None.
 
     Compares everything that determines the course of the run: kinds, keys, arguments, values, due
-    times and outcomes. The retry policy and timeouts of a step, and line numbers, may change. So
-    may the classes of values: ``reread`` returns a recorded command as the current classes encode
-    it (``Interpreter.reread``). Marks are left out, so that a patch can be deleted.
+    times and outcomes. The retry policy and timeouts of a step, contexts and line numbers may
+    change. So may the classes of values: ``reread`` returns a recorded command as the current
+    classes encode it (``Interpreter.reread``). Marks are left out, so that a patch can be deleted.
     """
     if recorded == produced:
         return None
@@ -138,8 +139,10 @@ def _compared_fields(command: Command) -> tuple[Any, ...]:
                 command.target,
                 command.run_id,
                 command.wanted,
-                payload_of(command.message),
+                without_context(payload_of(command.message)),
             )
+        case ContinueAsNew():
+            return (evolve(command, arguments=without_context(command.arguments)),)
         case FailRun(Failure(error_type=error_type)) if error_type in _WITH_PLACES:
             return (FailRun, error_type)  # the message names a line, which may change
         case FailRun():

@@ -7,12 +7,14 @@ nodes, logs or clocks, and never blocks.
 
 import sys
 from collections.abc import Callable, Generator, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar, assert_never
 
 from attrs import define, evolve
 
 from flowactor.codec import payloads
+from flowactor.codec.context_envelope import context_of
 from flowactor.errors import DeterminismViolation, InvalidInput, NotFound, QueryFailed
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import StepKey, describe_key
@@ -45,6 +47,7 @@ from flowactor.machine.events import (
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import EVENTS_REACH_BUSY_CODE, UPDATES
 from flowactor.workflow.cancellation import Cancelled
+from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import ACTIVE, CallUserCode, call_directly, is_ctrl_c
@@ -57,6 +60,7 @@ from flowactor.workflow.engine.scheduler import RunInfo, Scheduler, StopReason
 from flowactor.workflow.guards import awaits, nondeterminism
 from flowactor.workflow.guards.endless_loops import turns_allowed
 from flowactor.workflow.guards.nondeterminism import warn_of_calls
+from flowactor.workflow.hooks import Invocation, await_in_hooks
 from flowactor.workflow.logs import logger
 from flowactor.workflow.promises import settle_promise
 from flowactor.workflow.step_calls import StepCall
@@ -150,6 +154,7 @@ class Interpreter:
         # Coroutines and the scheduler refer to each other, but not to the interpreter. The
         # interpreter is therefore collected first and can close them in order (see __del__).
         self._scheduler: Final = Scheduler(info)
+        self._scheduler.around = definition.around
         self._root: Final = RunTasks(self._scheduler)
         self._instance: Any = None
         self._earlier_signals: tuple[str, ...] = ()  # see ``RunStarted``
@@ -283,7 +288,11 @@ class Interpreter:
         caller = f"query {name}"
         self._scheduler.live = False
         try:
-            with ActiveRun(self._scheduler), read_only_view(self._instance, caller) as view:
+            with (
+                ActiveRun(self._scheduler),
+                receiving(self._scheduler, arguments),
+                read_only_view(self._instance, caller) as view,
+            ):
                 answer = self._call_user_code(
                     self._scheduler.read_only,
                     caller,
@@ -475,8 +484,13 @@ class Interpreter:
             self._scheduler.info, self._scheduler.seed = info, origin.seed
         try:
             args, kwargs = self.definition.run.decode(event.arguments)
+            self._scheduler.values = context_of(event.arguments)
             self._instance = self.definition.cls()
-            body = self._instance.run(*args, **kwargs)
+            if around := self.definition.around:
+                call = Invocation("run", self.definition.name, is_async=True)
+                body = await_in_hooks(around, call, partial(self._instance.run, *args, **kwargs))
+            else:
+                body = self._instance.run(*args, **kwargs)
         except Exception as error:  # noqa: BLE001  # __init__ is user code: its error fails the run
             self._root.fail(awaits.translated(error, self._scheduler.level))
             return
@@ -496,7 +510,8 @@ class Interpreter:
             self._check_may_drop(event, work, str(error))
             logger.warning("signal %r is ignored: %s", event.name, error)
             return
-        self._handle(handler, args, kwargs)
+        with receiving(self._scheduler, event.arguments):
+            self._handle(handler, args, kwargs)
 
     def _check_may_drop(self, event: SignalReceived, work: "_Work", problem: str) -> None:
         if event.name in self._earlier_signals and work.recorded is None:
@@ -518,7 +533,7 @@ class Interpreter:
         self, handler: HandlerDefinition, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> None:
         try:
-            result = handler.function(self._instance, *args, **kwargs)
+            result = handler.call(self.definition.around, self._instance, args, kwargs)
         except Exception as error:  # noqa: BLE001  # user code: an error in a handler fails the run
             self._root.fail(awaits.translated(error, self._scheduler.level))
             return

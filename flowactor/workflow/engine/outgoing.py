@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from attrs import evolve
 
+from flowactor.codec.context_envelope import without_context
 from flowactor.identity import StepKey
 from flowactor.limits import MESSAGES_UNANSWERED_MAX
 from flowactor.machine.commands import Send
@@ -96,9 +97,9 @@ class Outbox:
     ) -> None:
         """Issue the command."""
         command = Send(key, *to, message, wanted, call_sites.here(task.site))
-        self._scheduler.emit(
-            command, len(payload_of(message)) + len(getattr(message, "reason", ""))
-        )
+        # The size decides where an activation ends, which must not depend on the context.
+        size = len(without_context(payload_of(message))) + len(getattr(message, "reason", ""))
+        self._scheduler.emit(command, size)
 
     def receive(self, event: MessageAnswered | ReplyReceived) -> None:
         """Wake the tasks that wait for this event. A reply may arrive before the answer, and then

@@ -18,6 +18,7 @@ from flowactor.machine.events import UpdateReceived
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import UPDATES
 from flowactor.workflow.cancellation import Cancelled, CancelStatus
+from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import is_ctrl_c
@@ -61,7 +62,10 @@ def refusal_of(
             bound = inspect.signature(handler.function).bind(None, *args, **kwargs)
             bound.apply_defaults()
             args, kwargs = bound.args[1:], bound.kwargs
-        with read_only_view(instance, caller) if copies else nullcontext(instance) as view:
+        with (
+            receiving(scheduler, arguments),
+            read_only_view(instance, caller) if copies else nullcontext(instance) as view,
+        ):
             verdict = scheduler.read_only(caller, lambda: validator(view, *args, **kwargs))
     except BaseException as error:
         if is_ctrl_c(error):
@@ -103,8 +107,19 @@ class RunUpdates:
         ):
             self._refuse(event, refusal)
             return
+        with receiving(self._scheduler, event.arguments):
+            self._handle(instance, event, handler, args, kwargs)
+
+    def _handle(
+        self,
+        instance: Any,
+        event: UpdateReceived,
+        handler: HandlerDefinition,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+    ) -> None:
         try:
-            result = handler.function(instance, *args, **kwargs)
+            result = handler.call(self._definition.around, instance, args, kwargs)
         except Exception as error:  # noqa: BLE001  # user code: the caller gets its error
             self._answer(event.id, handler, None, awaits.translated(error, UPDATES))
             return

@@ -11,10 +11,12 @@ import enum
 import random
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from attrs import frozen
 
+from flowactor.codec.context_envelope import NO_CONTEXT, Context
 from flowactor.errors import ReadOnlyViolation, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, TimerKey
 from flowactor.limits import (
@@ -47,6 +49,7 @@ from flowactor.workflow.engine.tasks import Parent, Task, Wait, Yielded, suspend
 from flowactor.workflow.guards import awaits
 from flowactor.workflow.guards.awaits import ForgottenAwaits
 from flowactor.workflow.guards.skipped_cleanup import inherit_cleanup, warn_if_cleanup
+from flowactor.workflow.hooks import Hook
 
 _COMMAND_BYTES: Final = 64
 """Estimated size of a command without its payload. The exact value does not matter, but all nodes
@@ -121,6 +124,8 @@ class Scheduler:
         recorded: the commands of this activation, if it is replayed.
         live: this activation happens for the first time, on the owner, so log lines are written.
         disposed: the run is being removed from memory; its code must not act any more.
+        around: the hooks of the app.
+        values: the ``fa.context`` of code without a task. New top-level tasks start with it.
         forgotten: the calls without ``await``.
     """
 
@@ -139,6 +144,7 @@ class Scheduler:
         "_turns",
         "_turns_before",
         "_turns_max",
+        "around",
         "attributes",
         "commands",
         "continuation",
@@ -161,6 +167,7 @@ class Scheduler:
         "seed",
         "steps",
         "task",
+        "values",
         "variables",
     )
 
@@ -170,6 +177,8 @@ class Scheduler:
         self.now_ns = info.started_ns
         self.commands: list[Command] = []
         self.issued = 0
+        self.around: tuple[Hook, ...] = ()
+        self.values = NO_CONTEXT
         self.scheduled = ""
         self.level = 1
         self.era = 0
@@ -312,7 +321,7 @@ class Scheduler:
         context = contextvars.copy_context() if self.task is not None else contextvars.Context()
         if status.cancelled and self.task is not None:
             inherit_cleanup(context)
-        task = Task(body, path, parent, status, context, site)
+        task = Task(body, path, parent, status, context, site, (self.task or self).values)
         self._tasks[task] = None
         self._ready.append(task)
         return task
@@ -529,9 +538,19 @@ class Scheduler:
         while self.read_only(_CONDITION, predicate):
             if not await self.count_turn():
                 return
+        if task.values is not self.values:
+            predicate = partial(self._with_values, task.values, predicate)
         wait = _ConditionWait(self, task, predicate)
         self._conditions[wait] = None
         await suspend(wait)
+
+    def _with_values(self, values: Context, predicate: Callable[[], object]) -> object:
+        """Evaluate a condition in the ``fa.context`` of its task, which is not running."""
+        before, self.values = self.values, values
+        try:
+            return predicate()
+        finally:
+            self.values = before
 
     async def poll(self, predicate: Callable[[], object]) -> bool:
         """Evaluate a condition without waiting for it."""

@@ -5,6 +5,7 @@ from collections.abc import Coroutine, Generator
 from types import coroutine
 from typing import Any, Protocol
 
+from flowactor.codec.context_envelope import NO_CONTEXT, Context
 from flowactor.identity import StepKey
 from flowactor.workflow.cancellation import CancelStatus
 
@@ -47,6 +48,7 @@ class Task:
 
     ``path`` identifies it permanently: the path of the task that spawned it, plus the number of
     tasks that the parent had spawned before. It does not depend on the relative speed of branches.
+    ``values`` is its ``fa.context``.
     """
 
     __slots__ = (
@@ -60,6 +62,7 @@ class Task:
         "spawned",
         "status",
         "value",
+        "values",
         "wait",
     )
 
@@ -71,6 +74,7 @@ class Task:
         status: CancelStatus,
         context: contextvars.Context,
         site: str = "",
+        values: Context = NO_CONTEXT,
     ) -> None:
         self.coroutine = body
         self.path = path
@@ -78,6 +82,7 @@ class Task:
         self.status = status
         self.context = context
         self.site = site
+        self.values = values
         self.spawned = 0
         self.keys: dict[str, int] = {}
         self.wait: Wait | None = None

@@ -4,8 +4,9 @@ from collections.abc import Mapping
 from typing import Any, get_args
 
 from flowactor.codec import payloads, records
+from flowactor.codec.context_envelope import context_of
 from flowactor.errors import InvalidInput, ReadOnlyViolation
-from flowactor.identity import actor_of
+from flowactor.identity import BUILT_IN_TYPES, actor_of
 from flowactor.limits import LEVEL
 from flowactor.machine.actors.rows import ENTRY, reminder_key
 from flowactor.machine.commands import AnswerUpdate, BeginMessage, Command, EndMessage
@@ -20,6 +21,7 @@ from flowactor.machine.events import (
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import FAILED_MESSAGES
 from flowactor.machine.replies import Done
+from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import CallUserCode
@@ -95,6 +97,7 @@ class MessageInterpreter(Interpreter):
         handler = self._actor.signals.get(self.name) or self._actor.update_named(self.name)
         self._root.site = call_sites.of_function(handler.function)
         args, kwargs = self._arguments(handler)
+        self._adopt_context()
         if isinstance(event, UpdateReceived) and handler.validators and self._validates:
             self._refusal = self._validate(handler, event.arguments)
         if self._refusal is None:
@@ -110,10 +113,21 @@ class MessageInterpreter(Interpreter):
         assert isinstance(self._event, SignalReceived | UpdateReceived | Reminder)
         return handler.signature.decode(self._event.arguments)
 
+    def _adopt_context(self) -> None:
+        """Give the handler its caller's context. Built-in actors take none: a schedule would pass
+        on the context of an operator's request to all its later runs.
+        """
+        task = self._scheduler.task
+        assert task is not None, "a message is handled in a task"
+        if self._actor.name not in BUILT_IN_TYPES:
+            task.values = self._scheduler.values = context_of(
+                getattr(self._event, "arguments", b"")
+            )
+
     def _validate(self, handler: HandlerDefinition, arguments: bytes) -> Failure | None:
         # With an object and a scheduler of its own, it leaves no trace that a replay would lack.
         scheduler = _observer(self.info, self._scheduler.now_ns, self._level)
-        with ActiveRun(scheduler):
+        with ActiveRun(scheduler), receiving(scheduler, arguments):
             instance = _object_of(self._actor, self.info, self._rows).instance
             return refusal_of(scheduler, instance, handler, arguments, copies=False)
 
@@ -122,7 +136,7 @@ class MessageInterpreter(Interpreter):
     ) -> None:
         actor = _object_of(self._actor, self.info, self._rows)
         HANDLING.set(handling := Handling(self._actor, self._number, self._rows.has_any))
-        result = handler.function(actor.instance, *args, **kwargs)
+        result = handler.call(self._actor.around, actor.instance, args, kwargs)
         if handler.is_async:
             result = await result
         if forgotten := self._scheduler.forgotten.error(result):
@@ -179,7 +193,7 @@ def query_actor(
     handler, caller = definition.query_named(name), f"query {name}"
     args, kwargs = handler.signature.decode(arguments)
     scheduler = _observer(info, now_ns, level)
-    with ActiveRun(scheduler):
+    with ActiveRun(scheduler), receiving(scheduler, arguments):
         actor = _object_of(definition, info, rows)
         before = _attributes(actor)
         answer = scheduler.read_only(

@@ -13,6 +13,7 @@ from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.retention.attributes import Attribute, Filing, check_filing
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.attributes import Retention, encode_start_options
+from flowactor.workflow.contexts import attach_context
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.scopes import Span, timeout_ns
 from flowactor.workflow.starting.checks import checked_count
@@ -89,6 +90,13 @@ class Call:
             timeout_ns(get("timeout")) or self.timeout_ns,
             place_of(get("queue"), get("key"), get("priority")) or self.place,
         )
+
+    def in_current_context(self) -> "Call":
+        """Return the call with the caller's context. Values of the context in which the call was
+        created take precedence.
+        """
+        arguments = attach_context(self.arguments)
+        return self if arguments is self.arguments else evolve(self, arguments=arguments)
 
     def as_child(self) -> StartChild:
         """Return the message that starts this call as a child run."""
