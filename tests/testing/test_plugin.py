@@ -64,7 +64,8 @@ def play(pytester):
         installed = any(found.value == DOOR for found in entry_points(group="pytest11"))
         door = () if installed else ("-p", SOURCE)
         common = ("-W", "error", "-p", "no:cacheprovider", "-p", "no:xdist", "-p", "no:timeout")
-        return pytester.runpytest_inprocess(*door, *common, *options)
+        integrations = ("-pno:asyncio", "-pno:langsmith_plugin", "-pno:schemathesis")
+        return pytester.runpytest_inprocess(*door, *common, *integrations, *options)
 
     return play
 
