@@ -57,6 +57,7 @@ from simulations.queued import app_path, with_queued
 from simulations.repairs import with_repairs
 from simulations.retention import with_retention
 from simulations.split_membership import NODES, draw_split_membership
+from simulations.tenants import with_tenants
 from simulations.throttled import with_throttled
 from simulations.webhooks import with_webhooks
 from simulations.workflows import app
@@ -83,6 +84,8 @@ REPAIRS_SHARE = 0.25
 """Share of runs that also have workloads of ``simulations.repairs``."""
 PAYOUTS_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.payouts``."""
+TENANTS_SHARE = 0.1
+"""Share of runs that also have the workload of ``simulations.tenants``."""
 THROTTLED_SHARE = 0.1
 """Share of runs that also have the workload of ``simulations.throttled``."""
 QUEUED_SHARE = 0.2
@@ -174,6 +177,8 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
             scenario = evolve(scenario, direct_messages=keyed.choice((1, 2)))
     if Random(f"has payouts {seed}").random() < PAYOUTS_SHARE:
         scenario = with_payouts(scenario, depth)
+    if Random(f"has tenants {seed}").random() < TENANTS_SHARE:
+        scenario = with_tenants(scenario)
     if Random(f"has throttled {seed}").random() < THROTTLED_SHARE:
         scenario = with_throttled(scenario)
     if (failing := Random(f"mailrooms {seed}")).random() < MAILROOMS_SHARE:

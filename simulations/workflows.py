@@ -16,6 +16,7 @@ from simulations import (
     payouts,
     repairs,
     retention,
+    tenants,
     throttled,
     webhooks,
 )
@@ -522,6 +523,7 @@ app: Final = fa.App(
         *keyed.WORKFLOWS,
         *payouts.WORKFLOWS,
         *repairs.WORKFLOWS,
+        *tenants.WORKFLOWS,
         *throttled.WORKFLOWS,
         Branches,
         Cart,
