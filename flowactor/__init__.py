@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from flowactor.cluster.protocol.calls import FailedMessage
     from flowactor.cluster.protocol.problems import Problem
     from flowactor.codec.converters import register_converter
+    from flowactor.codec.values import decode_value, encode_value
     from flowactor.errors import (
         AlreadyClosed,
         AlreadyExists,
@@ -259,8 +260,10 @@ __all__ = [
     "context",
     "continue_as_new",
     "current_context",
+    "decode_value",
     "delete_actor",
     "deprecate_patch",
+    "encode_value",
     "execute_child",
     "fail_after",
     "fail_at",

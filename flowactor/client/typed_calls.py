@@ -84,6 +84,17 @@ def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | No
     )
 
 
+def call_to_start(workflow: Any, args: tuple[Any, ...]) -> Call:
+    """Like ``workflow_call``, but also accepts the result of ``call``."""
+    if not isinstance(workflow, Call):
+        return workflow_call(workflow, args)
+    if args:
+        raise InvalidInput(
+            f"the call of {workflow.name} already has its arguments: pass all of them to fa.call"
+        )
+    return workflow.in_current_context()
+
+
 def workflow_call(workflow: Callable[..., Any] | type | str, args: tuple[Any, ...]) -> Call:
     """Encode the start of a workflow, given as a class, its ``run``, or the name of its type.
 

@@ -207,6 +207,18 @@ class StepInfo:
     )
     client: Callable[[], object] | None = field(default=None, repr=False, eq=False, kw_only=True)
     is_plain: bool = field(default=False, repr=False, eq=False, kw_only=True)
+    original_run_id: str = field(default="", repr=False, eq=False, kw_only=True)
+
+    @property
+    def original_key(self) -> str:
+        """Like ``idempotency_key``, but it also stays the same if a fork resumes this call.
+
+        A fork resumes a call that had not completed in the original run, unless a saga has
+        compensated it. Such a call may already have had its effect.
+        """
+        if not self.original_run_id:
+            return self.idempotency_key
+        return self.original_run_id + self.idempotency_key.removeprefix(self.run_id)
 
     @property
     def name(self) -> str:

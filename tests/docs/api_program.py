@@ -471,6 +471,7 @@ class Sku:
 
 
 fa.register_converter(Sku, encode=lambda sku: sku.code, decode=Sku)
+assert fa.decode_value(fa.encode_value(Sku("a1"), Sku), Sku).code == "a1"
 
 
 @fa.step
