@@ -1,0 +1,103 @@
+"""The part of a transactional step that does not depend on the database library.
+
+An integration runs the step's function in one transaction, in this order:
+
+1. It inserts a row with ``OnceCall.key``. An overlapping attempt waits at this insert.
+2. If the key exists, it returns ``OnceCall.load`` of that row's result.
+3. Otherwise it calls the function, writes ``OnceCall.dump`` of the result to the row, and commits.
+"""
+
+import hashlib
+import typing
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import cached_property
+from typing import Any, Final
+
+from attrs import frozen
+
+import flowactor as fa
+
+_USED: Final[weakref.WeakValueDictionary[int, fa.StepInfo]] = weakref.WeakValueDictionary()
+"""The attempts that have made their transactional call, by the ``id`` of their ``StepInfo``."""
+
+
+class Once:
+    """A transactional function.
+
+    Args:
+        function: provides the name for error messages, and the type of the result.
+    """
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function: Final = function
+
+    @property
+    def name(self) -> str:
+        """The name of the function."""
+        return self._function.__name__
+
+    @cached_property
+    def result_type(self) -> Any:
+        """Resolved on first use, because it may name a class that is defined further down."""
+        return typing.get_type_hints(self._function, include_extras=True).get("return", Any)
+
+    @contextmanager
+    def call(self) -> Iterator["OnceCall"]:
+        """Enter this around the transaction.
+
+        Raises:
+            WorkflowMisuse: no step is running.
+            NonRetryableError: the step has already made a transactional call. Both calls would have
+                the same key, so the second would be skipped.
+        """
+        info = fa.step_info()
+        if id(info) in _USED:
+            raise fa.NonRetryableError(
+                f"step {info.name} calls {self.name} after another function that is decorated with"
+                " once. A step has only one such transaction: do all its writes in one function,"
+                " or make each function a step"
+            )
+        _USED[id(info)] = info
+        key = hashlib.sha256(info.original_key.encode()).hexdigest()
+        try:
+            yield OnceCall(key, info.workflow_id, info.name, self)
+        except BaseException:
+            del _USED[id(info)]  # a wrapper may try again, for example after a deadlock
+            raise
+
+
+@frozen
+class OnceCall:
+    """One call of a transactional function.
+
+    Attributes:
+        key: 64 characters that are the same in all attempts, and in forks that resume the step.
+        workflow_id, step: stored with the key, so that pruning can tell whether it is still needed.
+    """
+
+    key: str
+    workflow_id: str
+    step: str
+    _once: Once
+
+    def dump(self, result: object) -> bytes:
+        """Encode the function's result. If that fails, the transaction must be rolled back."""
+        try:
+            return fa.encode_value(result, self._once.result_type)
+        except fa.InvalidInput as error:
+            raise fa.NonRetryableError(
+                f"the result of {self._once.name} cannot be stored, so its transaction is rolled"
+                f" back: {error}"
+            ) from error
+
+    def load(self, data: bytes | memoryview | None) -> Any:
+        """Decode the result that an earlier attempt has committed."""
+        if data is None:
+            raise fa.NonRetryableError(
+                f"an earlier attempt of step {self.step} committed its connection before"
+                f" {self._once.name} returned, so only some of its writes may exist. Check them,"
+                f" delete the bookkeeping row with the key {self.key}, and fork the run"
+            )
+        return fa.decode_value(bytes(data), self._once.result_type)

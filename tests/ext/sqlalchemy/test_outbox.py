@@ -1,0 +1,145 @@
+"""``Database.start`` and the relay: a run starts if and only if its transaction commits."""
+
+import asyncio
+import threading
+
+import pytest
+import sqlalchemy as sql
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+import flowactor as fa
+from flowactor.ext import outbox
+from tests.ext.sqlalchemy.shop import ONE_ATTEMPT, wait_until, write
+
+pytestmark = pytest.mark.processes
+
+
+@fa.workflow
+async def ship(order: int) -> str:
+    return f"{order} for {fa.current_context().get('tenant')}"
+
+
+def start(shop, call, workflow_id, *, commit=True, **options):
+    async def in_async_session():
+        url = shop.url.replace("sqlite:", "sqlite+aiosqlite:")
+        async with AsyncSession(create_async_engine(url, poolclass=sql.NullPool)) as session:
+            await shop.db.start(session, call, id=workflow_id, **options)
+            await (session.commit() if commit else session.rollback())
+
+    if shop.is_async:
+        return asyncio.run(in_async_session())
+    with Session(shop.engine) as session:
+        shop.db.start(session, call, id=workflow_id, **options)
+        return session.commit() if commit else session.rollback()
+
+
+def relay_until(client, shop, condition):
+    """Run the relay now, instead of waiting for its schedule."""
+
+    def is_done():
+        if not client.select(type=shop.db.relay.run, status="running").count():
+            client.start(shop.db.relay.run)
+        return condition()
+
+    wait_until(is_done)
+    client.select(type=shop.db.relay.run).cancel()
+
+
+def test_only_committed_starts_run(shop):
+    """Rows that were written while no node ran start one run each, with context and options."""
+    call = fa.call(ship, 1, attributes={"express": True})
+    with fa.context(tenant="acme"):
+        start(shop, call, "committed")
+        start(shop, call, "committed")
+    start(shop, fa.call(ship, 2), "rolled-back", commit=False)
+    client = shop.client(ship)
+    relay_until(client, shop, lambda: not shop.column(shop.db.starts.c.id))
+    run = client.get_handle("committed")
+    assert (run.result(), run.describe().attributes) == ("1 for acme", {"express": True})
+    start(shop, call, "committed")  # as if the relay had died before it deleted the row
+    relay_until(client, shop, lambda: not shop.column(shop.db.starts.c.id))
+    assert client.select(type=ship).count() == 1
+
+
+def test_refused_starts_stay_and_block_nothing(small_shop, monkeypatch):
+    """Each keeps its error, also beyond a full batch, and starts once its cause is gone."""
+    shop, starts = small_shop, small_shop.db.starts
+    monkeypatch.setattr(outbox, "BATCH_ROWS", 2)
+    client = shop.client(ship)
+    client.execute(ship, 1, id="taken")
+    for name, call in (("unknown", fa.call("Missing")), ("broken", fa.call(ship, 3))):
+        start(shop, call, name)
+    start(shop, fa.call(ship, 2), "taken")
+    start(shop, fa.call(ship, 4), "good")
+    with shop.engine.begin() as connection:
+        connection.execute(starts.update().where(starts.c.id == "broken").values(call=b"\xff"))
+    relay_until(client, shop, lambda: shop.column(starts.c.id) == ["broken", "taken", "unknown"])
+    errors = [error.partition(":")[0] for error in shop.column(starts.c.error)]
+    assert errors == ["AlreadyExists", "MalformedDataError", "UnknownWorkflowType"]
+    client.get_handle("taken").delete()
+    relay_until(client, shop, lambda: "taken" not in shop.column(starts.c.id))
+    assert client.get_handle("taken").result() == "2 for None"
+
+
+def test_a_delay_reaches_the_run(small_shop):
+    """The run exists at once, and begins only when its delay is ended."""
+    start(small_shop, fa.call(ship, 1), "later", delay=3600)
+    client = small_shop.client(ship)
+    relay_until(client, small_shop, lambda: not small_shop.column(small_shop.db.starts.c.id))
+    run = client.get_handle("later")
+    assert run.retry_now()
+    assert run.result() == "1 for None"
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"id": 7}, "id is 7"),
+        ({"id": ""}, "1 to 1024 bytes"),
+        ({"id": "é" * 600}, "1 to 1024 bytes"),
+        ({"id": "a", "delay": "1h"}, "delay is '1h'"),
+    ],
+    ids=["number", "empty", "long", "delay"],
+)
+def test_an_impossible_start_is_refused_before_the_commit(small_shop, options, message):
+    """The caller gets the error, while it can still roll back."""
+    with Session(small_shop.engine) as session, pytest.raises(fa.InvalidInput, match=message):
+        small_shop.db.start(session, fa.call(ship, 1), **options)
+
+
+def test_old_rows_are_pruned_unless_their_step_may_run_again(shop, monkeypatch):
+    """Young rows stay, and so do old rows of a failed run and of a step that awaits its retry."""
+    monkeypatch.setattr(outbox, "BATCH_ROWS", 2)
+    sleeping = threading.Event()
+
+    def fail(receipt):
+        raise ConnectionError
+
+    book = fa.step(name="book")(shop.once(write))
+    failing = shop.then(fail, shop.once(write))
+    failed = fa.step(name="failed", retry=ONE_ATTEMPT)(failing)
+    retried = fa.step(name="retried", retry=fa.RetryPolicy(initial_interval=60))(failing)
+
+    @fa.step
+    def announce() -> None:
+        sleeping.set()
+
+    @fa.workflow
+    async def still_open() -> None:
+        await book("a")
+        await announce()
+        await fa.sleep_forever()
+
+    client, steps = shop.client(book, failed, retried, still_open), shop.db.steps
+    for name in ("completed", "deleted", "young"):
+        client.execute(book.run, "a", id=name)
+    client.get_handle("deleted").delete()
+    client.start(failed.run, "a", id="failed").wait()
+    client.start(retried.run, "a", id="retried")
+    client.start(still_open, id="open")
+    wait_until(lambda: sleeping.is_set() and len(shop.entries()) == 6)
+    with shop.engine.begin() as connection:
+        connection.execute(steps.update().where(steps.c.workflow_id != "young").values(at=0))
+    relay_until(client, shop, lambda: 0 not in shop.column(steps.c.at))
+    assert shop.column(steps.c.workflow_id) == ["failed", "retried", "young"]
