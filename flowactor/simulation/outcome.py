@@ -84,6 +84,8 @@ class Outcome:
         failed: error -> number of runs that failed with it.
         effects: times of all effects on the outside world, in seconds of virtual time.
         points: number of points at which an exhaustive search could strike.
+        steps: number of attempts of real steps.
+        held_seconds: the longest time for which a crash point held a real step.
         lines: the whole trace, if it was asked for.
     """
 
@@ -98,4 +100,6 @@ class Outcome:
     failed: Mapping[str, int] = field(factory=dict)
     effects: tuple[float, ...] = ()
     points: int = 0
+    steps: int = 0
+    held_seconds: float = 0.0
     lines: tuple[Line, ...] = ()

@@ -8,7 +8,8 @@ import asyncio
 import math
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from contextvars import ContextVar
+from typing import Final, Protocol
 
 import trio
 
@@ -21,6 +22,19 @@ from flowactor.steps.slots import Slots
 from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
 
 _STOPS: Final[Stops] = (trio.Cancelled, KeyboardInterrupt, GeneratorExit)
+
+
+class RealSteps(Protocol):
+    """Runs bodies outside the simulation, where the app's lifespan is already open."""
+
+    async def perform(
+        self, call: StepCall, info: StepInfo, scope: trio.CancelScope, stops: Stops
+    ) -> Outcome | None:
+        """Like ``outcomes.perform``."""
+
+
+REAL_STEPS: Final[ContextVar[RealSteps | None]] = ContextVar("flowactor real steps", default=None)
+"""Set during a simulation with real steps."""
 
 
 class InlineSteps:
@@ -46,6 +60,9 @@ class InlineSteps:
         self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
     ) -> None:
         """See ``StepExecutor``."""
+        if REAL_STEPS.get() is not None:
+            await trio.lowlevel.checkpoint()
+            return
 
         async def keep(task_status: trio.TaskStatus[None]) -> None:
             async with lifespan() as resources.value:
@@ -92,7 +109,11 @@ class _ThisLoop:
             return
         call, outcome = job.call, None
         in_asyncio = (call.loop or self._default_loop) == "asyncio" and not call.is_plain
+        real, scope = REAL_STEPS.get(), scope_of(job)
         try:
-            outcome = await perform(call, job.info, scope_of(job), _STOPS, in_asyncio=in_asyncio)
+            if real is not None:
+                outcome = await real.perform(call, job.info, scope, _STOPS)
+            else:
+                outcome = await perform(call, job.info, scope, _STOPS, in_asyncio=in_asyncio)
         finally:
             job.settle(outcome)

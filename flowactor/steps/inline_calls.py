@@ -7,13 +7,15 @@ there is only one thread, so each kind of body needs its own way to wait for the
 - An asyncio body hands them to the Trio task that runs its event loop (``asyncio_inline``).
 - A plain function runs in a greenlet, which is suspended while its Trio task awaits them. The
   package ``greenlet`` is optional. Without it, plain functions run but cannot use the client.
+- A real step runs in another thread, and hands them to the simulation (``OutsideBody``).
 """
 
 from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import ContextVar
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
-from typing import Any, Final, TypeVar, TypeVarTuple
+from typing import Any, Final, Protocol, TypeVar, TypeVarTuple
 
 import sniffio
 
@@ -27,6 +29,26 @@ Ts = TypeVarTuple("Ts")
 _HAS_GREENLET: Final = find_spec("greenlet") is not None
 
 
+class OutsideBody(Protocol):
+    """The body of a real step, for the code in it that has to wait for the simulation."""
+
+    async def call(self, function: Callable[[], Awaitable[T]]) -> T:
+        """Run a Trio function in the simulation, with a crash point before and after it."""
+
+    def call_blocking(self, function: Callable[[], Awaitable[T]]) -> T:
+        """Like ``call``, but blocks the calling thread."""
+
+    async def pause(self, seconds: float) -> None:
+        """A crash point that lasts for ``seconds`` of virtual time."""
+
+    def crash_point(self, seconds: float) -> None:
+        """Like ``pause``, for synchronous code."""
+
+
+OUTSIDE_BODY: Final[ContextVar[OutsideBody | None]] = ContextVar("flowactor body", default=None)
+"""Set in the body of a real step."""
+
+
 class InlineHome(Home):
     """The ``Home`` of a client for inline bodies. Each call runs in the body's own Trio task or in
     a child of it. Only ``start_soon`` uses the tasks of this home. It does not support ``ask``.
@@ -34,12 +56,16 @@ class InlineHome(Home):
 
     async def call(self, function: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
         """See ``Home``."""
+        if (outside := OUTSIDE_BODY.get()) is not None:
+            return await outside.call(partial(function, *args))
         if sniffio.current_async_library() == "asyncio":
             return await call_trio(partial(function, *args))
         return await function(*args)
 
     def call_blocking(self, function: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
         """See ``Home``."""
+        if (outside := OUTSIDE_BODY.get()) is not None:
+            return outside.call_blocking(partial(function, *args))
         if not _HAS_GREENLET:
             raise WorkflowMisuse(
                 "in a simulation, a plain step needs the package greenlet to use the client:"

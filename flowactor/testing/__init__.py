@@ -10,11 +10,12 @@ from flowactor.lazy_names import Extra, import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.simulation.failure import CheckFailed
+    from flowactor.simulation.real_steps.crash_points import async_crash_point, crash_point
     from flowactor.simulation.scenario import Depth, Scenario
     from flowactor.simulation.world import Ledger, World, current_world
     from flowactor.testing.deployment import DeploymentReport, check_deployment
     from flowactor.testing.replay import assert_replays, replay_histories
-    from flowactor.testing.scenario_check import ScenarioFailed, check
+    from flowactor.testing.scenario_check import ScenarioFailed, check, check_every_crash
     from flowactor.testing.simulated_cluster import SimulatedCluster
     from flowactor.testing.simulated_test import simulate_test
     from flowactor.testing.skipping_clock import SkippingClock, skipping_time
@@ -44,9 +45,12 @@ __all__ = [
     "StepAttempt",
     "World",
     "assert_replays",
+    "async_crash_point",
     "check",
     "check_deployment",
+    "check_every_crash",
     "clusters",
+    "crash_point",
     "current_world",
     "deviations",
     "fault_schedules",

@@ -32,9 +32,12 @@ from flowactor.simulation.scenario import (
     Depth,
     Invariant,
     Scenario,
+    Setup,
     Signal,
     Start,
+    StateReader,
     Update,
+    check_real_steps,
 )
 from flowactor.workflow import App, WorkflowDefinition
 from flowactor.workflow.functions import WorkflowType
@@ -300,6 +303,9 @@ def scenarios(
     healing_seconds: float | timedelta = 60.0,
     depth: Depth = Depth.CORE,
     invariants: Iterable[Invariant] = (),
+    real_steps: bool = False,
+    setup: Setup | None = None,
+    state: StateReader | None = None,
 ) -> st.SearchStrategy[Scenario]:
     """Complete scenarios: some runs of a workflow on a cluster with faults.
 
@@ -317,8 +323,13 @@ def scenarios(
         depth: the depth at which the scenario will run. The order of tasks is only drawn for node
             depth.
         invariants: the user's own checks.
+        real_steps: run the steps and the lifespan unchanged, against real test systems.
+        setup: resets those systems before each example. Real steps require it.
+        state: reads those systems after each example. The result must be the same as without
+            faults.
 
     Raises:
+        ConfigurationError: the options for real steps are incomplete.
         InvalidInput: the workflow does not accept the arguments.
         UnknownWorkflowType: the app does not have the workflow.
     """
@@ -328,6 +339,7 @@ def scenarios(
     each = clusters(sizes=(3,)) if shapes is None else shapes
     wanted = _wanted(kinds)
     checks = tuple(invariants)
+    check_real_steps(real_steps, setup, state)
 
     @st.composite
     def scenario(draw: st.DrawFn) -> Scenario:
@@ -348,6 +360,9 @@ def scenarios(
             seconds=seconds,
             healing_seconds=healing_seconds,
             invariants=checks,
+            real_steps=real_steps,
+            setup=setup,
+            state=state,
             deviations=draw(deviations()) if depth is Depth.NODE else None,
         )
 

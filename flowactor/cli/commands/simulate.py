@@ -31,17 +31,25 @@ from flowactor.errors import ConfigurationError
 from flowactor.limits import NANOSECONDS
 from flowactor.simulation.campaign import Campaign, FailedSeed, run_campaign
 from flowactor.simulation.coverage import EXPECTED
-from flowactor.simulation.exhaustive import Exhaustive, every_strike, strike_everywhere
+from flowactor.simulation.exhaustive import (
+    Exhaustive,
+    baseline_of,
+    every_strike,
+    seconds_of_strikes,
+    strike_everywhere,
+)
 from flowactor.simulation.faults import KINDS, parse_kinds
 from flowactor.simulation.outcome import ENDLESS, Outcome
+from flowactor.simulation.real_steps.run import NOT_COMPARED
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.simulation.shrink import BUDGET
 from flowactor.simulation.strike import STRIKES
 from flowactor.simulation.timeline import Timeline, render_html, render_svg, render_text
 
 SEEDS: Final = 100
-STRUCK_SECONDS: Final = 3.0
-"""Twice the lease of an owner, so that another node gets the run before the old owner returns."""
+REAL_STEPS_NOTICE: Final = (
+    "real steps: your steps run many times, and their effects on databases and servers are real"
+)
 
 TOLD_MAX: Final = 5
 """Maximum number of listed places at which runs wait forever, and of errors with which they
@@ -62,6 +70,7 @@ Examples:
   python -m flowactor simulate orders:app --faults crash,partition --seeds 10000
   python -m flowactor simulate orders:app --seed 17
   python -m flowactor simulate orders:app --exhaustive owner-crash
+  python -m flowactor simulate orders:app --real-steps --setup checks:reset --state checks:rows
 """
 
 
@@ -176,6 +185,25 @@ positive = Seconds(finite=True, positive=True)
     help="Your own check, called with the simulated world after each run. May be repeated.",
 )
 @click.option(
+    "--real-steps",
+    is_flag=True,
+    help="Run your steps and lifespan unchanged. They really use the databases and servers that"
+    " they are configured for, many times over, so point them at test systems. Needs --setup.",
+)
+@click.option(
+    "--setup",
+    default="",
+    metavar="MODULE:FUNCTION",
+    help="With --real-steps: resets your test database and mock servers before each run.",
+)
+@click.option(
+    "--state",
+    default="",
+    metavar="MODULE:FUNCTION",
+    help="With --real-steps: returns the outside state, such as the rows of a table. After each"
+    " run, it must be the same as after a run without faults.",
+)
+@click.option(
     "--exhaustive",
     type=click.Choice(list(STRIKES)),
     help="Instead of seeds: repeat one run with a fault at every position of its history."
@@ -234,6 +262,8 @@ def simulate(
         refuse_unused(context, "--exhaustive", ("seeds", "first_seed", "kinds", "cancels"))
     elif seed is not None:
         refuse_unused(context, "--seed", ("seeds", "first_seed"))
+    if plan["real_steps"] and jobs > 1:
+        raise click.UsageError("--real-steps needs --jobs 1: the runs would share your database")
     fix_hash_seed(os.environ, os.execve)
     session = _Session(
         SimulationPlan(depth=Depth(depth), **plan),
@@ -246,6 +276,7 @@ def simulate(
 
     def body() -> Exit:
         session.plan.check()
+        session.announce()
         try:
             if exhaustive is not None:
                 return session.strike(exhaustive, seed or 0)
@@ -279,6 +310,13 @@ class _Session:
         self._jobs: Final = jobs
         self._keep_going: Final = keep_going
         self._budget: Final = budget
+
+    def announce(self) -> None:
+        """Warn that the steps have real effects. A program that reads JSON is not told."""
+        if self.plan.real_steps and not self.output.as_json:
+            self.output.text(REAL_STEPS_NOTICE)
+        elif self.plan.real_steps and is_terminal(sys.stderr):
+            self.output.complain(REAL_STEPS_NOTICE)
 
     # -- many seeds -------------------------------------------------------------------------------
 
@@ -344,6 +382,14 @@ class _Session:
             f"{len(EXPECTED) - missed} of {len(EXPECTED)} rare states reached"
         )
         self._report_runs(campaign.runs, campaign.waiting, campaign.failed)
+        self._report_uncompared(campaign.marks)
+
+    def _report_uncompared(self, marks: Mapping[str, int]) -> None:
+        if count := marks.get(NOT_COMPARED):
+            self.output.text(
+                f"the state was not compared in {count} of the runs, because the timing of signals"
+                " or cancellations changed which steps ran"
+            )
 
     def _report_runs(
         self, runs: int, waiting: Mapping[str, int], failed: Mapping[str, int]
@@ -400,6 +446,7 @@ class _Session:
         self.output.text(f"digest:   {outcome.digest}")
         self._verdict(f"seed {seed}", outcome)
         self._report_runs(outcome.runs, outcome.waiting, outcome.failed)
+        self._report_uncompared(outcome.marks)
         return _exit(outcome.failure is None)
 
     def _verdict(self, what: str, outcome: Outcome) -> None:
@@ -415,9 +462,9 @@ class _Session:
     def strike(self, kind: str, seed: int) -> Exit:
         """Simulate one run, with a fault at each of its positions."""
         scenario = self.plan.quiet(seed)
-        baseline = self.plan.run(scenario)
+        baseline = baseline_of(scenario, self.plan.run)
         points = 0 if baseline.failure else baseline.points
-        strikes = every_strike(kind, points, scenario.nodes, STRUCK_SECONDS)
+        strikes = every_strike(kind, points, scenario.nodes, seconds_of_strikes(baseline))
         with (
             self._progress() as progress,
             self.plan.struck(seed, strikes, self._jobs) as outcomes,
@@ -428,7 +475,7 @@ class _Session:
                 kind,
                 baseline,
                 lambda _: outcomes,
-                seconds=STRUCK_SECONDS,
+                seconds=seconds_of_strikes(baseline),
                 script=lambda failure, strike: self.plan.script(scenario, failure, strike),
                 keep_going=True,
                 progress=lambda _: progress.advance(runs),
@@ -471,6 +518,7 @@ class _Session:
             f"{len(result.results) - len(failed)} passed, {len(failed)} failed"
         )
         self._report_runs(result.runs, result.waiting, result.failed_with)
+        self._report_uncompared(result.marks)
 
     # -- shared -----------------------------------------------------------------------------------
 

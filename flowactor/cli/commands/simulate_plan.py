@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 from random import Random
 from typing import Any, Final, TypeVar
 
@@ -21,6 +21,7 @@ from flowactor.simulation.faults import KINDS
 from flowactor.simulation.generate.client_load import draw_answers, draw_run
 from flowactor.simulation.generate.scenarios import draw_scenario
 from flowactor.simulation.outcome import Failure, Outcome
+from flowactor.simulation.real_steps.run import References
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Act, Depth, Invariant, Scenario, check_invariants
 from flowactor.simulation.strike import Strike
@@ -48,6 +49,7 @@ class SimulationPlan:
         cancels: also cancel or terminate some runs.
         resolve: JSON with which a promise of each run is answered; empty for none.
         invariants: the user's checks, each as ``MODULE:FUNCTION``.
+        real_steps, setup, state: see ``Scenario``. The functions are ``MODULE:FUNCTION``, or empty.
     """
 
     app_path: str
@@ -61,6 +63,9 @@ class SimulationPlan:
     cancels: bool = False
     resolve: str = ""
     invariants: tuple[str, ...] = ()
+    real_steps: bool = False
+    setup: str = ""
+    state: str = ""
 
     def check(self) -> None:
         """Reject invalid options before anything is simulated.
@@ -92,9 +97,8 @@ class SimulationPlan:
             seconds=self.seconds,
             healing_seconds=self.healing_seconds,
             cancels=self.cancels,
-            invariants=self._checks(),
         )
-        return evolve(scenario, acts=self._answered(scenario.acts, seed))
+        return evolve(scenario, acts=self._answered(scenario.acts, seed), **self._test_code())
 
     def _answered(self, acts: tuple[Act, ...], seed: int) -> tuple[Act, ...]:
         if not self.resolve:
@@ -112,9 +116,18 @@ class SimulationPlan:
             acts=self._answered(acts, seed),
             seconds=self.seconds,
             healing_seconds=self.healing_seconds,
-            invariants=self._checks(),
             deviations=frozenset(),
+            **self._test_code(),
         )
+
+    def _test_code(self) -> dict[str, Any]:
+        """The fields of a scenario that refer to the user's test code."""
+        return {
+            "invariants": self._checks(),
+            "real_steps": self.real_steps,
+            "setup": load_attribute(self.setup, "--setup") if self.setup else None,
+            "state": load_attribute(self.state, "--state") if self.state else None,
+        }
 
     def _type(self) -> str:
         """The workflow type. It must be given if the app has several."""
@@ -134,7 +147,7 @@ class SimulationPlan:
         checks = tuple(load_attribute(path, "--invariant") for path in self.invariants)
         for path, check in zip(self.invariants, checks, strict=True):
             try:
-                check_invariants((check,))
+                check_invariants((check,), real_steps=self.real_steps)
             except ConfigurationError as error:
                 raise ConfigurationError(f"--invariant {path!r}: {error}") from error
         return checks
@@ -143,15 +156,17 @@ class SimulationPlan:
 
     def run(self, scenario: Scenario) -> Outcome:
         """Simulate a scenario."""
-        return simulate(scenario, self.depth)
+        return simulate(scenario, self.depth, references=_references(self))
 
     def watch(self, scenario: Scenario, strike: Strike | None = None) -> Outcome:
         """Simulate a scenario and keep the complete trace."""
-        return simulate(scenario, self.depth, keep=True, strike=strike)
+        return simulate(
+            scenario, self.depth, keep=True, strike=strike, references=_references(self)
+        )
 
     def strike(self, seed: int, strike: Strike) -> Outcome:
         """Simulate this seed's fault-free scenario with a single injected fault."""
-        return simulate(self.quiet(seed), self.depth, strike=strike)
+        return simulate(self.quiet(seed), self.depth, strike=strike, references=_references(self))
 
     def script(
         self, scenario: Scenario, failure: Failure | None, strike: Strike | None = None
@@ -198,12 +213,18 @@ class SimulationPlan:
                 case "invariants", _:
                     words += [word for path in value for word in ("--invariant", path)]
                 case _, bool():
-                    words.append(f"--{name}")
+                    words.append(f"--{name.replace('_', '-')}")
                 case _, float():
                     words += [f"--{name.replace('_', '-')}", repr(value)]
                 case _:
                     words += [f"--{name}", str(value)]
         return shlex.join([*words, *more])
+
+
+@cache
+def _references(_plan: SimulationPlan) -> References:
+    """The runs without faults that this process has made for a plan."""
+    return {}
 
 
 def _play_one(plan: SimulationPlan, seed: int) -> Outcome:

@@ -11,6 +11,7 @@ from flowactor.cluster.runs.flight_recorder import FlightRecorder, Work, pack
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.identity import GroupId, RunId
 from flowactor.machine.operations import Suspect
+from flowactor.steps.inline import REAL_STEPS
 from flowactor.workflow import CallUserCode, StepCall
 
 T = TypeVar("T")
@@ -57,8 +58,10 @@ class TrackedCalls:
         when the body has ended.
         """
         recorder = self._recorder
-        # A body in a process of its own cannot kill this one.
-        work = Work.BLOCKING if call.is_plain and not call.in_process else Work.WAITING
+        # A body in a process of its own cannot kill this one. Nor is a real step in a simulation
+        # to blame for the crashes that are aimed at it.
+        may_kill = call.is_plain and not call.in_process and REAL_STEPS.get() is None
+        work = Work.BLOCKING if may_kill else Work.WAITING
         state = Trial.NONE if trial is None else trial.state
         entry = recorder.begin(pack(self._group, run_id, call.name, work, state))
         if trial is not None:

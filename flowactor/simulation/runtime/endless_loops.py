@@ -47,6 +47,7 @@ class LoopGuard:
         self._fail: Final = fail
         self._seen = (-1, 0)
         self._looks = 0
+        self._is_suspended = False
 
     @contextmanager
     def bounded(self) -> Iterator[None]:
@@ -62,6 +63,15 @@ class LoopGuard:
                 yield
         finally:
             signal.signal(signal.SIGINT, interrupt)
+
+    @contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Ignore the CPU time of the block, in which the simulation waits for a real step."""
+        self._is_suspended = True
+        try:
+            yield
+        finally:
+            self._is_suspended = False
 
     def unheard(self) -> None:
         """Disable Trio's wake-up for signals. Must be called inside Trio's run.
@@ -98,7 +108,7 @@ class LoopGuard:
         scheduler = ACTIVE.scheduler
         turns = 0 if scheduler is None else min(scheduler.loop_turns, LOOP_TURNS_MAX)
         progress = (self._steps(), turns)
-        if progress != self._seen:
+        if progress != self._seen or self._is_suspended:
             self._seen, self._looks = progress, 0
             return
         self._looks += 1

@@ -1,0 +1,143 @@
+"""The real event loops in which async bodies and the lifespan run.
+
+A process has one loop of each kind, which outlives the simulated runs. A connection pool at module
+level belongs to the loop that first used it, and would break if each run had a new loop.
+"""
+
+import asyncio
+import os
+import selectors
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextvars import Context, copy_context
+from functools import cache, partial
+from typing import Any, Final, TypeVar
+
+import trio
+
+from flowactor.concurrency.bridge.event_loops import EventLoop, current_loop
+from flowactor.workflow import LoopKind
+
+T = TypeVar("T")
+
+BUSY_PASSES_MAX: Final = 1000
+"""A loop counts as idle after this many passes, because a task may poll it forever."""
+
+
+class RealLoop(trio.abc.Instrument):
+    """An event loop in a daemon thread.
+
+    Attributes:
+        thread: the identity of that thread.
+    """
+
+    def __init__(self, kind: LoopKind) -> None:
+        self.thread = 0
+        self._kind: Final = kind
+        self._when_idle: Final[list[Callable[[], None]]] = []
+        self._passes = 0
+        self._nursery: trio.Nursery
+        self._tasks: Final[set[asyncio.Task[None]]] = set()
+        opened: Future[EventLoop] = Future()
+        main = partial(self._run_trio if kind == "trio" else self._run_asyncio, opened)
+        threading.Thread(target=main, name=f"flowactor real steps ({kind})", daemon=True).start()
+        self._loop: Final = opened.result()
+
+    def _run_trio(self, opened: Future[EventLoop]) -> None:
+        async def main() -> None:
+            async with trio.open_nursery() as self._nursery:
+                self._open(opened)
+                await trio.sleep_forever()
+
+        trio.run(main, instruments=[self])
+
+    def _run_asyncio(self, opened: Future[EventLoop]) -> None:
+        async def main() -> None:
+            self._open(opened)
+
+        loop = asyncio.SelectorEventLoop(_Selector(self))
+        asyncio.set_event_loop(loop)
+        loop.run_until_complete(main())
+        loop.run_forever()
+
+    def _open(self, opened: Future[EventLoop]) -> None:
+        self.thread = threading.get_ident()
+        opened.set_result(current_loop())
+
+    # -- from any thread --------------------------------------------------------------------------
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call a function in the loop."""
+        self._loop.inbox.put(function)
+        self._loop.inbox.flush()
+
+    def submit(self, function: Callable[[], Awaitable[T]]) -> Future[T]:
+        """Run an async function in the loop."""
+        outcome: Future[T] = Future()
+
+        async def run() -> None:
+            try:
+                outcome.set_result(await function())
+            except BaseException as error:  # noqa: BLE001  # the other thread raises it
+                outcome.set_exception(error)
+
+        self.call_soon(partial(self.start, run, copy_context()))
+        return outcome
+
+    # -- in the loop ------------------------------------------------------------------------------
+
+    def start(
+        self, function: Callable[[], Awaitable[None]], context: Context
+    ) -> Callable[[], object]:
+        """Start a task, and return the function that cancels it. The task must not raise."""
+        scope = trio.CancelScope()
+
+        async def in_trio() -> None:
+            with scope:
+                await function()
+
+        async def in_asyncio() -> None:
+            await function()
+
+        if self._kind == "trio":
+            context.run(self._nursery.start_soon, in_trio)
+            return scope.cancel
+        task = asyncio.create_task(in_asyncio(), context=context)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task.cancel
+
+    def when_idle(self, function: Callable[[], None]) -> None:
+        """Call a function once all tasks are waiting."""
+        self._when_idle.append(function)
+
+    def before_io_wait(self, timeout: float | None) -> None:
+        """See ``trio.abc.Instrument``."""
+        self._passes = self._passes + 1 if self._when_idle else 0
+        if timeout != 0 or self._passes >= BUSY_PASSES_MAX:
+            due, self._when_idle[:] = self._when_idle[:], ()
+            for function in due:
+                function()
+
+
+class _Selector(selectors.DefaultSelector):
+    """Gives asyncio the hook that Trio has in ``before_io_wait``."""
+
+    def __init__(self, loop: RealLoop) -> None:
+        super().__init__()
+        self._loop: Final = loop
+
+    def select(self, timeout: float | None = None) -> list[Any]:
+        self._loop.before_io_wait(timeout)
+        return super().select(timeout)
+
+
+def real_loop(kind: LoopKind) -> RealLoop:
+    """This process's loop of that kind. The first call starts it."""
+    return _loop_of(kind, os.getpid())
+
+
+@cache
+def _loop_of(kind: LoopKind, _process: int) -> RealLoop:
+    return RealLoop(kind)

@@ -1,0 +1,241 @@
+"""The real world of one simulated run: the setup function, the lifespan and the step bodies."""
+
+import inspect
+import math
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Any, Final, TypeVar
+
+import trio
+from attrs import evolve
+
+from flowactor.cluster.system_clock import SystemClock
+from flowactor.concurrency.bridge.event_loops import current_loop
+from flowactor.errors import ConfigurationError
+from flowactor.limits import NANOSECONDS
+from flowactor.machine.failures import Failure
+from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.outcome import Failure as RunFailure
+from flowactor.simulation.real_steps import bodies
+from flowactor.simulation.real_steps.bodies import RealBody
+from flowactor.simulation.real_steps.loops import real_loop
+from flowactor.simulation.runtime.running import RUNTIME
+from flowactor.simulation.runtime.sandbox import lifted
+from flowactor.simulation.scenario import Setup, name_of
+from flowactor.simulation.world import Place, current_place
+from flowactor.steps.inline import REAL_STEPS
+from flowactor.steps.outcomes import Outcome, Stops, failure_of
+from flowactor.workflow import App, Lifespan, StepCall, StepInfo, step_context
+
+T = TypeVar("T")
+
+FAILURES_MAX: Final = 25
+"""A step that fails this often ends the run. It would be retried for 400 days of virtual time."""
+
+_CLOCK: Final = SystemClock()
+
+StepId = tuple[str, str]
+"""A workflow id and the name of a step call in it."""
+
+
+class Outside:
+    """Runs the bodies of one simulated run; a ``RealSteps``.
+
+    Args:
+        app: the code.
+        fault_seconds: virtual time until random faults end.
+
+    Attributes:
+        resources: what the lifespan has yielded.
+        held_seconds: the longest time for which a crash point has held a body.
+        attempts: how many bodies of each step have begun.
+        crashed: the names of the steps whose node died before their outcome was recorded, in order.
+        repeated: the names of the steps that began again without a crash or an error.
+    """
+
+    def __init__(self, app: App, fault_seconds: float) -> None:
+        self.resources: object = None
+        self.held_seconds = 0.0
+        self.attempts: Final = Counter[StepId]()
+        self.crashed: Final[dict[str, None]] = {}
+        self.repeated: Final[dict[str, None]] = {}
+        self.invoke: Final = StepCall.invoke  # the simulation replaces it with a watched one
+        self._app: Final = app
+        self._fault_seconds: Final = fault_seconds
+        self._posted: Final[SimpleQueue[Callable[[], None]]] = SimpleQueue()
+        self._bodies: Final[list[RealBody]] = []
+        self._last: Final[dict[tuple[str, str], RealBody]] = {}
+        self._failures: Final = Counter[tuple[str, str]]()
+
+    # -- steps ------------------------------------------------------------------------------------
+
+    async def perform(
+        self, call: StepCall, info: StepInfo, scope: trio.CancelScope, stops: Stops
+    ) -> Outcome | None:
+        """See ``RealSteps``."""
+        with lifted():
+            loop = None if call.is_plain else real_loop(call.loop or self._app.loop)
+        body = RealBody(self, current_place(), call, info, loop)
+        self._begin(body)
+        try:
+            with step_context(evolve(info, around=None)), scope:
+                outcome = await body.run()
+                self._count_failure(info, outcome)
+                return outcome
+        except BaseException as error:  # noqa: BLE001  # the node has died or stops
+            return failure_of(error, info, stops)
+        finally:
+            self._bodies.remove(body)
+            if not body.is_alive and body.outcome is not None:
+                self.crashed[info.step[1]] = None
+        return None
+
+    def _begin(self, body: RealBody) -> None:
+        info = body.info
+        earlier = self._last.get((info.run_id, info.name))
+        if earlier is not None and earlier.outcome is not None and not earlier.is_alive:
+            self.crashed[info.step[1]] = None
+        elif earlier is not None and not self._failures[info.run_id, info.name]:
+            self.repeated[info.step[1]] = None
+        self._last[info.run_id, info.name] = body
+        self.attempts[info.workflow_id, info.name] += 1
+        self._bodies.append(body)
+
+    def _count_failure(self, info: StepInfo, outcome: Outcome) -> None:
+        if not isinstance(outcome, Failure):
+            return
+        self._failures[info.run_id, info.name] += 1
+        if self._failures[info.run_id, info.name] >= FAILURES_MAX:
+            error = f"{outcome.error_type}: {outcome.message}"
+            message = f"{info.name} has failed {FAILURES_MAX} times, last with {error}"
+            self.fail(CheckFailed("real step", message))
+
+    def finish(self, _world: object = None) -> None:
+        """Let the cancelled bodies that are still running end, before their effects are checked."""
+        for body in self._bodies[:]:
+            if body.is_cancelled and body.is_alive:
+                body.finish()
+
+    # -- for the bodies ---------------------------------------------------------------------------
+
+    @property
+    def has_faults_ahead(self) -> bool:
+        """True while random faults may still begin."""
+        return RUNTIME.get().time.now_ns < self._fault_seconds * NANOSECONDS
+
+    @property
+    def has_failed(self) -> bool:
+        """True if the simulated run has failed."""
+        return RUNTIME.get().failure is not None
+
+    def fail(self, error: Exception) -> None:
+        """End the simulated run."""
+        RUNTIME.get().fail(error)
+
+    def note_effect(self, place: Place, info: StepInfo) -> None:
+        """Record that a body may just have changed something, for timelines and for shrinking."""
+        if place.is_alive:
+            place.world.outside.note(place, info)
+
+    def has_paused_body(self, other_than: RealBody) -> bool:
+        """True if another body waits for the simulation, perhaps with a lock."""
+        return any(body.is_paused for body in self._bodies if body is not other_than)
+
+    def wake_locked_bodies(self) -> None:
+        """A body has moved on."""
+        for body in self._bodies:
+            body.wake_if_locked()
+
+    def post(self, function: Callable[[], None]) -> None:
+        """Have the simulation's thread call a function when it next waits. For any thread."""
+        self._posted.put(function)
+
+    def wait(
+        self, is_done: Callable[[], bool], seconds: float, go: Callable[[], None] = lambda: None
+    ) -> bool:
+        """Call ``go``, then block the simulation and call posted functions until ``is_done()``.
+        Return False if that takes more than ``seconds`` of real time.
+        """
+        turns = RUNTIME.get().turns
+        with lifted(), turns.suspended():
+            deadline_ns = _CLOCK.monotonic_ns() + seconds * NANOSECONDS
+            go()
+            while not is_done() and not turns.interrupted:
+                left_seconds = (deadline_ns - _CLOCK.monotonic_ns()) / NANOSECONDS
+                if left_seconds <= 0:
+                    return False
+                with suppress(Empty):
+                    self._posted.get(timeout=left_seconds)()
+        return True
+
+    # -- before and after the simulation ----------------------------------------------------------
+
+    def call(self, function: Callable[..., Any], *args: object) -> Any:
+        """Call a function of the test. An async one runs in the event loop of the app's steps."""
+        result = function(*args)
+        if not inspect.isawaitable(result):
+            return result
+        return _result(real_loop(self._app.loop).submit(lambda: result), name_of(function))
+
+    @contextmanager
+    def opened(self, lifespan: Lifespan) -> Iterator[None]:
+        """Keep the lifespan open in the block."""
+        loop = real_loop(self._app.loop)
+        is_open: Future[Callable[[], object]] = Future()
+
+        async def keep() -> None:
+            async with lifespan() as self.resources:
+                over = current_loop().reply()
+                is_open.set_result(partial(over.set, None))
+                await over.wait()
+
+        closed = loop.submit(keep)
+        wait([is_open, closed], bodies.REAL_SECONDS_MAX, FIRST_COMPLETED)  # type: ignore[arg-type]
+        with blaming("the lifespan"):
+            if closed.done():
+                closed.result()
+            close = _result(is_open, "it", 0.0)
+        try:
+            yield
+        finally:
+            loop.call_soon(close)
+            with blaming("the lifespan"):
+                _result(closed, "it")
+
+
+def _result(future: Future[T], what: str, seconds: float | None = None) -> T:
+    wait([future], bodies.REAL_SECONDS_MAX if seconds is None else seconds)
+    if not future.done():
+        raise TimeoutError(f"{what} is still running after {bodies.REAL_SECONDS_MAX:g} s")
+    return future.result()
+
+
+@contextmanager
+def blaming(what: str) -> Iterator[None]:
+    """Report an error of the block as a mistake in this part of the test."""
+    try:
+        yield
+    except Exception as error:
+        failure = RunFailure.of(error, 0.0)
+        raise ConfigurationError(f"{what} raised {failure.checker}: {failure.message}") from error
+
+
+@contextmanager
+def outside_world(app: App, setup: Setup, fault_seconds: float = math.inf) -> Iterator[Outside]:
+    """Reset the real world and open the lifespan. A simulation in this block has real steps.
+
+    Raises:
+        ConfigurationError: the setup function or the lifespan failed.
+    """
+    outside = Outside(app, fault_seconds)
+    with ExitStack() as closing:
+        with blaming(f"the setup function {name_of(setup)}"):
+            outside.call(setup)
+        if app.lifespan is not None:
+            closing.enter_context(outside.opened(app.lifespan))
+        closing.callback(REAL_STEPS.reset, REAL_STEPS.set(outside))
+        yield outside

@@ -1,0 +1,194 @@
+"""Runs a scenario with real steps, and compares the outside state with that of a run without
+faults.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from attrs import evolve, frozen
+
+from flowactor.cluster.system_clock import SystemClock
+from flowactor.errors import ConfigurationError
+from flowactor.limits import NANOSECONDS
+from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.outcome import Failure, Outcome
+from flowactor.simulation.real_steps.outside import Outside, blaming, outside_world
+from flowactor.simulation.real_steps.states import (
+    Ignored,
+    State,
+    describe_difference,
+    generated_parts,
+    read_state,
+)
+from flowactor.simulation.scenario import (
+    AskQuery,
+    CompareAndSet,
+    Read,
+    Scenario,
+    Start,
+    Write,
+    name_of,
+)
+from flowactor.simulation.trace import Kind
+from flowactor.simulation.world import World
+
+NOT_COMPARED: Final = "state not compared"
+"""The mark of a run whose workflows took another path than without faults, for a valid reason."""
+
+Simulate = Callable[[Scenario], Outcome]
+
+
+@frozen
+class _Played:
+    """A simulated run. It has a ``world`` and a ``state`` unless it failed."""
+
+    outcome: Outcome
+    outside: Outside
+    world: World | None = None
+    state: State | None = None
+
+    @property
+    def path(self) -> object:
+        """The steps that ran, and the runs that stayed open."""
+        assert self.world is not None, "the run has passed"
+        return self.outside.attempts.keys(), self.world.unfinished.keys()
+
+
+@frozen
+class Reference:
+    """A run without faults, and the parts of its state that are generated. ``ignored`` is None if
+    the workflows do not always take the same path.
+    """
+
+    played: _Played
+    ignored: Ignored | None
+
+
+References = dict[str, Reference]
+"""The runs without faults that were already made for one app, setup and state function."""
+
+
+def simulate_real(
+    scenario: Scenario, run: Simulate, run_plainly: Simulate, references: References
+) -> Outcome:
+    """Simulate a scenario that has real steps.
+
+    Args:
+        scenario: what to simulate.
+        run: simulates it, with its strike if it has one.
+        run_plainly: simulates it without a strike.
+        references: used and extended.
+
+    Raises:
+        ConfigurationError: the setup function, the lifespan or the state function failed, or runs
+            without faults leave different states.
+    """
+    if scenario.state is None:
+        return _play(scenario, run).outcome
+    # First, so that the user can inspect what a failed run has left in the database.
+    reference = _reference(scenario, run_plainly, references)
+    played = _play(scenario, run)
+    outcome, world = played.outcome, played.world
+    if outcome.failure is not None or world is None:
+        return outcome
+    known = world.results.keys() | world.unfinished.keys()
+    lost = {act.id for act in scenario.acts if isinstance(act, Start)} - known
+    if lost:  # a client gave up before its run had started
+        acts = tuple(act for act in scenario.acts if getattr(act, "id", None) not in lost)
+        reference = _reference(evolve(scenario, acts=acts), run_plainly, references)
+    if (failure := reference.played.outcome.failure) is not None:
+        return _failed(outcome, evolve(failure, message=f"without faults, {failure.message}"))
+    has_raced = bool(scenario.faults) and _may_race(scenario)
+    if reference.ignored is None or (has_raced and played.path != reference.played.path):
+        return evolve(outcome, marks={**outcome.marks, NOT_COMPARED: 1})
+    assert reference.played.state is not None and played.state is not None, "both have passed"  # noqa: PT018
+    cause = _cause(played.outside)
+    difference = describe_difference(reference.played.state, played.state, reference.ignored, cause)
+    if not difference:
+        return outcome
+    return _failed(outcome, Failure.of(CheckFailed("state", difference), outcome.virtual_seconds))
+
+
+def _play(scenario: Scenario, run: Simulate) -> _Played:
+    """The invariants and the state function are called after the simulation, in the caller's
+    thread, so that they can use the same connections as the setup function.
+    """
+    assert scenario.setup is not None, "real steps have a setup function"
+    worlds: list[World] = []
+    with outside_world(scenario.app, scenario.setup, scenario.seconds) as outside:
+        outcome = run(evolve(scenario, invariants=(outside.finish, worlds.append)))
+        outcome = evolve(outcome, steps=outside.attempts.total(), held_seconds=outside.held_seconds)
+        if outcome.failure is not None:
+            return _Played(outcome, outside)
+        [world] = worlds
+        try:
+            for invariant in scenario.invariants:
+                outside.call(invariant, world)
+        except Exception as error:  # noqa: BLE001  # any error of an invariant fails the run
+            return _Played(_failed(outcome, Failure.of(error, outcome.virtual_seconds)), outside)
+        if scenario.state is None:
+            return _Played(outcome, outside, world)
+        name = name_of(scenario.state)
+        with blaming(f"the state function {name}"):
+            value, now_ns = outside.call(scenario.state), SystemClock().now_ns()
+            short = name.rpartition(".")[2]
+            state = read_state(short if short.isidentifier() else "the state", value, now_ns / 1e9)
+        return _Played(outcome, outside, world, state)
+
+
+def _reference(scenario: Scenario, run: Simulate, references: References) -> Reference:
+    """Run the scenario without faults twice. The second run has another seed, and so other run ids
+    and idempotency keys, as a run with faults has.
+    """
+    unrelated = AskQuery | CompareAndSet | Read | Write
+    acts = tuple(act for act in scenario.acts if not isinstance(act, unrelated))
+    key = repr((acts, scenario.seconds))
+    if key in references:
+        return references[key]
+    calm = evolve(scenario, acts=acts, faults=(), changes=(), core=(), old=(), invariants=())
+    first = _play(calm, run)
+    second = first if first.state is None else _play(evolve(calm, seed=calm.seed + 1), run)
+    if first.state is None:
+        reference = Reference(first, None)
+    elif second.state is None:
+        assert second.outcome.failure is not None, "only a failed run has no state"
+        raise not_reset(second.outcome.failure.message)
+    elif first.path != second.path and _may_race(calm):
+        reference = Reference(first, None)
+    else:
+        reference = Reference(first, generated_parts(first.state, second.state))
+    references[key] = reference
+    return reference
+
+
+def not_reset(how: str) -> ConfigurationError:
+    """The error for a second run without faults that differs from the first."""
+    return ConfigurationError(
+        f"the run without faults passed once, but was different the second time ({how}): the setup"
+        " function must reset everything that the steps change"
+    )
+
+
+def _may_race(scenario: Scenario) -> bool:
+    """True if clients send signals, cancellations or the like, whose effect depends on timing."""
+    harmless = Start | AskQuery | CompareAndSet | Read | Write
+    return not all(isinstance(act, harmless) for act in scenario.acts)
+
+
+def _cause(outside: Outside) -> str:
+    if outside.crashed:
+        crashes = "a crash" if len(outside.crashed) == 1 else "crashes"
+        return f"after {crashes} in {_names(outside.crashed)}"
+    if outside.repeated:
+        return f"after a second attempt of {_names(outside.repeated)}"
+    return "after the faults"
+
+
+def _names(steps: dict[str, None]) -> str:
+    return " and ".join(f"`{name}`" for name in steps)
+
+
+def _failed(outcome: Outcome, failure: Failure) -> Outcome:
+    at_ns = round(outcome.virtual_seconds * NANOSECONDS)
+    line = (at_ns, 0, Kind.FAILED, (failure.checker, failure.recorded))
+    return evolve(outcome, failure=failure, lines=outcome.lines and (*outcome.lines, line))

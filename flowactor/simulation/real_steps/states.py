@@ -1,0 +1,245 @@
+"""Compares what a state function read from the outside world after two runs.
+
+A state is a set of named *tables*, such as the rows of a query, and named single values. Rows are
+compared in any order. Generated ids and timestamps differ between correct runs, so they are left
+out: some are recognized by their form, and the others by comparing two runs without faults.
+"""
+
+import dataclasses
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import datetime
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Final
+
+import attrs
+from attrs import frozen
+
+from flowactor.errors import ConfigurationError
+
+SHOWN_ROWS_MAX: Final = 3
+DEPTH_MAX: Final = 20
+"""Of nested values. Objects that refer to each other would never end."""
+RECENT_SECONDS: Final = 86_400
+"""A number this close to the current Unix time counts as a timestamp."""
+
+_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:?\d\d)?")
+_ID: Final = re.compile(
+    r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![0-9a-f])[0-9a-f]{16,}", re.IGNORECASE
+)
+_SERIAL: Final = re.compile(r"(^|[._])(id|pk)$|^0$")
+"""Columns that may hold numbers from a sequence. Column 0 is the first of a row without names."""
+
+
+@frozen
+class _Cell:
+    """A single value, as text."""
+
+    text: str
+    is_number: bool = False
+
+
+_Row = dict[str, _Cell]
+State = dict[str, list[_Row] | _Cell]
+"""Tables and single values by name."""
+Ignored = frozenset[tuple[str, str]]
+"""(table, column) pairs. A single value has the column ``""``."""
+
+
+# -- reading --------------------------------------------------------------------------------------
+
+
+class _Reader:
+    def __init__(self, now_seconds: float) -> None:
+        self._now_seconds: Final = now_seconds
+
+    def entries(self, name: str, value: Any, depth: int = 0) -> Iterator[tuple[str, Any]]:
+        fields = _fields_of(value, depth)
+        if fields is None and _is_collection(value):
+            yield name, [dict(self._cells("", row, depth + 1)) for row in value]
+        elif fields is None:
+            yield name, self._cell(value)
+        elif not fields or any(_ID.search(str(key)) for key in fields):
+            rows = ({"key": key, "value": item} for key, item in fields.items())
+            yield from self.entries(name, rows, depth)
+        else:
+            for key, item in fields.items():
+                yield from self.entries(f"{name}.{key}" if depth else str(key), item, depth + 1)
+
+    def _cells(self, column: str, value: Any, depth: int) -> Iterator[tuple[str, _Cell]]:
+        fields = _fields_of(value, depth)
+        if fields is None and _is_collection(value):
+            is_set = isinstance(value, set | frozenset)
+            fields = dict(enumerate(sorted(value, key=repr) if is_set else value))
+        if fields is None:
+            is_serial = column in {"id", "pk"} and isinstance(value, int)
+            yield column, _Cell("<id>") if is_serial else self._cell(value)
+            return
+        for key, item in fields.items():
+            yield from self._cells(f"{column}.{key}" if column else str(key), item, depth + 1)
+
+    def _cell(self, value: Any) -> _Cell:
+        is_number = isinstance(value, int | float | Decimal)
+        if isinstance(value, datetime) or (is_number and self._is_recent(value)):
+            return _Cell("<time>")
+        shown = bytes(value) if isinstance(value, memoryview) else value
+        return _Cell(_TIME.sub("<time>", repr(shown)), is_number)
+
+    def _is_recent(self, number: float) -> bool:
+        now = self._now_seconds
+        return isinstance(number, int | float) and now - RECENT_SECONDS < number < now + 60
+
+
+def read_state(name: str, value: object, now_seconds: float) -> State:
+    """Copy what the state function ``name`` has returned, at this Unix time.
+
+    Raises:
+        ConfigurationError: the value cannot be compared.
+    """
+    if value is None:
+        raise ConfigurationError("it returned None: return the rows or values to compare")
+    return dict(_Reader(now_seconds).entries(name, value))
+
+
+def _is_collection(value: object) -> bool:
+    return isinstance(value, Iterable) and not isinstance(
+        value, str | bytes | bytearray | memoryview | Enum
+    )
+
+
+def _fields_of(value: Any, depth: int) -> Mapping[Any, Any] | None:
+    """The named parts of a mapping, a database row or a model. None for any other value."""
+    if depth > DEPTH_MAX:
+        raise ConfigurationError("its result is nested too deeply: return plain rows or values")
+    kind = type(value)
+    if isinstance(value, Mapping):
+        return value
+    if hasattr(kind, "_asdict"):  # named tuples, and the rows of SQLAlchemy
+        fields: Mapping[Any, Any] = value._asdict()
+        return fields
+    if hasattr(kind, "keys") and hasattr(kind, "__getitem__"):  # sqlite3.Row
+        return dict(value)
+    if attrs.has(kind):
+        return attrs.asdict(value, recurse=False)
+    if dataclasses.is_dataclass(kind):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
+    is_model = any(hasattr(kind, mark) for mark in ("model_fields", "__table__", "_meta"))
+    if is_model or (kind.__repr__ is object.__repr__ and hasattr(value, "__dict__")):
+        return {name: item for name, item in vars(value).items() if not name.startswith("_")}
+    return None
+
+
+# -- comparing ------------------------------------------------------------------------------------
+
+
+def generated_parts(one: State, other: State) -> Ignored:
+    """The columns and values that differ between two runs without faults, and so must be ignored.
+
+    Raises:
+        ConfigurationError: the states differ in more than generated ids.
+    """
+    ignored: set[tuple[str, str]] = set()
+    for name in one.keys() & other.keys():
+        tables = [_as_rows(state[name]) for state in (one, other)]
+        for column in {column for rows in tables for row in rows for column in row}:
+            cells = [[row[column] for row in rows if column in row] for rows in tables]
+            if _masked(cells[0]) == _masked(cells[1]):
+                continue
+            is_number = any(cell.is_number for cell in (*cells[0], *cells[1]))
+            is_single = isinstance(one[name], _Cell)
+            if _SERIAL.search(column or name) or not (is_number or is_single):
+                ignored.add((name, column))
+    if difference := describe_difference(one, other, frozenset(ignored)):
+        raise ConfigurationError(
+            f"two runs without faults left different states: {difference}. The setup function must"
+            " reset everything that the steps change, and the state function must leave out numbers"
+            " that are random or measured"
+        )
+    return frozenset(ignored)
+
+
+def describe_difference(
+    expected: State, found: State, ignored: Ignored = frozenset(), cause: str = ""
+) -> str:
+    """How ``found`` differs, as one line that mentions ``cause``. Empty if the states are equal."""
+    differences = [
+        difference
+        for name in {**expected, **found}
+        if (difference := _difference(name, expected.get(name), found.get(name), ignored))
+    ]
+    summary = ", and ".join(summary for summary, _ in differences[:SHOWN_ROWS_MAX])
+    if len(differences) > SHOWN_ROWS_MAX:
+        summary += f", and {len(differences) - SHOWN_ROWS_MAX} more values differ"
+    if not summary:
+        return ""
+    details = [detail for _, detail in differences[:SHOWN_ROWS_MAX] if detail]
+    return "; ".join((f"{summary} {cause}".rstrip(), *details))
+
+
+def _difference(
+    name: str,
+    expected: list[_Row] | _Cell | None,
+    found: list[_Row] | _Cell | None,
+    ignored: Ignored,
+) -> tuple[str, str] | None:
+    """A summary and the details, or None if there is no difference."""
+    before, after = (
+        Counter(_row_text(name, row, ignored) for row in _as_rows(entry))
+        for entry in (expected, found)
+    )
+    if before == after:
+        return None
+    if isinstance(expected, _Cell) or isinstance(found, _Cell):
+        return f"{name} is {_shown(found)} instead of {_shown(expected)}", ""
+    extra, missing = after - before, before - after
+    if after.total() == before.total():
+        summary = f"{name} has {_rows(extra.total(), 'different ')}"
+        return summary, f"found {_listed(extra)} instead of {_listed(missing)}"
+    details = [
+        f"{word}: {_listed(rows)}"
+        for word, rows in (("extra", extra), ("missing", missing))
+        if rows
+    ]
+    return f"{name} has {_rows(after.total())} instead of {before.total()}", "; ".join(details)
+
+
+def _as_rows(entry: list[_Row] | _Cell | None) -> list[_Row]:
+    return [{"": entry}] if isinstance(entry, _Cell) else entry or []
+
+
+def _mask(cell: _Cell) -> str:
+    return cell.text if cell.is_number else _ID.sub("<id>", cell.text)
+
+
+def _masked(cells: list[_Cell]) -> Counter[str]:
+    return Counter(map(_mask, cells))
+
+
+def _row_text(table: str, row: _Row, ignored: Ignored) -> str:
+    texts = {
+        column: "<id>" if (table, column) in ignored else _mask(cell)
+        for column, cell in row.items()
+    }
+    if texts.keys() == {""}:
+        return texts[""]
+    if all(column.isdigit() for column in texts):
+        return f"({', '.join(texts.values())})"
+    return f"({', '.join(f'{column}={texts[column]}' for column in sorted(texts))})"
+
+
+def _shown(entry: list[_Row] | _Cell | None) -> str:
+    if entry is None:
+        return "missing"
+    return _mask(entry) if isinstance(entry, _Cell) else _rows(len(entry))
+
+
+def _rows(count: int, kind: str = "") -> str:
+    return f"{count} {kind}row{'s' * (count != 1)}"
+
+
+def _listed(rows: Counter[str]) -> str:
+    texts = sorted(rows.elements())
+    more = f" and {len(texts) - SHOWN_ROWS_MAX} more" if len(texts) > SHOWN_ROWS_MAX else ""
+    return ", ".join(texts[:SHOWN_ROWS_MAX]) + more
