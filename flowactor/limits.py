@@ -461,6 +461,10 @@ STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
 """What one stream of a run keeps. Beyond either, its oldest values are dropped."""
 STREAM_BUFFER_BYTES_MAX: Final = 32 * 1024 * 1024
 """Values that one attempt of a step has sent, and that wait for the log."""
+CHECKPOINTS_BYTES_MAX: Final = 16 * 1024 * 1024
+"""The results of ``fa.compute`` in one step. An attempt keeps all of them in memory."""
+CHECKPOINT_OVERHEAD_BYTES: Final = 128
+"""What each of these results counts beside its key and its payload."""
 HEARTBEAT_BYTES_MAX: Final = 64 * 1024
 """The details of a heartbeat. They are in the memory of every replica."""
 UPDATES_PENDING_MAX: Final = 10_000

@@ -137,6 +137,17 @@ class Compensations:
         )
         return next(kept, None)
 
+    def undone(self) -> set[StepKey]:
+        """The calls that a saga may have compensated."""
+        return {
+            effect.key
+            for effect in self._effects
+            for saga in self._sagas
+            if saga.contains(effect.key)
+            and effect.number >= saga.mark.first
+            and effect.position < saga.failed
+        }
+
     @staticmethod
     def _is_own(effect: Effect, sagas: Sequence[_Saga]) -> bool:
         """True if the effect is inside or after a saga, False if it is in a parallel branch."""

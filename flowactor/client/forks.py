@@ -13,6 +13,7 @@ from attrs import evolve
 
 from flowactor.client.compensations import Compensations, OldCompensations
 from flowactor.client.exports import ExportedHistory
+from flowactor.client.fork_checkpoints import inherited_checkpoints
 from flowactor.client.fork_effects import ForkPoint, check_repeats
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.codec.records import encode
@@ -347,7 +348,7 @@ def _plan(origin: ExportedHistory, before: str, forked: events.Forked) -> ForkPl
         inbox.insert(0, forked)
     else:
         inbox[:1] = _as_origin(inbox[0], origin, forked), forked
-    return ForkPlan(
+    plan = ForkPlan(
         ForkedFrom(forked.origin_id, forked.origin_run_id),
         tuple(KeptActivation(one.now_ns, one.events, one.commands, one.last_turn) for one in kept),
         tuple(inbox),
@@ -355,6 +356,7 @@ def _plan(origin: ExportedHistory, before: str, forked: events.Forked) -> ForkPl
         tuple((key, waits.update_ids.get(key, "")) for key in waits.sends),
         _delayed_until_ns(origin),
     )
+    return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
 
 
 def _as_origin(first: RunEvent, origin: ExportedHistory, own: events.Forked | None) -> RunEvent:

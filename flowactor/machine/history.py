@@ -87,6 +87,27 @@ class AttemptStarted:
     attempt: int
 
 
+@record(1390)
+@fast_frozen
+class Checkpoint:
+    """The result of a call of ``fa.compute`` inside a step. Since level 6.
+
+    Attributes:
+        key: identifies the call within the step.
+        attempt: the attempt that made the call; 0 if a fork has inherited the result.
+        previous: the history row of the step's previous checkpoint, or 0.
+        arguments: for an inherited result, the digest of the step's arguments in the origin. The
+            result is ignored if the fork calls the step with other arguments.
+    """
+
+    step: StepKey
+    key: str
+    value: bytes
+    attempt: int = 0
+    previous: int = 0
+    arguments: bytes = b""
+
+
 @record(75)
 @frozen
 class OwnerAssigned:
@@ -147,6 +168,7 @@ HistoryRecord = (
     | Advance
     | AttemptFailed
     | AttemptStarted
+    | Checkpoint
     | OwnerAssigned
     | Parked
     | Resumed
@@ -161,6 +183,7 @@ KINDS: dict[type[HistoryRecord], str] = {
     Advance: "activated",
     AttemptFailed: "attempt_failed",
     AttemptStarted: "attempt_started",
+    Checkpoint: "checkpoint",
     OwnerAssigned: "owner_assigned",
     Parked: "parked",
     Resumed: "resumed",

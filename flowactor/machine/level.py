@@ -247,6 +247,8 @@ ROWID_TABLES: Final = 6
 """Once a group has this level, its nodes convert their logs and histories to tables with a rowid.
 Older versions cannot open such a log. No replicated rule depends on it.
 """
+STEP_CHECKPOINTS: Final = 6
+"""From this level on, ``fa.compute`` inside a step records its result in the run's history."""
 NODE_CHECKS: Final = 6
 """A node of this level can check whether it has caught up, and whether it is safe to stop."""
 

@@ -15,7 +15,16 @@ from flowactor.limits import SWEEP_ROWS
 from flowactor.machine.events import RunEvent, TimerFired
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.lineage import Lineage
-from flowactor.machine.history import HISTORY, Arrived, Closed, HistoryRecord, Journal, Opened
+from flowactor.machine.history import (
+    HISTORY,
+    Arrived,
+    Checkpoint,
+    Closed,
+    HistoryRecord,
+    Journal,
+    Opened,
+)
+from flowactor.machine.interaction.checkpoints import StepCheckpoints
 from flowactor.machine.interaction.heartbeats import StepProgress
 from flowactor.machine.interaction.promises import Promises
 from flowactor.machine.interaction.signal_ids import SignalIds
@@ -116,13 +125,14 @@ class LiveState:
         self.awaited = Awaited(self.records)
         self.streams = Streams(self.records)
         self.progress = StepProgress(self.records, self.streams)
+        self.checkpoints = StepCheckpoints(self.records, self.history)
         self.retention = RetentionIndex(rows, chained, self.records, slots)
         self.lineage = Lineage(chained, self.records)
         self.nodes = Nodes(rows)
         self._holds = Holds(self.records)
         self.hold_of = self._holds.of
         self.inbox = Inboxes(rows)
-        self.steps = PendingSteps(self.due, self._holds, self.progress)
+        self.steps = PendingSteps(self.due, self._holds, self.progress, self.checkpoints)
         self.timers = Timers(self.due)
         self.refused_ends = RefusedEnds()
         self.suspicion = Suspicion()
@@ -329,6 +339,7 @@ class LiveState:
     def drop_waits(self, run: RunState) -> None:
         """Remove all steps, timers and awaited replies of a run."""
         self.awaited.drop(run.run_id)
+        self.checkpoints.clear(run.run_id)
         for step in list(run.steps):
             self.steps.drop(run, step)
         for timer in list(run.timers):
@@ -408,6 +419,11 @@ class LiveState:
         """Add a row to the run's history and mark the run as changed."""
         self.journal.append(run, entry, ordinals, kept)
         self._changed_runs[run.run_id] = None
+
+    def record_checkpoint(self, run: RunState, checkpoint: Checkpoint) -> None:
+        """Add a checkpoint to the history, as the newest one of its step."""
+        self.record(run, checkpoint)
+        self.checkpoints.added(run.run_id, checkpoint, run.history_length)
 
     def enqueue(self, run: RunState, event: RunEvent, instead_of: int = 0) -> None:
         """Add an event to the inbox and the history, or replace the event number ``instead_of``."""

@@ -153,6 +153,7 @@ class Machine:
         self.promises = self._live.promises
         self.awaited = self._live.awaited
         self.streams = self._live.streams
+        self.checkpoints = self._live.checkpoints
         self.progress = self._live.progress
         """What runs and their steps exchange with the outside world, read-only."""
         self.lineage = self._live.lineage

@@ -56,10 +56,11 @@ class StepsDue:
 
 @frozen
 class ProgressRecorded:
-    """A step has added so many values to streams, or has new details of a heartbeat."""
+    """A step has recorded so many stream values and checkpoints, or new heartbeat details."""
 
     run_id: RunId
     values: int
+    checkpoints: int = 0
 
 
 @frozen

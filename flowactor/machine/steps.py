@@ -24,7 +24,7 @@ from flowactor.limits import CUT_OFF_RETRY_SECONDS, NANOSECONDS, RETRY_WAIT_SECO
 from flowactor.machine.commands import RetryRule
 from flowactor.machine.events import StepEnded
 from flowactor.machine.failures import Failure
-from flowactor.machine.history import AttemptFailed, AttemptStarted
+from flowactor.machine.history import AttemptFailed, AttemptStarted, Checkpoint
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import ProgressRecorded
@@ -101,7 +101,10 @@ def report_progress(live: LiveState, report: ReportProgress) -> None:
         live.refuse(report.run_id, "ReportProgress", "it is repeated, or its attempt is over")
         return
     live.progress.apply(report, live.clock_ns)
-    live.notices.append(ProgressRecorded(run.run_id, len(report.values)))
+    for key, value in report.checkpoints:
+        previous = live.checkpoints.last_row(run.run_id, run.steps[report.step].command)
+        live.record_checkpoint(run, Checkpoint(report.step, key, value, report.attempt, previous))
+    live.notices.append(ProgressRecorded(run.run_id, len(report.values), len(report.checkpoints)))
 
 
 def retry(live: LiveState, run: RunState, key: StepKey) -> None:

@@ -106,6 +106,12 @@ async def run_asyncio(body: Coroutine[Any, Any, T]) -> T:
     return task.result()
 
 
+def in_inline_loop() -> bool:
+    """True if the caller is a body of ``run_asyncio``."""
+    is_asyncio = sniffio.current_async_library() == "asyncio"
+    return is_asyncio and isinstance(asyncio.get_running_loop(), _InlineLoop)
+
+
 async def call_trio(function: Callable[[], Awaitable[T]]) -> T:
     """Return ``await function()`` for a Trio function, in a body of ``run_asyncio``. If the caller
     is cancelled, so is the function.

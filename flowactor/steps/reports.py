@@ -5,14 +5,19 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from functools import partial
+from typing import Any, Final, Protocol
 
 import trio
 
+from flowactor.concurrency import Promise
+from flowactor.concurrency.bridge import current_loop
 from flowactor.errors import Overloaded, Refused, WorkflowMisuse
 from flowactor.fork_safety import FORKS
 from flowactor.limits import STREAM_BUFFER_BYTES_MAX
+from flowactor.steps.asyncio_inline import call_trio, in_inline_loop
 from flowactor.workflow import Cancelled
+from flowactor.workflow.checkpoints import checkpoint_bytes
 
 _VALUE_BYTES: Final = 128
 """What a value counts beside its payload."""
@@ -23,8 +28,26 @@ _DETAILS_BURST: Final = 20
 """After so many details in a row, they are recorded once in ``_DETAILS_SECONDS``."""
 
 
+CheckpointPage = tuple[dict[str, bytes], int]
+"""Some checkpoints of a step, and the cursor for the next page, which is 0 after the last one."""
+
+_Answer = Callable[[Any], object]
+"""Wakes a body that waits for the node, with a value or an exception to raise."""
+
+
+class Recorded(Protocol):
+    """The committed checkpoints of a step. Used in the node's event loop."""
+
+    def __bool__(self) -> bool:
+        """True if there are any."""
+
+    def page(self, cursor: int | None) -> CheckpointPage:
+        """Read the page at ``cursor``, or the first page for None."""
+
+
 class AttemptReports:
-    """A ``Reporter``. Created in the node's event loop; the body calls it from any thread.
+    """A ``Reporter`` and a ``CheckpointStore``. Created in the node's event loop; the body calls it
+    from any thread.
 
     Args:
         on_news: called in the node's event loop when there is something to take.
@@ -35,7 +58,10 @@ class AttemptReports:
         is_over: the attempt has ended, so further reports do not count.
         alive_at: when the body began or sent its last heartbeat; infinite until it begins.
         heartbeats, values_sent, bytes_sent: totals, for the span of the attempt.
+        recorded: the step's checkpoints. It is set before the body begins.
     """
+
+    recorded: Recorded
 
     def __init__(self, on_news: Callable[["AttemptReports"], None], *, is_plain: bool) -> None:
         self.last_details = b""
@@ -55,6 +81,10 @@ class AttemptReports:
         self._details = b""
         self._details_at = -math.inf  # when details alone are worth a report again
         self._is_signalled = False
+        # Each checkpoint has the number of stream values that were sent before it.
+        self._checkpoints: list[tuple[int, str, bytes, _Answer]] = []
+        self._loading: CheckpointPage | None = None
+        self._unconfirmed = 0  # how many of them are in the report in progress
 
     def begin(self) -> None:
         """See ``Reporter``."""
@@ -85,6 +115,48 @@ class AttemptReports:
             self.bytes_sent += len(value)
         self._signal()
 
+    async def load_checkpoints(self) -> dict[str, bytes]:
+        """See ``CheckpointStore``. The node does other work between two pages, and concurrent
+        calls share the pages.
+        """
+        while self._loading is None or self._loading[1]:
+            await self._ask(self._load_page)
+        return dict(self._loading[0])
+
+    async def read_checkpoints(self, cursor: int | None) -> CheckpointPage:
+        """Like ``Recorded.page``, in any event loop."""
+        page: CheckpointPage = await self._ask(self._read, cursor)
+        return page
+
+    async def save_checkpoint(self, key: str, value: bytes) -> None:
+        """See ``CheckpointStore``. The result is recorded even if the caller is cancelled."""
+        await self._ask(self._queue, self.values_sent, key, value)
+
+    async def _ask(self, request: Callable[..., None], *args: object) -> Any:
+        """Call ``request(answer, *args)`` in the node's event loop, and wait for the answer."""
+        if self.is_over:
+            raise _attempt_is_over()
+        if threading.get_ident() == self._thread:
+            promise = Promise[Any]()
+            request(promise.set, *args)
+            answer = await (call_trio(promise.wait) if in_inline_loop() else promise.wait())
+        else:
+            loop = current_loop()
+            reply = loop.reply()
+
+            def wake(value: object) -> None:
+                loop.inbox.put(reply.set, value)
+                loop.inbox.flush()
+
+            try:
+                self._token.run_sync_soon(partial(request, wake, *args))
+            except trio.RunFinishedError:
+                raise _attempt_is_over() from None
+            answer = await reply.wait()
+        if isinstance(answer, BaseException):
+            raise answer
+        return answer
+
     def _counts(self) -> bool:
         if FORKS.depth != self._fork_depth:
             raise WorkflowMisuse(
@@ -92,7 +164,7 @@ class AttemptReports:
                 " forked: send them from the step itself, or declare it with process=True"
             )
         if self.is_over and self._is_plain:
-            raise Cancelled("the attempt was cancelled, or has timed out")
+            raise _attempt_is_over()
         return not self.is_over
 
     def _signal(self) -> None:
@@ -115,7 +187,65 @@ class AttemptReports:
     @property
     def has_news(self) -> bool:
         """True if something was not taken yet."""
-        return bool(self._values or self._details)
+        return bool(self._values or self._details) or len(self._checkpoints) > self._unconfirmed
+
+    @property
+    def has_checkpoints(self) -> bool:
+        """True if ``load_checkpoints`` would return any."""
+        return bool(self.recorded)
+
+    def _read(self, answer: _Answer, cursor: int | None) -> None:
+        try:
+            answer(_attempt_is_over() if self.is_over else self.recorded.page(cursor))
+        except (Cancelled, Exception) as error:  # noqa: BLE001  # the body raises it
+            answer(error)
+
+    def _load_page(self, answer: _Answer) -> None:
+        def add(page: CheckpointPage | BaseException) -> None:
+            if isinstance(page, tuple):
+                values.update(page[0])  # older results come later, and win
+                self._loading = values, page[1]
+            answer(page)
+
+        values, cursor = self._loading or ({}, None)
+        self._read(add, cursor)
+
+    def _queue(self, answer: _Answer, values_sent: int, key: str, value: bytes) -> None:
+        if self.is_over:
+            answer(_attempt_is_over())
+        else:
+            self._checkpoints.append((values_sent, key, value, answer))
+            self._on_news(self)
+
+    def take_checkpoints(self) -> tuple[tuple[str, bytes], ...]:
+        """The checkpoints of the next report, after ``take``. They never overtake stream values,
+        because a later attempt skips the call that sent these values.
+        """
+        if not self._checkpoints:
+            return ()
+        with self._lock:
+            values_taken = self.values_sent - len(self._values)
+        taken, size = list[tuple[str, bytes]](), 0
+        for values_sent, key, value, _ in self._checkpoints:
+            if values_sent > values_taken or size >= _REPORT_BYTES:
+                break
+            taken.append((key, value))
+            size += checkpoint_bytes(key, value)
+        self._unconfirmed = len(taken)
+        return tuple(taken)
+
+    def confirm(self) -> None:
+        """The last report is applied, so the calls whose checkpoints it contains may return."""
+        for *_, answer in self._checkpoints[: self._unconfirmed]:
+            answer(None)
+        del self._checkpoints[: self._unconfirmed]
+        self._unconfirmed = 0
+
+    def close(self) -> None:
+        """Nothing more is recorded. Calls that still wait for their checkpoint are cancelled."""
+        self.is_over = True
+        while self._checkpoints:
+            self._checkpoints.pop()[-1](_attempt_is_over())
 
     def drop_details(self) -> None:
         """The body has its result, so details alone are not worth a report. Beside values they
@@ -148,6 +278,10 @@ class AttemptReports:
         while due > self._now():
             await trio.sleep_until(due)
             due = min(self.alive_at, self._now()) + seconds
+
+
+def _attempt_is_over() -> Cancelled:
+    return Cancelled("the attempt was cancelled, or has timed out")
 
 
 def _size_of(stream: str, value: bytes) -> int:

@@ -1,6 +1,6 @@
 """Lets a unit test call the body of a step without a run."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
@@ -8,6 +8,7 @@ from flowactor.codec import payloads
 from flowactor.errors import WorkflowMisuse
 from flowactor.identity import RunId
 from flowactor.workflow import StepInfo, Stream
+from flowactor.workflow.checkpoints import Checkpoints
 from flowactor.workflow.lifespans import provided
 from flowactor.workflow.step_calls import step_context
 
@@ -15,9 +16,10 @@ T = TypeVar("T")
 
 
 class _Reports:
-    """A ``Reporter`` that keeps everything."""
+    """A ``Reporter`` and ``CheckpointStore`` that keeps everything."""
 
-    def __init__(self, last_details: bytes) -> None:
+    def __init__(self, last_details: bytes, checkpoints: dict[str, bytes]) -> None:
+        self.checkpoints: Final = checkpoints
         self.last_details = last_details
         self.details: Final[list[bytes]] = []
         self.values: Final[list[tuple[str, bytes]]] = []
@@ -31,6 +33,31 @@ class _Reports:
     def send(self, stream: str, value: bytes) -> None:
         self.values.append((stream, value))
 
+    async def load_checkpoints(self) -> dict[str, bytes]:
+        return dict(self.checkpoints)
+
+    async def save_checkpoint(self, key: str, value: bytes) -> None:
+        self.checkpoints[key] = value
+
+
+class _Recorded(Mapping[str, object]):
+    """Shows decoded results, and keeps their payloads for the next attempt."""
+
+    def __init__(self, payloads: dict[str, bytes]) -> None:
+        self.payloads: Final = payloads
+
+    def __getitem__(self, key: str) -> object:
+        return payloads.decode_untyped(self.payloads[key])
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.payloads)
+
+    def __len__(self) -> int:
+        return len(self.payloads)
+
+    def __repr__(self) -> str:
+        return repr(dict(self))
+
 
 class StepAttempt:
     """What the steps in a ``step_attempt`` block reported, decoded the way a reader would see
@@ -39,6 +66,13 @@ class StepAttempt:
 
     def __init__(self, reports: _Reports) -> None:
         self._reports: Final = reports
+
+    @property
+    def checkpoints(self) -> Mapping[str, object]:
+        """The results of ``fa.compute`` by key (``"plan"``, ``"plan#1"``, ``"plan/inner"``),
+        including those of earlier attempts. They are decoded without their type hints.
+        """
+        return _Recorded(dict(self._reports.checkpoints))
 
     def sent(self, stream: Stream[T]) -> list[T]:
         """The values of a stream, in order."""
@@ -61,17 +95,20 @@ def step_attempt(
     *,
     attempt: int = 1,
     last_heartbeat: object = None,
+    checkpoints: Mapping[str, object] | None = None,
     resources: object = None,
     client: object = None,
 ) -> Iterator[StepAttempt]:
     """Unit test a step without a cluster.
 
-    Inside this block, a step that you call directly can use heartbeats, streams, ``fa.step_info``
-    and ``fa.resources``. It runs once, in the caller's thread, without timeouts.
+    Inside this block, a step that you call directly can use heartbeats, streams, ``fa.compute``,
+    ``fa.step_info`` and ``fa.resources``. It runs once, in the caller's thread, without timeouts.
 
     Args:
         attempt: the attempt number that ``fa.step_info()`` reports.
         last_heartbeat: the heartbeat details left by earlier attempts.
+        checkpoints: the results of ``fa.compute`` that earlier attempts recorded. Pass the
+            ``checkpoints`` of an earlier block, or a dict such as ``{"plan": "go north"}``.
         resources: what the ``lifespan`` of the app would yield.
         client: what ``fa.step_client()`` and ``fa.sync.step_client()`` return.
     """
@@ -84,7 +121,12 @@ def step_attempt(
     details = b""
     if last_heartbeat is not None:
         details = payloads.encode_exact(last_heartbeat, None, "last_heartbeat")
-    reports, run_id = _Reports(details), RunId("0" * 32)
+    if isinstance(checkpoints, _Recorded):
+        recorded = dict(checkpoints.payloads)
+    else:
+        given = (checkpoints or {}).items()
+        recorded = {key: payloads.encode_exact(value, None, key) for key, value in given}
+    reports, run_id = _Reports(details, recorded), RunId("0" * 32)
     info = StepInfo(
         "test",
         run_id,
@@ -93,6 +135,7 @@ def step_attempt(
         f"{run_id}:/test#0",
         reporter=reports,
         client=get_client,
+        checkpoints=Checkpoints(),
     )
     with step_context(info), provided(resources):
         yield StepAttempt(reports)

@@ -28,6 +28,7 @@ _LEGEND: Final = {
     "timer": "timer",
     "promise": "promise",
     "signal": "signal",
+    "checkpoint": "recorded inside a step",
 }
 _INSTANTS: Final = {"signal_received": "signal", "cancel_requested": "cancel"}
 
@@ -38,7 +39,7 @@ class Bar:
 
     Attributes:
         kind: ``done``, ``running``, ``failed``, ``lost``, ``cancelled``, ``backoff``, ``timer``,
-            ``promise``, ``owner``, ``signal`` or ``cancel``.
+            ``promise``, ``owner``, ``signal``, ``cancel`` or ``checkpoint``.
         node: the node that worked on it.
         left, width: the position in percent.
     """
@@ -55,8 +56,8 @@ class Bar:
 
 @define
 class Row:
-    """A step, timer, child or promise; the signals or updates of one name; the messages to one
-    run; or the owners.
+    """A step, checkpoint, timer, child or promise; the signals or updates of one name; the messages
+    to one run; or the owners.
 
     Attributes:
         input, result: payloads, as recorded.
@@ -170,6 +171,10 @@ class _Reader:
                 if row := self._end("step", found[1], stamp, "lost", "its node was lost"):
                     bar = Bar("running", stamp, node=event.node, attempt=int(found[2]))
                     row.bars.append(bar)
+            case "checkpoint":
+                mark = Bar("checkpoint", stamp, stamp, event.node)
+                row = Row(detail, "checkpoint", [mark], result=event.payload)
+                self._rows.setdefault(("checkpoint", detail), row)
             case "child_requested" | "child_refused" | "child_ended":
                 self._child(event)
             case "timer_armed":

@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, Final, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
 from attrs import evolve, field, frozen
 
@@ -30,6 +30,9 @@ from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.guards.awaits import StepBody
 from flowactor.workflow.hooks import Hook, Invocation, await_in_hooks, call_in_hooks
+
+if TYPE_CHECKING:
+    from flowactor.workflow.checkpoints import Checkpoints
 
 LoopKind = Literal["trio", "asyncio"]
 """The library that an async function is written for."""
@@ -184,7 +187,8 @@ class StepInfo:
     """Information about the running step.
 
     ``attempt`` counts from 1. ``idempotency_key`` is unique to this step call, and stays the same
-    across all of its attempts on any node.
+    across all of its attempts on any node. Inside a function that the step passes to
+    ``fa.compute``, it is unique to that call.
 
     ``non_retryable`` and ``level`` determine how the step's error is recorded (``encode_failure``),
     and ``stopped_at`` is where the body was when it timed out. The body runs inside ``around()``,
@@ -207,6 +211,7 @@ class StepInfo:
     )
     client: Callable[[], object] | None = field(default=None, repr=False, eq=False, kw_only=True)
     is_plain: bool = field(default=False, repr=False, eq=False, kw_only=True)
+    checkpoints: "Checkpoints | None" = field(default=None, repr=False, eq=False, kw_only=True)
     original_run_id: str = field(default="", repr=False, eq=False, kw_only=True)
 
     @property
@@ -248,6 +253,24 @@ def step_info() -> StepInfo:
     if info is None or ACTIVE.scheduler is not None:
         raise outside_a_step("step_info() works only")
     return info
+
+
+def in_step() -> bool:
+    """True if the caller is the body of a step, so that ``step_info`` works.
+
+    It is False if a step function is called directly, outside any run.
+    """
+    return _STEP_INFO.get(None) is not None and ACTIVE.scheduler is None
+
+
+@contextmanager
+def described_by(info: StepInfo) -> Iterator[None]:
+    """Change ``step_info()`` for a part of a body that is already running."""
+    token = _STEP_INFO.set(info)
+    try:
+        yield
+    finally:
+        _STEP_INFO.reset(token)
 
 
 def outside_a_step(rule: str) -> WorkflowMisuse:

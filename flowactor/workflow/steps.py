@@ -33,6 +33,7 @@ from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import ONLY_FAILURES_COUNT
 from flowactor.workflow.at_most_once import note_call
+from flowactor.workflow.checkpoints import compute_in_step
 from flowactor.workflow.definition import single_step
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import ACTIVE, current
@@ -576,11 +577,23 @@ async def compute(
 async def compute(
     name: str, function: Callable[..., Any], *args: Any, retry: RetryPolicy | None = None
 ) -> Any:
-    """Call ``function(*args)`` once, on the node that owns the run, and record the result.
+    """Call ``function(*args)`` and record the result. ``function`` may be sync or async.
 
-    Like a step, but without a decorator: ``function`` may be a lambda or a method, sync or async.
-    It runs outside the workflow code and must not change the workflow's state.
+    In workflow code, this is a step without a decorator, so ``function`` may be a lambda or a
+    method. It runs on the node that owns the run, and must not change the workflow's state.
+
+    Inside an async step, this is a checkpoint. The result is committed before the call returns,
+    and later attempts and forks of the step get it without calling ``function`` again. Calls are
+    matched by their name and by how many calls of that name came before, so concurrent calls need
+    different names. Errors are not recorded, and ``retry`` is not allowed.
+
+    Raises:
+        WorkflowMisuse: the caller is neither workflow code nor an async step, or a later attempt
+            could mistake this call for another one.
+        NonRetryableError: the results recorded in one step exceed 16 MiB.
     """
+    if ACTIVE.scheduler is None:
+        return await compute_in_step(name, function, args, retry)
     rule = _rule(f"compute {name}", retry)
     plan = _Plan(checked_name(name, "compute"), function, rule, local=True)
     return await _perform(

@@ -113,6 +113,8 @@ def _owners(machine: Machine, notices: Sequence[Any]) -> Iterator[NodeId]:
             or (kind is Advanced and not _AWAITED.isdisjoint(map(type, notice.advance.commands)))
         ):
             yield from machine.voters
+        elif kind is ProgressRecorded and notice.checkpoints and notice.run_id in machine.runs:
+            yield machine.runs[notice.run_id].owner  # a body waits for the commit
 
 
 def _movers(machine: ManagementMachine, notices: Sequence[Any]) -> Iterator[NodeId]:

@@ -16,7 +16,7 @@ from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine.commands import Command, MarkUndo, ScheduleStep, Send
 from flowactor.machine.events import RunStarted
 from flowactor.machine.forks.plan import ForkPlan
-from flowactor.machine.history import Arrived, HistoryRecord
+from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
 from flowactor.machine.level import FAITHFUL_FORKS, SCHEDULED_TIMES
 from flowactor.machine.messages.kinds import Postpone, StartChild
 from flowactor.machine.operations import Advance
@@ -51,6 +51,12 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory) -> Answ
             Refused.__name__,
             f"the history of {asked.workflow_id!r} has an at-most-once step or a child with"
             " if_closed, which this client does not know: upgrade flowactor on the client",
+        )
+    if any(isinstance(row, Checkpoint) for row in rows):  # its forks would repeat these calls
+        return Rejected(
+            Refused.__name__,
+            f"the history of {asked.workflow_id!r} has results of fa.compute inside a step, which"
+            " this client does not know: upgrade flowactor on the client",
         )
     first, *rest = map(records.encode, rows)
     start = max(asked.offset, 0)

@@ -103,7 +103,7 @@ class StepReports:
 
     def close(self, reports: AttemptReports) -> None:
         """Forget an attempt, with all that is not recorded."""
-        reports.is_over = True
+        reports.close()
         if self._active.pop(reports, None):
             self._proposals.settle(reports)
 
@@ -118,11 +118,14 @@ class StepReports:
             if sent.number and (last.attempt, last.number) != (sent.attempt, sent.number):
                 continue
             self._proposals.settle(reports)
+            reports.confirm()
             details, values = reports.take()
-            if details or values:
+            checkpoints = reports.take_checkpoints()
+            if details or values or checkpoints:
                 sent.number += 1
                 place = (run.run_id, run.epoch, sent.step, sent.attempt, sent.number)
-                self._proposals.add(reports, encode(ReportProgress(*place, details, values)))
+                report = ReportProgress(*place, details, values, checkpoints)
+                self._proposals.add(reports, encode(report))
             elif reports.is_over and not sent.recorded.done:
                 sent.recorded.set(None)
 

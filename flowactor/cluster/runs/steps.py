@@ -18,6 +18,7 @@ from flowactor.cluster.runs.crash_isolation import Trial
 from flowactor.cluster.runs.crash_tracking import TrackedCalls
 from flowactor.cluster.runs.flight_recorder import HARDLY
 from flowactor.cluster.runs.large_values import LargeValues
+from flowactor.cluster.runs.recorded_checkpoints import RecordedCheckpoints
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut
@@ -39,6 +40,7 @@ from flowactor.steps import StepExecutor, TakenSlots
 from flowactor.steps.outcomes import Body
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure, error_texts
+from flowactor.workflow.checkpoints import Checkpoints
 from flowactor.workflow.engine.tracebacks import attach
 
 DueAttempt = tuple[RunState, PendingStep]
@@ -225,7 +227,9 @@ class StepRunner:
             reporter=reports,
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,
+            checkpoints=None if call.is_plain else Checkpoints(),
         )
+        reports.recorded = RecordedCheckpoints(self._group, run, pending)
         reports.is_recorded = level >= UPDATES
         reports.last_details = self._group.machine.progress.of(run.run_id, key).details
         self._observer(StepStarted(run.run_id, name, attempt))

@@ -91,6 +91,8 @@ def _entries(record: history.HistoryRecord) -> Iterator[_Entry]:
             yield "attempt_failed", text, b""
         case history.AttemptStarted():
             yield "attempt_started", f"{describe_key(record.step)} attempt {record.attempt}", b""
+        case history.Checkpoint():
+            yield "checkpoint", f"{describe_key(record.step)}: {record.key}", record.value
         case history.OwnerAssigned():
             yield "owner_changed", f"node {record.owner}, epoch {record.epoch}", b""
         case history.Parked():

@@ -6,6 +6,8 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey, TimerKey
 from flowactor.machine.commands import AnswerUpdate, Command, Send
 from flowactor.machine.events import RunEvent, RunStarted
+from flowactor.machine.history import Checkpoint
+from flowactor.machine.level import STEP_CHECKPOINTS
 
 
 @record(740)
@@ -40,6 +42,7 @@ class ForkPlan:
         again: the keys of the copied messages that are sent again, each with its update id, if any.
         until_ns: when the origin's start delay ends, if the origin has not started yet.
         answers: answers to the updates that the origin received before it last continued as new.
+        checkpoints: the checkpoints of unfinished steps that the fork inherits, oldest first.
     """
 
     origin: ForkedFrom
@@ -49,12 +52,14 @@ class ForkPlan:
     again: tuple[tuple[StepKey, str], ...] = ()
     until_ns: int = since(6, default=0)
     answers: tuple[AnswerUpdate, ...] = since(6, default=())
+    checkpoints: tuple[Checkpoint, ...] = since(STEP_CHECKPOINTS, default=())
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
         starts = [event for event in self.events if isinstance(event, RunStarted)]
-        is_new = self.until_ns or self.answers or any(s.level >= 6 or s.scheduled for s in starts)
+        is_new = any(s.level >= 6 or s.scheduled for s in starts)
+        is_new |= bool(self.until_ns or self.answers or self.checkpoints)
         return max([6 if is_new else 4, *(getattr(each, "level", 1) for each in self.commands)])
 
     @property

@@ -1,6 +1,6 @@
-"""Progress reports of running steps: heartbeat details and stream values.
+"""Progress reports of running steps: heartbeat details, stream values and checkpoints.
 
-Reports are not part of the history, because workflow code never sees them.
+Workflow code never sees them, and only checkpoints are part of the history.
 """
 
 from itertools import groupby
@@ -9,9 +9,10 @@ from typing import Final
 
 from attrs import frozen
 
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.interaction.streams import Streams
+from flowactor.machine.level import STEP_CHECKPOINTS
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.tables import pack_key
 from flowactor.machine.state import RunState, StepState
@@ -25,6 +26,7 @@ class ReportProgress:
     Attributes:
         details: the payload of the latest heartbeat; empty if there is no new one.
         values: (stream, payload), in the order in which they were sent.
+        checkpoints: (key, payload) of the calls of ``fa.compute`` that have ended.
     """
 
     run_id: RunId
@@ -34,6 +36,7 @@ class ReportProgress:
     number: int
     details: bytes
     values: tuple[tuple[str, bytes], ...]
+    checkpoints: tuple[tuple[str, bytes], ...] = since(STEP_CHECKPOINTS, default=())
 
 
 @record(581)

@@ -102,6 +102,7 @@ class ForkRun:
                 rules.holds.delay(live, run, plan.until_ns)
         for timer, _ in plan.deadlines:
             live.timers.disarm(run, timer)
+        _inherit_checkpoints(live, run, plan)
         again = dict(plan.again)
         sends = (
             _again(live, run, command, again.pop(command.key), kept.now_ns)
@@ -158,6 +159,14 @@ def _inherit_answers(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
             live.updates.inherit(run.run_id, answer)
             live.old_answers.answered(run.run_id, UPDATE_ANSWERS, answer.id, live.clock_ns)
         live.old_answers.continued(run.run_id)
+
+
+def _inherit_checkpoints(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
+    rows: dict[StepKey, int] = {}
+    for checkpoint in plan.checkpoints:
+        previous = rows.get(checkpoint.step, 0)
+        live.record_checkpoint(run, evolve(checkpoint, attempt=0, previous=previous))
+        rows[checkpoint.step] = run.history_length
 
 
 def _copy(live: "LiveState", run: RunState, kept: KeptActivation) -> None:

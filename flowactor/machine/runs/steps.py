@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from flowactor.codec import records
 from flowactor.identity import RunId, StepKey
+from flowactor.machine.interaction.checkpoints import StepCheckpoints
 from flowactor.machine.interaction.heartbeats import StepProgress
 from flowactor.machine.rows.schema import RUN_ID, declare_table
 from flowactor.machine.rows.tables import pack_failure, pack_key, unpack_failure, unpack_key
@@ -41,12 +42,15 @@ class PendingSteps:
 
     table: Final = STEPS
 
-    def __init__(self, due: DueQueue, holds: Holds, progress: StepProgress) -> None:
+    def __init__(
+        self, due: DueQueue, holds: Holds, progress: StepProgress, checkpoints: StepCheckpoints
+    ) -> None:
         self.became_due: Final[dict[RunId, list[StepKey]]] = {}
         self.begun: Final[set[tuple[RunId, StepKey]]] = set()
         self._due: Final = due
         self._holds: Final = holds
         self._progress: Final = progress
+        self._checkpoints: Final = checkpoints
         self._had_row: Final[dict[tuple[RunId, StepKey], bool]] = {}
 
     def put(self, run: RunState, step: PendingStep) -> None:
@@ -74,6 +78,7 @@ class PendingSteps:
         """Remove a step, if it exists."""
         if step := run.steps.pop(key, None):
             self._progress.drop(run.run_id, key)
+            self._checkpoints.drop(run.run_id, key)
             self._had_row.setdefault((run.run_id, key), True)
             if step.due_ns:
                 self._due.discard((step.due_ns, run.run_id, DueKind.RETRY, key))

@@ -333,6 +333,9 @@ def must_await(function: F) -> F:
     @functools.wraps(function, updated=())
     def call(*args: Any, **kwargs: Any) -> Body:
         scheduler = ACTIVE.scheduler
+        if scheduler is None and name == "compute":  # the only one that also works in steps
+            body = function(*args, **kwargs)
+            return watched_in_step(body, "fa.compute", sys._getframe(1), is_plain=False)  # noqa: SLF001
         if scheduler is None or scheduler.level < level:
             return function(*args, **kwargs)
         if awaits_arguments:

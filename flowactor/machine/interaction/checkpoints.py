@@ -1,0 +1,77 @@
+"""Checkpoints: the results of ``fa.compute`` inside steps. Since level 6.
+
+Each checkpoint is a row of its run's history, so it is exported, moved, truncated and deleted with
+that history. The rows of one step form a chain, and this table holds the end of the chain for as
+long as the step is pending.
+"""
+
+from hashlib import blake2b
+from typing import Final
+
+from attrs import frozen
+
+from flowactor.codec import records
+from flowactor.codec.record_layouts import record
+from flowactor.identity import RunId, StepKey
+from flowactor.machine.commands import ScheduleStep
+from flowactor.machine.history import Checkpoint
+from flowactor.machine.rows.history import HistoryRows
+from flowactor.machine.rows.run_records import ResidentTable, RunRecords
+from flowactor.machine.rows.tables import pack_key
+
+
+@record(1391)
+@frozen
+class LastCheckpoint:
+    """The history row of a step's newest checkpoint. For ``arguments``, see ``Checkpoint``."""
+
+    row: int
+    arguments: bytes
+
+
+LAST_CHECKPOINTS: Final = ResidentTable[LastCheckpoint]("last_checkpoints")
+
+
+def digest_of_arguments(call: ScheduleStep) -> bytes:
+    """Identifies the arguments for which a fork inherits checkpoints."""
+    return blake2b(call.arguments, digest_size=16).digest()
+
+
+class StepCheckpoints:
+    """The checkpoints of a group's pending steps, and those that forks have inherited."""
+
+    def __init__(self, tables: RunRecords, history: HistoryRows) -> None:
+        self._last: Final = tables.table(LAST_CHECKPOINTS)
+        self._history: Final = history
+
+    def last_row(self, run_id: RunId, call: ScheduleStep) -> int:
+        """The history row of the call's newest checkpoint, or 0 if it has none."""
+        last = self._last.get(run_id, _key(call.step))
+        if last is None or (last.arguments and last.arguments != digest_of_arguments(call)):
+            return 0
+        return last.row
+
+    def read(self, run_id: RunId, row: int) -> Checkpoint:
+        """A checkpoint in the chain of a pending step."""
+        data = self._history.stored(run_id, row)
+        assert data is not None, "the history is truncated only when no step is pending"
+        checkpoint: Checkpoint = records.decode(data)
+        return checkpoint
+
+    def added(self, run_id: RunId, checkpoint: Checkpoint, row: int) -> None:
+        """Note that ``checkpoint`` was written to this history row."""
+        self._last.put(run_id, _key(checkpoint.step), LastCheckpoint(row, checkpoint.arguments))
+
+    def drop(self, run_id: RunId, step: StepKey) -> None:
+        """Forget a step that has ended. Its rows stay in the history."""
+        if run_id in self._last.by_run:
+            self._last.delete(run_id, _key(step))
+
+    def clear(self, run_id: RunId) -> None:
+        """Forget the inherited checkpoints of steps that the run has never called."""
+        if run_id in self._last.by_run:
+            self._last.clear(run_id)
+
+
+def _key(step: StepKey) -> str:
+    return pack_key(step).hex()
