@@ -75,7 +75,7 @@ class Simulator:
         self.waiting = {}
         self.failed = {}
 
-    def __call__(self, scenario, depth, *, keep=False, strike=None):
+    def __call__(self, scenario, depth, *, keep=False, strike=None, references=None):
         self.calls.append((scenario, depth, keep, strike))
         crashes = sum(isinstance(fault, Crash) for fault in scenario.faults)
         wrong = crashes > 1 or (strike is not None and strike.point == 3)
