@@ -84,6 +84,7 @@ if TYPE_CHECKING:
     from flowactor.node import Node
     from flowactor.node_config import NodeConfig, World
     from flowactor.script import run
+    from flowactor.worker import Worker
     from flowactor.workflow import (
         ActorRef,
         App,
@@ -243,6 +244,7 @@ __all__ = [
     "Variable",
     "VersionMismatch",
     "VersionUse",
+    "Worker",
     "WorkerLost",
     "WorkflowCancelled",
     "WorkflowFailed",

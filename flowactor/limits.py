@@ -658,6 +658,29 @@ assert TEXT_BYTES_MAX * 2 <= FAILURE_BYTES_MAX <= PAYLOAD_BYTES_MAX
 assert MOVE_PAGE_BYTES_MAX <= BATCH_BYTES_MAX
 assert PAGE_BYTES_MAX + 2 * PAYLOAD_BYTES_MAX <= OPERATION_BYTES_MAX
 
+# -- workers --------------------------------------------------------------------------------------
+
+WORKER_SLOTS: Final = 10
+"""The default. A small number leaves a backlog to workers that an autoscaler adds later."""
+WORKER_SLOTS_MAX: Final = 10_000
+"""A node may have this many offers open at one worker."""
+WORKER_BEAT_SECONDS: Final = 1.0
+"""How often a worker tells each node that it is alive, and the longest pause before it redials."""
+WORKER_LEASE_SECONDS: Final = 10.0
+"""The default. It is long enough for a run to get a new owner, which adopts its bodies."""
+WORKER_LEASE_SECONDS_MIN: Final = 0.5
+WORKER_LEASE_SECONDS_MAX: Final = 24 * 3600
+WORKER_DRAIN_SECONDS: Final = 10.0
+"""The default. Kubernetes waits 30 s before it kills a process."""
+WORKER_OFFER_SECONDS: Final = 0.05
+"""An attempt that has waited this long is offered to more workers."""
+WORKER_RECONNECT_SECONDS: Final = 3.0
+"""A node that has just started offers no repeated attempt for this long, so that the worker that
+still runs its body can reconnect.
+"""
+WORKER_RESULTS_BYTES_MAX: Final = 64 * 1024 * 1024
+"""The results that a worker keeps for a lease, in case their owner dies before recording them."""
+
 # -- attributes and retention ---------------------------------------------------------------------
 
 ATTRIBUTES_MAX: Final = 32

@@ -53,6 +53,7 @@ COMMAND_PATHS: Final = {
     "stream": "commands.calls:stream",
     "update": "commands.calls:update",
     "versions": "commands.search:versions",
+    "worker": "commands.worker:worker",
 }
 """The module of each command. Commands that control a run are derived from their requests
 instead. Each command of either kind also has a line in ``SUMMARIES``.

@@ -51,4 +51,5 @@ SUMMARIES: Final = {
     "terminate": "End a run immediately, without running any more of its code.",
     "update": "Call the update NAME of a run and print its result.",
     "versions": "Show which versions have open runs, and where.",
+    "worker": "Execute steps with a label until Ctrl-C or SIGTERM.",
 }

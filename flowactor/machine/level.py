@@ -249,6 +249,11 @@ Older versions cannot open such a log. No replicated rule depends on it.
 """
 STEP_CHECKPOINTS: Final = 6
 """From this level on, ``fa.compute`` inside a step records its result in the run's history."""
+WORKERS: Final = 6
+"""Nodes that know this level serve workers, and the view of a step names its label and worker. No
+replicated rule depends on it.
+"""
+
 NODE_CHECKS: Final = 6
 """A node of this level can check whether it has caught up, and whether it is safe to stop."""
 

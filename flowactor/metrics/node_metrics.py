@@ -57,6 +57,7 @@ from flowactor.observability.events import (
 from flowactor.observability.histogram import Histogram
 from flowactor.ports import Clock
 from flowactor.steps import StepExecutor
+from flowactor.workflow import StepCall, StepInfo
 
 Readings = Mapping[str, Sample]
 """Values by the name of their metric."""
@@ -138,6 +139,10 @@ class NodeMetrics:
     def measured(self, steps: StepExecutor) -> StepExecutor:
         """The same executor, whose bodies are counted."""
         return MeasuredSteps(steps, self._steps, self._clock)
+
+    def count_attempt(self, call: StepCall, info: StepInfo, outcome: str, duration_ns: int) -> None:
+        """Count an attempt that a worker has executed."""
+        self._steps.count(call, info, outcome, duration_ns)
 
     def attach(
         self,

@@ -286,6 +286,25 @@ class StepAbandoned:
 
 
 @frozen
+class WorkerJoined:
+    """A worker has connected to this node from the address ``remote``."""
+
+    name: str
+    remote: str
+    labels: str
+    slots: int
+
+
+@frozen
+class WorkerLeft:
+    """The connection of a worker has ended. ``lost_attempts`` were still running there."""
+
+    name: str
+    lost_attempts: int
+    reason: str
+
+
+@frozen
 class StepBlocked:
     """The body has blocked its event loop for ``seconds``, at the line ``place`` of the user's
     code. Each line is reported once.
@@ -370,6 +389,8 @@ ObservedEvent = (
     | AttemptFailed
     | StepAbandoned
     | StepBlocked
+    | WorkerJoined
+    | WorkerLeft
     | ActorFailed
     | RequestFailed
     | NodeOverloaded

@@ -57,7 +57,7 @@ def body_span(
             _fail(span, CANCELLED)
 
 
-def below(plan: SpanPlan) -> AbstractContextManager[object]:
+def below(plan: SpanPlan | TraceContext) -> AbstractContextManager[object]:
     """See ``tracing.below``."""
     return _current(trace.get_current_span(_context(plan)))
 

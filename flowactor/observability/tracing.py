@@ -10,6 +10,7 @@ from collections.abc import Callable, Sized
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
+from flowactor.machine.traces import TraceContext
 from flowactor.observability.background import BackgroundQueue
 from flowactor.observability.spans import Attributes, EndedSpan, SpanPlan
 
@@ -60,7 +61,7 @@ def body_span(
     return otel.body_span(plan, stopped_at, totals)
 
 
-def below(plan: SpanPlan) -> AbstractContextManager[object]:
+def below(plan: SpanPlan | TraceContext) -> AbstractContextManager[object]:
     """Make spans in the block children of a span that another process records."""
     if not is_tracing():
         return nullcontext()

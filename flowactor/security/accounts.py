@@ -18,7 +18,7 @@ from flowactor.errors import Forbidden, InvalidInput
 
 
 class Role(enum.Enum):
-    """What somebody may do. Each role includes all before it."""
+    """What somebody may do. Each role includes all before it, except for ``WORKER``."""
 
     READER = "reader"
     """See runs, their histories and values, and the cluster."""
@@ -28,10 +28,16 @@ class Role(enum.Enum):
     """Change the cluster: its nodes, groups and settings."""
     NODE = "node"
     """Be a node. Other nodes trust its word, so this role is only in certificates of nodes."""
+    WORKER = "worker"
+    """Execute steps, and nothing else. A worker sees arguments and decides results, so only
+    ``ADMIN`` and ``NODE`` include this role.
+    """
 
     def includes(self, other: "Role") -> bool:
         """Whether this role may do all that ``other`` may."""
-        return _ORDER.index(self) >= _ORDER.index(other)
+        if other is Role.WORKER:
+            return self in (Role.WORKER, Role.ADMIN, Role.NODE)
+        return self is not Role.WORKER and _ORDER.index(self) >= _ORDER.index(other)
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -43,7 +49,7 @@ class Role(enum.Enum):
         for role in cls:
             if role.value == text:
                 return role
-        raise InvalidInput(f"{text!r} is no role: use reader, operator or admin")
+        raise InvalidInput(f"{text!r} is no role: use reader, operator, admin or worker")
 
 
 _ORDER: Final = tuple(Role)

@@ -110,6 +110,11 @@ class TakenSlots:
         self.is_returned = True
         self._slots._returned(self)  # noqa: SLF001  # its other half
 
+    def keep(self, count: int) -> None:
+        """Return all slots but ``count``, before the body begins."""
+        spare, self.count = self.count - count, count
+        TakenSlots(self._slots, spare).release()
+
     def abandon(self) -> None:
         """Nobody waits for the body any more. It keeps its slots until it ends."""
         self.is_abandoned = True

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from flowactor.sync.selection import Selection
     from flowactor.sync.streams import StreamReader
     from flowactor.sync.unused_connection import connect
+    from flowactor.sync.worker import Worker
 else:
     import_on_first_use(public=True)
 
@@ -34,6 +35,7 @@ __all__ = [
     "Node",
     "Selection",
     "StreamReader",
+    "Worker",
     "WorkflowHandle",
     "connect",
     "step_client",

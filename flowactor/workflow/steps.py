@@ -25,6 +25,7 @@ from typing import (
 from attrs import define, evolve, field, frozen
 
 from flowactor.codec import payloads
+from flowactor.codec.context_envelope import Context
 from flowactor.conversions import to_seconds
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import StepKey
@@ -42,6 +43,7 @@ from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature, looks_async, signature_of
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
 from flowactor.workflow.guards.awaits import StepBody, must_await, watched, watched_in_step
+from flowactor.workflow.hooks import Hook
 from flowactor.workflow.names import checked_label, checked_name
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.step_calls import IS_UNDOING, LoopKind, StepCall
@@ -265,6 +267,8 @@ def _step_rule(where: str, retry: RetryPolicy | None, at_most_once: object) -> R
 
 STEP_NAMES: Final[set[str]] = set()
 """The names of the steps that the program has defined, so that their metrics can start at 0."""
+STEPS_WITH_LABELS: Final[set[str]] = set()
+"""The names of the steps with ``on=``. Only the owner of a run knows what its workers are doing."""
 
 
 class Step(Generic[P, R]):
@@ -324,6 +328,8 @@ class Step(Generic[P, R]):
             slots=_slots(f"step {self.name}", slots),
             on="" if on is None else checked_label(f"step {self.name}: on", on),
         )
+        if on is not None:
+            STEPS_WITH_LABELS.add(self.name)
         functools.update_wrapper(self, function)
 
     @property
@@ -434,6 +440,31 @@ class PlainStep(Step[P, R]):
 def has_options(step: Step[..., Any]) -> bool:
     """True for the result of ``Step.options``."""
     return step._plan.declared is not None  # noqa: SLF001  # one module, one owner
+
+
+def call_of(
+    step: Step[..., Any],
+    arguments: bytes,
+    run_level: int,
+    context: Context,
+    around: tuple[Hook, ...],
+) -> StepCall:
+    """How a worker executes a step. The slots and the time limits come from the node."""
+    plan = step._plan  # noqa: SLF001  # one module, one owner
+    return StepCall(
+        plan.name,
+        plan.function,
+        arguments,
+        step.signature,
+        plan.where,
+        plan.is_plain,
+        plan.in_process,
+        plan.loop,
+        run_level=run_level,
+        on=plan.on,
+        context=context,
+        around=around,
+    )
 
 
 class _AsyncDecorator(Protocol):

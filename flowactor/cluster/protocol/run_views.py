@@ -1,5 +1,7 @@
 """Runs as clients see them, alone and in lists."""
 
+from typing import Final
+
 from attrs import frozen
 
 from flowactor.cluster.protocol.calls import (
@@ -14,12 +16,17 @@ from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Attribute, Filing, decode_attributes
 
+WAITING_FOR_A_WORKER: Final = "waiting for a worker"
+
 
 @record(232)
 @frozen
 class StepView:
-    """A pending step. ``state`` is ``running`` or ``backing off``; ``due_ns`` is the time of the
-    next retry.
+    """A pending step. ``state`` is ``running``, ``backing off`` or ``waiting for a worker``;
+    ``due_ns`` is the time of the next retry.
+
+    While an attempt waits for a worker or runs on one, ``label`` is the label of the step, and
+    ``worker`` is the name of the worker, if it has one. Only the view of a single run has them.
     """
 
     key: str
@@ -28,6 +35,8 @@ class StepView:
     state: str
     due_ns: int
     last_failure: Failure | None = None
+    label: str = since(6, default="")
+    worker: str = since(6, default="")
 
 
 @record(233)

@@ -382,6 +382,9 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
 
 def _readable_fields(answer: Answer, level: int) -> Answer:
     """The answer without the fields that a client of this level does not know."""
+    if isinstance(answer, RunView) and answer.steps:
+        steps = tuple(without_later_fields(step, level) for step in answer.steps)
+        answer = attrs.evolve(answer, steps=steps)
     if isinstance(answer, RunView | HistoryPart):
         return without_later_fields(answer, level)
     if isinstance(answer, RunPage | SelectedRuns):

@@ -19,8 +19,12 @@ from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgres
 from flowactor.machine.state import PendingStep, RunState
 from flowactor.machine.steps import outcome_unknown
 
-_INTERRUPTIONS: Final = ("flowactor.errors.StepTimedOut", "flowactor.errors.Unavailable")
-"""The errors of an attempt that timed out, or that lost its event loop or its process."""
+_INTERRUPTIONS: Final = (
+    "flowactor.errors.StepTimedOut",
+    "flowactor.errors.Unavailable",
+    "flowactor.errors.WorkerLost",
+)
+"""The errors of an attempt that timed out, or that lost its event loop, process or worker."""
 
 
 class StartRecords:

@@ -1,4 +1,4 @@
-"""The newest lines that runs have written with ``fa.logger`` in this process."""
+"""The newest lines that runs have written with ``fa.logger`` in this process or on its workers."""
 
 import logging
 import traceback
@@ -10,7 +10,7 @@ from typing import Final
 from flowactor.cluster.protocol.inspection import LogLine
 from flowactor.codec.truncation import shortened
 from flowactor.identity import NodeId
-from flowactor.limits import LOG_LINE_BYTES_MAX, LOG_LINES_KEPT, LOG_LINES_MAX, NANOSECONDS
+from flowactor.limits import LOG_LINE_BYTES_MAX, LOG_LINES_KEPT, LOG_LINES_MAX
 from flowactor.workflow import logger, run_context
 from flowactor.workflow.logs import calling_type
 
@@ -19,7 +19,7 @@ class RecentLogs:
     """A ring of texts in memory. It needs no lock, which interrupted workflow code could keep."""
 
     def __init__(self, node: NodeId) -> None:
-        self._node: Final = node
+        self.node: Final = node
         self._lines: Final[deque[tuple[str, str, LogLine]]] = deque(maxlen=LOG_LINES_KEPT)
 
     @contextmanager
@@ -39,22 +39,32 @@ class RecentLogs:
             if run == run_id and workflow_type in ("", kind)
         )[-LOG_LINES_MAX:]
 
+    def add(self, run_id: str, workflow_type: str, line: LogLine) -> None:
+        """Keep a line, which may come from a worker."""
+        self._lines.append((run_id, workflow_type, line))
+
     def _keep(self, record: logging.LogRecord) -> bool:
         if context := run_context():
             with suppress(Exception):  # handlers report a message that cannot be formatted
                 line = LogLine(
-                    int(record.created * NANOSECONDS),
-                    self._node,
+                    microseconds_of(record) * 1000,
+                    self.node,
                     record.levelname.lower(),
                     context.get("step", ""),
                     context.get("attempt", 0),
-                    _text_of(record),
+                    text_of(record),
                 )
-                self._lines.append((context["run_id"], calling_type(), line))
+                self.add(context["run_id"], calling_type(), line)
         return True
 
 
-def _text_of(record: logging.LogRecord) -> str:
+def microseconds_of(record: logging.LogRecord) -> int:
+    """The time of a record. A node and a worker in one process must agree on it."""
+    return int(record.created * 1_000_000)
+
+
+def text_of(record: logging.LogRecord) -> str:
+    """The message of a record with its traceback, shortened."""
     text = record.getMessage()
     if record.exc_info:
         text += "\n" + "".join(traceback.format_exception(*record.exc_info)).rstrip()

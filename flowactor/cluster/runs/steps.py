@@ -4,11 +4,13 @@ A body runs on the owner, after the activation that scheduled it is committed. I
 elsewhere (at least once), unless the step is at-most-once; its outcome is recorded once.
 """
 
+import math
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
 import trio
+from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol.validation import Serve
@@ -20,11 +22,13 @@ from flowactor.cluster.runs.flight_recorder import HARDLY
 from flowactor.cluster.runs.large_values import LargeValues
 from flowactor.cluster.runs.recorded_checkpoints import RecordedCheckpoints
 from flowactor.cluster.runs.run_spans import RunSpans
+from flowactor.cluster.runs.worker_loans import Loan, NotHeld
+from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import GroupId, StepKey, describe_key
-from flowactor.limits import NANOSECONDS
+from flowactor.limits import LOOK_SECONDS, NANOSECONDS
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import TRACEBACKS, UPDATES
 from flowactor.machine.state import PendingStep, RunState
@@ -56,7 +60,7 @@ class Attempt:
     name: str
     call: StepCall
     info: StepInfo
-    taken: TakenSlots
+    taken: TakenSlots | Loan
     forget: Callable[[], None]
 
     def ended(self) -> None:
@@ -76,6 +80,7 @@ class StepRunner:
         spans: gives each attempt a span.
         serve: answers the requests of ``builtin_steps``.
         client: returns the client that bodies may use.
+        workers: runs the bodies of steps with a label.
 
     Attributes:
         large_values: no step starts while too many bytes of results wait here.
@@ -90,7 +95,9 @@ class StepRunner:
         spans: RunSpans | None = None,
         serve: Serve | None = None,
         client: Callable[[], object] | None = None,
+        workers: WorkerPool | None = None,
     ) -> None:
+        self._workers: Final = workers
         self.large_values: Final = LargeValues()
         self._group: Final = group
         self._observer: Final = observer
@@ -118,6 +125,8 @@ class StepRunner:
             and call.function in ENGINE_STEPS
         ):
             return await self._in_engine(call, due(), self._serve)
+        if self._workers is not None and self._workers.is_remote(call):
+            return await self._lend(self._workers, call, due, reports, starts)
         begun, takes_turns = await self._take_slots(call, due), False
         if begun is not None and _may_kill_in_a_thread(call, begun[0]):
             run, _, taken = begun
@@ -149,6 +158,7 @@ class StepRunner:
             or command.schedule_to_close_ns
             or call.heartbeat
             or call.in_process
+            or call.on
             or _is_at_most_once(call, pending)
             or call.name.startswith("flowactor.")
             or run.suspicion
@@ -172,7 +182,7 @@ class StepRunner:
         self._observer(StepFinished(run_id, attempt.name, number, _outcome_name(outcome)))
         if isinstance(outcome, Failure):
             self._report(attempt.run, attempt.pending, number, outcome)
-        if not attempt.taken.is_returned:
+        if isinstance(attempt.taken, TakenSlots) and not attempt.taken.is_returned:
             attempt.taken.abandon()
             self._observer(StepAbandoned(run_id, attempt.name, number))
 
@@ -209,7 +219,7 @@ class StepRunner:
         call: StepCall,
         run: RunState,
         pending: PendingStep,
-        taken: TakenSlots,
+        taken: TakenSlots | Loan,
         trial: Trial | None,
         reports: AttemptReports,
     ) -> Attempt:
@@ -233,6 +243,8 @@ class StepRunner:
         reports.is_recorded = level >= UPDATES
         reports.last_details = self._group.machine.progress.of(run.run_id, key).details
         self._observer(StepStarted(run.run_id, name, attempt))
+        if isinstance(taken, Loan):  # its body cannot crash this process
+            return Attempt(run, pending, name, call, info, taken, _nothing)
         call, forget = self._calls.begin_step(call, run.run_id, trial)
         return Attempt(run, pending, name, call, info, taken, forget)
 
@@ -243,7 +255,7 @@ class StepRunner:
         call: StepCall,
         run: RunState,
         pending: PendingStep,
-        taken: TakenSlots,
+        taken: TakenSlots | Loan,
         trial: Trial | None,
         reports: AttemptReports,
     ) -> bytes | Failure | None:
@@ -269,7 +281,7 @@ class StepRunner:
         call: StepCall,
         run: RunState,
         pending: PendingStep,
-        taken: TakenSlots,
+        taken: TakenSlots | Loan,
         trial: Trial | None,
         reports: AttemptReports,
     ) -> bytes | Failure:
@@ -278,7 +290,7 @@ class StepRunner:
         attempt = self._prepare(call, run, pending, taken, trial, reports)
         info = attempt.info
         try:
-            body = self._runner(run)(attempt.call, info, seconds, attempt.ended)
+            body = self._runner(attempt)(attempt.call, info, seconds, attempt.ended)
             if not call.heartbeat:
                 outcome = await body
             else:
@@ -299,10 +311,14 @@ class StepRunner:
             self.finish(attempt, outcome)
         return outcome
 
-    def _runner(self, run: RunState) -> Callable[..., Awaitable[bytes | Failure | None]]:
+    def _runner(self, attempt: Attempt) -> Callable[..., Awaitable[bytes | Failure | None]]:
+        executor = attempt.taken if isinstance(attempt.taken, Loan) else self._executor
         if self._spans is None or not self._spans.is_on:
-            return self._executor.run
-        return partial(self._spans.run_step, self._executor, run)
+            return executor.run
+        if isinstance(executor, Loan):
+            info = attempt.info
+            executor.trace = self._spans.trace_of_step(attempt.run, executor.key, info.attempt)
+        return partial(self._spans.run_step, executor, attempt.run)
 
     def _report(self, run: RunState, pending: PendingStep, attempt: int, failure: Failure) -> None:
         if pending.attempt != attempt:
@@ -335,6 +351,72 @@ class StepRunner:
         limit_ns, kind = min(limits)
         return kind, limit_ns / NANOSECONDS
 
+    # -- on workers -------------------------------------------------------------------------------
+
+    async def _lend(
+        self,
+        workers: WorkerPool,
+        call: StepCall,
+        due: Callable[[], DueAttempt | None],
+        reports: AttemptReports,
+        starts: Callable[[], StartRecords],
+    ) -> bytes | Failure | None:
+        """Like ``execute``, for a body that a worker runs. Waiting for one takes no slot here."""
+        while (current := due()) is not None:
+            if not self.large_values.has_room_for_results:
+                await self.large_values.wait_for_room()
+                continue
+            run, pending = current
+            step, is_once = pending.command.step, _is_at_most_once(call, pending)
+            key, outcome = idempotency_key(run, step), None
+            loan = workers.ask(call, key, run.workflow_type, pending.attempt, may_adopt=not is_once)
+            try:
+                if not await self._is_granted_in_time(loan, pending):
+                    return due() and self._gave_up_waiting(call, run, pending)
+                if (current := due()) is None:
+                    return None
+                if loan.is_adoption or self.large_values.has_room_for_results:
+                    execute = self._execute
+                    if is_once:
+                        execute = partial(self._execute_once, starts(), due)
+                    return (outcome := await execute(call, *current, loan, None, reports))
+            except NotHeld:
+                reports.alive_at = math.inf
+            finally:
+                workers.end(loan, cancels=outcome is not None or self._has_ended(run, step))
+        return None
+
+    async def _is_granted_in_time(self, loan: Loan, pending: PendingStep) -> bool:
+        """Wait for a worker. Return False if ``schedule_to_close`` ends first."""
+        if not pending.deadline_ns:
+            await loan.granted.wait()
+            return True
+        while (left_ns := pending.deadline_ns - self._group.clock.now_ns()) > 0:
+            with trio.move_on_after(max(left_ns / NANOSECONDS, LOOK_SECONDS)):
+                await loan.granted.wait()
+                return True
+        return False
+
+    def _gave_up_waiting(self, call: StepCall, run: RunState, pending: PendingStep) -> Failure:
+        seconds = pending.command.schedule_to_close_ns / NANOSECONDS
+        text = (
+            f"step {call.name} exceeded schedule_to_close of {seconds:g} s while it waited for a"
+            f" worker with the label {call.on}"
+        )
+        level = self._group.machine.level
+        failure = encode_failure(StepTimedOut(text, "schedule_to_close"), level=level)
+        failure = evolve(failure, retryable=False)
+        self._report(run, pending, pending.attempt, failure)
+        return failure
+
+    def _has_ended(self, run: RunState, step: StepKey) -> bool:
+        """True if no owner will want the step any more. A run that has moved to another group
+        still wants it.
+        """
+        machine = self._group.machine
+        live = machine.runs.get(run.run_id)
+        return not machine.elsewhere(run.workflow_id) if live is None else step not in live.steps
+
 
 async def _until_silent(
     body: Awaitable[bytes | Failure | None], reports: AttemptReports, seconds: float
@@ -364,6 +446,10 @@ def idempotency_key(run: RunState, step: StepKey) -> str:
     """
     scope, name, occurrence = step
     return f"{run.run_id}:{'.'.join(map(str, scope))}/{name}#{occurrence}"
+
+
+def _nothing() -> None:
+    pass
 
 
 def _outcome_name(outcome: bytes | Failure | None) -> str:

@@ -24,9 +24,17 @@ from flowactor.cluster.protocol.requests import (
     ListRuns,
     PayloadAnswer,
 )
-from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
+from flowactor.cluster.protocol.run_views import (
+    WAITING_FOR_A_WORKER,
+    RunPage,
+    RunView,
+    SelectedRuns,
+    StepView,
+)
 from flowactor.cluster.protocol.selection import Criteria, SelectRuns
 from flowactor.cluster.runs.run_actors import RunActors
+from flowactor.cluster.runs.steps import idempotency_key
+from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.service.event_views import HistoryRow, event_bytes, event_views
 from flowactor.cluster.service.listing import check_selection, select_runs
 from flowactor.cluster.service.views import (
@@ -42,10 +50,11 @@ from flowactor.cluster.service.views import (
 )
 from flowactor.concurrency import Promise
 from flowactor.errors import InvalidInput, NotFound, StorageError, Unavailable
-from flowactor.identity import ACTOR_VERSION, NodeId, RunId
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
+from flowactor.machine.level import WORKERS
 from flowactor.machine.shared_values import restored
-from flowactor.machine.state import RunSummary
+from flowactor.machine.state import RunState, RunSummary
 from flowactor.storage import StateFiles
 
 _ROWS_READ: Final = 16
@@ -85,6 +94,7 @@ class RunQueries:
 
     Args:
         states: the state files of the group.
+        workers: knows which attempts of this node wait for a worker, or run on one.
     """
 
     def __init__(
@@ -93,7 +103,9 @@ class RunQueries:
         group: ExecutionGroup,
         run_actors: RunActors,
         states: StateFiles,
+        workers: WorkerPool | None = None,
     ) -> None:
+        self._workers: Final = workers
         self._group: Final = group
         self._run_actors: Final = run_actors
         self._states: Final = states
@@ -111,8 +123,18 @@ class RunQueries:
         )
         done, total = self._run_actors.replay_progress(summary.run_id)
         view = evolve(view, replayed=done, replay_total=total)
+        if live is not None and self._group.machine.level >= WORKERS:
+            steps = zip(sorted(live.steps), view.steps, strict=True)
+            view = evolve(view, steps=tuple(self._with_worker(live, *each) for each in steps))
         is_actor = summary.version == ACTOR_VERSION
         return actor_view(view, self._group.machine.actors) if is_actor else view
+
+    def _with_worker(self, run: RunState, step: StepKey, view: StepView) -> StepView:
+        loan = self._workers and self._workers.loan_of(idempotency_key(run, step))
+        if loan is None:
+            return view
+        state = view.state if loan.granted.done else WAITING_FOR_A_WORKER
+        return evolve(view, state=state, label=loan.kind.label, worker=loan.worker)
 
     def run_variable(self, summary: RunSummary, name: str) -> PayloadAnswer:
         """Return the committed value of a run's variable, also after the run is closed.

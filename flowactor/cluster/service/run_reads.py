@@ -26,6 +26,9 @@ from flowactor.errors import (
 )
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES
 from flowactor.limits import LONG_HISTORY_EVENTS
+from flowactor.machine.level import WORKERS
+from flowactor.machine.state import RunSummary, StepState
+from flowactor.workflow.steps import STEPS_WITH_LABELS
 
 _OWNER_SECONDS: Final = 0.5
 """How long the owner of a run has to describe it. After that, this node describes it."""
@@ -33,20 +36,34 @@ _OWNER_SECONDS: Final = 0.5
 
 async def describe(context: RequestContext, request: Request, body: DescribeRun) -> Answer:
     """Return the view of one run."""
-    if view := await _ask_owner(context, request, body):
+    run = context.group.machine.find(body.workflow_id, body.run_id)
+    # Only the owner knows how far the replay of a long history is, and what waits for workers.
+    is_long = run and run.position >= LONG_HISTORY_EVENTS and run.version != ACTOR_VERSION
+    if run and is_long and (view := await _ask_owner(context, request, run)):
         return view
     await context.barrier(request)
+    run = context.find(body.workflow_id, body.run_id)
+    if is_long or not _may_use_workers(context, run):
+        return context.queries.run(run)
+    if view := await _ask_owner(context, request, run):
+        return view
     return context.queries.run(context.find(body.workflow_id, body.run_id))
 
 
-async def _ask_owner(
-    context: RequestContext, request: Request, body: DescribeRun
-) -> RunView | None:
-    """Let the owner describe a run with a long history: only it knows how far its replay is."""
-    run = context.group.machine.find(body.workflow_id, body.run_id)
-    if run is None or run.position < LONG_HISTORY_EVENTS or not run.status.is_open:
-        return None
-    if run.version != ACTOR_VERSION and context.may_relay(request, run.owner):
+def _may_use_workers(context: RequestContext, run: RunSummary) -> bool:
+    """True if a running step may have a label. Without the run's code, any step may have one."""
+    machine = context.group.machine
+    live = machine.runs.get(run.run_id)
+    if live is None or machine.level < WORKERS:
+        return False
+    running = [s.command.name for s in live.steps.values() if s.state is StepState.RUNNING]
+    has_code = context.app.find(run.workflow_type, run.version) is not None
+    return any(not has_code or name in STEPS_WITH_LABELS for name in running)
+
+
+async def _ask_owner(context: RequestContext, request: Request, run: RunSummary) -> RunView | None:
+    """Let the owner describe an open run."""
+    if run.status.is_open and context.may_relay(request, run.owner):
         with trio.move_on_after(_OWNER_SECONDS), suppress(Unavailable):
             view = await context.relay(request, run.workflow_type, run.version, (run.owner,))
             return view if isinstance(view, RunView) else None

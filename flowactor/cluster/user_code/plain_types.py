@@ -1,5 +1,6 @@
 """Tells whether arguments can be checked without calling users' classes."""
 
+import re
 import types
 import typing
 from typing import Any, Final
@@ -9,6 +10,8 @@ from flowactor.workflow import Signature
 
 _PLAIN: Final = frozenset({int, float, bool, str, bytes, type(None)})
 _CONTAINERS: Final = frozenset({list, tuple, dict, typing.Union, types.UnionType})
+_COLLECTIONS_AND_TAGS: Final = re.compile(rb"[\x80-\xdf]")
+"""The first byte of a CBOR item that may contain objects."""
 _KNOWN: Final[WeakKeyDictionary[Signature, bool]] = WeakKeyDictionary()
 
 
@@ -20,6 +23,16 @@ def has_plain_types(signature: Signature) -> bool:
     if known is None:
         known = _KNOWN[signature] = all(map(_is_plain, signature.hints.values()))
     return known
+
+
+def has_plain_result(signature: Signature, result: bytes | str) -> bool:
+    """Return True if no class of a user takes part in decoding this payload or JSON text as the
+    function's result.
+    """
+    hint = signature.returns
+    if hint is Any:
+        return isinstance(result, bytes) and not _COLLECTIONS_AND_TAGS.match(result)
+    return _is_plain(hint)
 
 
 def _is_plain(hint: Any) -> bool:

@@ -1,0 +1,425 @@
+"""The workers that are connected to a node, and the attempts that wait for them.
+
+Nothing here is replicated. The log only sees the outcomes of attempts, as it does for local bodies.
+``worker_offers`` decides who gets an attempt, and ``worker_loans`` follows it from there.
+"""
+
+import sys
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+import trio
+from attrs import frozen
+
+from flowactor.cluster.protocol.inspection import LogLine
+from flowactor.cluster.protocol.workers import (
+    JSON,
+    PAYLOADS,
+    Beat,
+    Ended,
+    FromWorker,
+    Join,
+    Logged,
+    Nodes,
+    Report,
+    Take,
+    Unknown,
+)
+from flowactor.cluster.runs.recent_logs import RecentLogs
+from flowactor.cluster.runs.worker_loans import CountAttempt, Loan
+from flowactor.cluster.runs.worker_offers import Offers, Taker
+from flowactor.cluster.user_code import UserCode
+from flowactor.codec import records
+from flowactor.codec.cbor import has_too_many_collections
+from flowactor.codec.truncation import shortened
+from flowactor.concurrency import single_error
+from flowactor.errors import FlowactorError, MalformedDataError, Refused, Unavailable
+from flowactor.identity import NodeId
+from flowactor.limits import (
+    CONNECT_TIMEOUT_SECONDS,
+    FRAME_MESSAGES_MAX,
+    LOG_LINE_BYTES_MAX,
+    LOG_LINES_MAX,
+    NAME_BYTES_MAX,
+    WORKER_LEASE_SECONDS_MAX,
+    WORKER_LEASE_SECONDS_MIN,
+    WORKER_OFFER_SECONDS,
+    WORKER_RECONNECT_SECONDS,
+    WORKER_SLOTS_MAX,
+)
+from flowactor.observability.events import Observer, WorkerJoined, WorkerLeft
+from flowactor.ports import Connection
+from flowactor.security import EVERYTHING, Account
+from flowactor.transport import Outbox, pump
+from flowactor.transport import message_batches as frames
+from flowactor.workflow import StepCall, StepInfo
+from flowactor.workflow.names import has_label, is_label
+
+_LEVELS: Final = frozenset({"debug", "info", "warning", "error", "critical"})
+_TIME_US_MAX: Final = 2**53
+"""In the year 2255. Dates can show it, and it fits into 64 bits as nanoseconds."""
+
+
+@frozen
+class ConnectedWorker:
+    """A worker as one node sees it.
+
+    Attributes:
+        remote: the address from which it has connected.
+        steps: the label and the name of each step that it executes.
+        running: how many attempts of this node it runs, and ``busy_slots`` how many slots they use.
+    """
+
+    name: str
+    remote: str
+    steps: tuple[tuple[str, str], ...]
+    slots: int
+    running: int
+    busy_slots: int
+    is_draining: bool
+    connected_seconds: float
+
+
+@frozen
+class WaitingSteps:
+    """The attempts with one label that wait for a worker, and the longest wait among them."""
+
+    count: int
+    oldest_seconds: float
+
+
+class _Link:
+    """The connection of one worker. It is a ``Borrower``.
+
+    Attributes:
+        held: the keys in the worker's last beat.
+    """
+
+    def __init__(self, connection: Connection, join: Join, account: Account) -> None:
+        self.remote: Final = connection.remote
+        self.outbox: Final = Outbox(sys.maxsize)  # nothing may be dropped; offers bound its size
+        self.taker: Taker[Loan] = Taker(join, account, self.send)
+        self.loans: dict[int, Loan] = {}
+        self.held: set[str] = set()
+        self.joined_at: Final = trio.current_time()
+        self.heard_at = self.joined_at
+
+    def send(self, message: object) -> None:
+        self.outbox.put(records.encode(message))
+
+    def hear(self) -> None:
+        self.heard_at = trio.current_time()
+
+    async def watch_lease(self) -> None:
+        """Raise ``Unavailable`` once the worker has been silent for its lease."""
+        seconds = self.taker.join.lease_ms / 1000
+        due = self.heard_at + seconds
+        while due > trio.current_time():
+            await trio.sleep_until(due)
+            due = self.heard_at + seconds
+        raise Unavailable(f"it was silent for its lease of {seconds:g} s")
+
+
+class WorkerPool:
+    """Lends the bodies of steps with a label to workers. Each node has one, for all of its groups.
+
+    Args:
+        labels: the labels whose steps the node executes itself.
+        code: the workflow side, which checks results.
+        observer: told when workers join and leave.
+        addresses: returns the addresses of all nodes.
+        logs: keeps the lines that bodies log.
+        count: counts attempts for the metrics.
+    """
+
+    def __init__(
+        self,
+        labels: tuple[str, ...],
+        code: UserCode,
+        observer: Observer,
+        addresses: Callable[[], Mapping[NodeId, str]],
+        *,
+        logs: RecentLogs | None = None,
+        count: CountAttempt = lambda *_: None,
+    ) -> None:
+        self._count: Final = count
+        self._labels: Final = labels
+        self._code: Final = code
+        self._observer: Final = observer
+        self._addresses: Final = addresses
+        self._logs: Final = logs
+        self._offers: Final[Offers[Loan]] = Offers()
+        self._links: Final[list[_Link]] = []
+        self._loans: Final[dict[str, Loan]] = {}
+        self._repeated: Final[dict[str, Loan]] = {}  # they wait, and a worker may hold their bodies
+        # While workers may still be reconnecting: the keys that this process has seen, and the
+        # attempts that an earlier process may have lent.
+        self._seen: set[str] | None = set()
+        self._postponed: Final[dict[Loan, None]] = {}
+        self._stirred = trio.Event()
+        self._is_draining = False
+
+    async def run(self) -> None:
+        """Keep the timers. Runs as long as the node, from the time when workers can connect."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._end_postponing)
+            while True:
+                await self._stirred.wait()
+                await trio.sleep(WORKER_OFFER_SECONDS)
+                if not self._offers.widen(trio.current_time()):
+                    self._stirred = trio.Event()
+
+    async def _end_postponing(self) -> None:
+        await trio.sleep(WORKER_RECONNECT_SECONDS)
+        self._seen = None
+        for loan in self._postponed:
+            self._queue(loan)
+        self._postponed.clear()
+
+    def drain(self) -> None:
+        """Lend no more bodies. Those that are lent continue, and their next owner adopts them."""
+        self._is_draining = True
+        for link in self._links:
+            self._stop_offering(link)
+
+    # -- for people -------------------------------------------------------------------------------
+
+    def workers(self) -> list[ConnectedWorker]:
+        """The connected workers, in the order in which they joined."""
+        now = trio.current_time()
+        return [
+            ConnectedWorker(
+                link.taker.join.name,
+                link.remote,
+                link.taker.join.steps,
+                link.taker.join.slots,
+                len(link.loans),
+                sum(link.taker.slots_for(loan.kind) for loan in link.loans.values()),
+                link.taker.is_draining and not self._is_draining,
+                now - link.joined_at,
+            )
+            for link in self._links
+        ]
+
+    def waiting(self) -> dict[str, WaitingSteps]:
+        """What waits, for each label for which an attempt has ever waited in this process."""
+        now, found = trio.current_time(), dict[str, WaitingSteps]()
+        for kind, queue in self._offers.queues.items():
+            before = found.get(kind.label, WaitingSteps(0, 0.0))
+            oldest = max(before.oldest_seconds, now - queue.since if queue.waiting else 0.0)
+            found[kind.label] = WaitingSteps(before.count + len(queue.waiting), oldest)
+        return found
+
+    def loan_of(self, key: str) -> Loan | None:
+        """The attempt of the step with this idempotency key, if it needs a worker or has one."""
+        return self._loans.get(key)
+
+    # -- for the runner ---------------------------------------------------------------------------
+
+    def is_remote(self, call: StepCall) -> bool:
+        """True if a worker must execute the call."""
+        return bool(call.on) and not has_label(self._labels, call.on)
+
+    def ask(
+        self, call: StepCall, key: str, workflow_type: str, attempt: int, *, may_adopt: bool
+    ) -> Loan:
+        """Look for a worker. The caller waits for ``Loan.granted``, and must call ``end``."""
+        loan = self._loans[key] = Loan(call, key, workflow_type, self._code, self._count)
+        loan.may_adopt = may_adopt
+        if may_adopt and attempt > 1:
+            for link in self._links:
+                if key in link.held and self._adopt(link, loan):
+                    return loan
+            self._repeated[key] = loan
+            if self._seen is not None and key not in self._seen:
+                self._postponed[loan] = None
+                return loan
+        if self._seen is not None:
+            self._seen.add(key)
+        self._queue(loan)
+        return loan
+
+    def end(self, loan: Loan, *, cancels: bool) -> None:
+        """Forget an attempt. ``cancels`` is False if its body may be adopted; see ``Stop``."""
+        if not loan.granted.done:
+            self._stop_waiting(loan)
+        if self._loans.get(loan.key) is loan:
+            del self._loans[loan.key]
+        loan.close(cancels=cancels)
+
+    def _queue(self, loan: Loan) -> None:
+        self._offers.add(loan, loan.kind, trio.current_time())
+        self._stirred.set()
+
+    def _stop_waiting(self, loan: Loan) -> None:
+        self._offers.discard(loan, loan.kind)
+        self._postponed.pop(loan, None)
+        if self._repeated.get(loan.key) is loan:
+            del self._repeated[loan.key]
+
+    def _adopt(self, link: _Link, loan: Loan) -> bool:
+        """Send an attempt to the worker that holds its body, if that worker may have it."""
+        if not link.taker.suits(loan.kind):
+            return False
+        link.held.discard(loan.key)  # the worker is not asked again before its next beat
+        self._stop_waiting(loan)
+        link.taker.number += 1
+        loan.grant(link, link.taker.number, adopts=True)
+        return True
+
+    # -- connections ------------------------------------------------------------------------------
+
+    async def serve(
+        self, connection: Connection, account: Callable[[], Account | None] = lambda: EVERYTHING
+    ) -> None:
+        """Serve a worker after the hello, until its connection ends, which raises the reason.
+        ``account`` returns its current rights, or None if it has none.
+
+        Raises:
+            MalformedDataError: the worker violated the protocol.
+            Refused: its rights have changed.
+            Unavailable: it hung up, or was silent for its lease.
+        """
+        messages: list[FromWorker] = []
+        with trio.move_on_after(CONNECT_TIMEOUT_SECONDS):
+            messages = _messages_in(await connection.receive())
+        if not messages or not isinstance(join := messages[0], Join):
+            raise MalformedDataError("a worker must send Join right after the hello")
+        _check_join(join)
+        link, reason = _Link(connection, join, _rights(account, None)), "the node stops"
+        if hasattr(connection, "on_progress"):  # a large frame may take longer than a lease
+            connection.on_progress = link.hear
+        link.taker.is_draining = self._is_draining
+        self._links.append(link)
+        self._offers.join(link.taker, trio.current_time())
+        labels = ",".join(sorted({label for label, _ in join.steps}))
+        self._observer(WorkerJoined(join.name, link.remote, labels, join.slots))
+        try:
+            with single_error():
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(pump, connection, link.outbox)
+                    nursery.start_soon(link.watch_lease)
+                    await self._receive(connection, link, messages[1:], account)
+        except* FlowactorError as errors:
+            reason = str(errors.exceptions[0])
+            raise
+        finally:
+            self._links.remove(link)
+            self._offers.leave(link.taker)
+            self._stirred.set()
+            self._observer(WorkerLeft(join.name, len(link.loans), reason))
+            for loan in list(link.loans.values()):
+                loan.on_lost(reason)
+
+    async def _receive(
+        self,
+        connection: Connection,
+        link: _Link,
+        messages: list[FromWorker],
+        account: Callable[[], Account | None],
+    ) -> None:
+        while True:
+            for message in messages:
+                if isinstance(message, Beat):
+                    _rights(account, link.taker.account)
+                    self._on_beat(link, message)
+                else:
+                    self._handle(link, message)
+            link.outbox.flush()
+            messages = _messages_in(await connection.receive())
+            link.hear()
+
+    def _handle(self, link: _Link, message: Join | Take | Report | Ended | Unknown) -> None:
+        if isinstance(message, Join):
+            raise MalformedDataError("a worker must send Join only once")
+        if not 0 < message.number <= link.taker.number:
+            kind = type(message).__name__
+            raise MalformedDataError(f"{kind} has a number that the node has not given out")
+        if isinstance(message, Take):
+            self._on_take(link, message.number)
+            return
+        loan = link.loans.get(message.number)
+        if loan is None:
+            return  # it has crossed a Stop
+        if loan.info is None:
+            raise MalformedDataError(f"{type(message).__name__} came before Begin")
+        if isinstance(message, Ended):
+            loan.on_ended(message, loan.info)
+        elif isinstance(message, Report):
+            self._keep_lines(message.lines, loan.info)
+            loan.on_report(message, loan.info)
+        else:
+            loan.on_unknown()
+
+    def _on_take(self, link: _Link, number: int) -> None:
+        loan = self._offers.take(link.taker, number)
+        if loan is not None:
+            if self._repeated.get(loan.key) is loan:
+                del self._repeated[loan.key]
+            loan.grant(link, number, adopts=False)
+        self._offers.refill(link.taker, trio.current_time())
+        self._stirred.set()
+
+    def _on_beat(self, link: _Link, beat: Beat) -> None:
+        link.held = set(beat.keys)
+        if beat.is_draining:
+            self._stop_offering(link)
+        if self._repeated:
+            for key in filter(self._repeated.__contains__, beat.keys):
+                self._adopt(link, self._repeated[key])
+        if link.outbox.statistics().messages > FRAME_MESSAGES_MAX:
+            raise MalformedDataError("the worker does not read its messages")
+        nodes = tuple(sorted(self._addresses().items()))
+        link.outbox.add(records.encode(Nodes(beat.count, nodes)))
+
+    def _stop_offering(self, link: _Link) -> None:
+        link.taker.is_draining = True
+        self._offers.withdraw_all(link.taker)
+        self._stirred.set()
+
+    def _keep_lines(self, lines: tuple[Logged, ...], info: StepInfo) -> None:
+        if self._logs is None:
+            return
+        for line in lines[-LOG_LINES_MAX:]:
+            if not 0 <= line.time_us <= _TIME_US_MAX:
+                raise MalformedDataError("the time of a log line is out of range")
+            level = line.level if line.level in _LEVELS else "info"
+            text = shortened(line.text, LOG_LINE_BYTES_MAX)
+            place = partial(LogLine, line.time_us * 1000, self._logs.node)
+            self._logs.add(
+                info.run_id, info.workflow_type, place(level, info.name, info.attempt, text)
+            )
+
+
+def _messages_in(frame: bytes) -> list[FromWorker]:
+    if has_too_many_collections(frame):
+        raise MalformedDataError("a frame with too many arrays and maps")
+    return frames.unpack(frame, FromWorker)
+
+
+def _rights(account: Callable[[], Account | None], before: Account | None) -> Account:
+    current = account()
+    if current is None or before not in (None, current):
+        raise Refused("the token of this worker was revoked or changed")
+    return current
+
+
+def _check_join(join: Join) -> None:
+    """The messages are short, because the reason for closing a WebSocket has 120 bytes at most."""
+    least, most = int(WORKER_LEASE_SECONDS_MIN * 1000), WORKER_LEASE_SECONDS_MAX * 1000
+    problem = ""
+    if not 0 < len(join.name.encode()) <= NAME_BYTES_MAX or not join.name.isprintable():
+        problem = f"the name must be a printable string of 1 to {NAME_BYTES_MAX} bytes"
+    elif not join.steps:
+        problem = "the list of steps is empty"
+    elif not all(is_label(label) and 0 < len(step) <= NAME_BYTES_MAX for label, step in join.steps):
+        problem = "each step must be a valid label and a name"
+    elif not 0 < join.slots <= WORKER_SLOTS_MAX:
+        problem = f"slots must be 1 to {WORKER_SLOTS_MAX}"
+    elif not least <= join.lease_ms <= most:
+        problem = f"lease_ms must be {least} to {most}"
+    elif join.values not in (PAYLOADS, JSON):
+        problem = f'values must be "{PAYLOADS}" or "{JSON}"'
+    if problem:
+        raise MalformedDataError(f"invalid Join: {problem}")

@@ -1,0 +1,363 @@
+"""``Worker``: a process that executes steps for a cluster, without a disk, a vote or an open port.
+
+- This module: the settings of a worker, its thread, and entering and leaving it.
+- ``links``: its connections to the nodes, with their offers and beats.
+- ``bodies``: the bodies that it runs, their leases, and their adoption by a new owner.
+- ``reports``: what a body reports to its owner.
+- ``system``: its default name, and the log lines of bodies.
+"""
+
+import logging
+import math
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, nullcontext, suppress
+from datetime import timedelta
+from functools import partial
+from os import PathLike
+from random import Random
+from types import TracebackType
+from typing import Any, Final, Self
+
+import sniffio
+import trio
+
+from flowactor.client.client import Client
+from flowactor.client.connection.connect import dial_one_cluster
+from flowactor.client.connection.options import ConnectOptions, checked_options
+from flowactor.client.connection.remote import RemoteChannel
+from flowactor.client.connection.system import SystemEntropy
+from flowactor.client.in_steps import inline_client
+from flowactor.cluster.protocol.requests import Answer, Request
+from flowactor.cluster.protocol.workers import WORKER_FACT, WORKER_PROTOCOL, Begin, Join
+from flowactor.cluster.system_clock import SystemClock
+from flowactor.concurrency import single_error
+from flowactor.concurrency.bridge import (
+    Call,
+    EventLoop,
+    Home,
+    current_loop,
+    has_mock_clock,
+    in_own_thread,
+    refuse_green_sockets,
+)
+from flowactor.concurrency.bridge.event_loops import shielded
+from flowactor.conversions import to_seconds
+from flowactor.errors import CallerError, ConfigurationError
+from flowactor.limits import (
+    CONNECT_TIMEOUT_SECONDS,
+    LEVEL,
+    NAME_BYTES_MAX,
+    REQUEST_TIMEOUT_SECONDS,
+    WORKER_DRAIN_SECONDS,
+    WORKER_LEASE_SECONDS,
+    WORKER_LEASE_SECONDS_MAX,
+    WORKER_LEASE_SECONDS_MIN,
+    WORKER_SLOTS,
+    WORKER_SLOTS_MAX,
+)
+from flowactor.machine.level import WORKERS
+from flowactor.observability import EventSink, Observer, ignore
+from flowactor.ports import Clock, Connection, Entropy, Transport
+from flowactor.steps import open_steps
+from flowactor.transport import Hello, WebSocketTransport, dial_and_greet, level_of, with_facts
+from flowactor.transport.addresses import is_loopback
+from flowactor.worker.bodies import Bodies
+from flowactor.worker.links import Links
+from flowactor.worker.system import default_name, forwarding_logs
+from flowactor.workflow import App, Resources, Step, StepCall
+from flowactor.workflow.names import ALL_LABELS, checked_labels, has_label
+from flowactor.workflow.steps import call_of
+
+_LOGGER: Final = logging.getLogger("flowactor")
+
+
+class Worker:
+    """Executes the steps of a cluster that are declared with ``on=``, in this process.
+
+    ``async with Worker(app, "a:7400,b:7400")`` takes steps until the block ends, under asyncio or
+    Trio. The worker connects to every node, and reconnects by itself. If no node can be reached,
+    the block starts anyway and the worker keeps trying.
+
+    The connections have their own thread, so your program cannot block them. Async steps run in the
+    event loop that enters the worker, if they are written for it.
+
+    Args:
+        app: lists the steps to execute: ``fa.App([render])``. Its ``lifespan``, ``loop``,
+            ``around`` and ``executors`` apply to them.
+        addresses: one or more nodes, as ``"HOST:PORT[,HOST:PORT]"``. They tell the worker about the
+            other nodes.
+        labels: execute only the steps with these labels. By default, all steps of the app that have
+            a label are executed.
+        slots: how many step bodies run at once. A step may take several slots.
+        name: identifies the worker in views and logs. The default has the host and the process id.
+        lease: after this many seconds without contact, a node retries the worker's steps elsewhere,
+            and the worker cancels them.
+        drain: how many seconds the worker waits for its running steps when the block ends. It takes
+            no new steps during that time.
+        processes: how many steps with ``process=True`` run at once. The default is the number of
+            usable CPUs.
+        tls: the directory with the certificate of this worker.
+        token: a token with the role ``worker``, which replaces the rights in the certificate.
+        on_event: called with each event of the worker's steps, such as ``StepStarted``.
+        transport, clock, entropy: for simulations; see ``flowactor.ports``.
+
+    Raises:
+        ConfigurationError: a setting is invalid, or the app has no step to execute.
+        Refused: (on entering) no node accepts this worker, for example because of its token.
+    """
+
+    def __init__(
+        self,
+        app: App,
+        addresses: str,
+        *,
+        labels: Iterable[str] = (),
+        slots: int = WORKER_SLOTS,
+        name: str | None = None,
+        lease: float | timedelta = WORKER_LEASE_SECONDS,
+        drain: float | timedelta = WORKER_DRAIN_SECONDS,
+        processes: int | None = None,
+        tls: str | PathLike[str] | None = None,
+        token: str = "",
+        on_event: Observer = ignore,
+        transport: Transport | None = None,
+        clock: Clock | None = None,
+        entropy: Entropy | None = None,
+    ) -> None:
+        self.app: Final = app
+        self._steps: Final = _steps_of(app, checked_labels(labels) or (ALL_LABELS,))
+        self._name: Final = None if name is None else _checked_name(name)
+        self._slots: Final = _whole("slots", slots)
+        self._processes: Final = None if processes is None else _whole("processes", processes)
+        self._lease: Final = _seconds(
+            "lease", lease, WORKER_LEASE_SECONDS_MIN, WORKER_LEASE_SECONDS_MAX
+        )
+        self._drain_seconds: Final = _seconds("drain", drain, 0, math.inf)
+        self._options: Final = checked_options(
+            addresses, CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, tls, token
+        )
+        self._on_event: Final = on_event
+        self._transport: Final = transport or WebSocketTransport(tls=self._options.tls)
+        self._clock: Final = clock or SystemClock()
+        self._entropy: Final = entropy or SystemEntropy()
+        self._links: Links | None = None
+        self._home: Home | None = None
+
+    @property
+    def name(self) -> str:
+        """The name under which the nodes know this worker."""
+        return self._name or default_name()
+
+    @property
+    def labels(self) -> tuple[str, ...]:
+        """The labels of the steps that this worker executes."""
+        return tuple(sorted({step.on for step in self._steps if step.on}))
+
+    @property
+    def nodes(self) -> tuple[int, ...]:
+        """The ids of the nodes to which the worker is connected now."""
+        return () if self._links is None else self._links.connected
+
+    # -- entering and leaving ---------------------------------------------------------------------
+
+    _stack: AsyncExitStack
+
+    async def __aenter__(self) -> Self:
+        with single_error():
+            async with AsyncExitStack() as opening:
+                resources, app = None, self.app
+                if app.lifespan is not None and app.loop == sniffio.current_async_library():
+                    resources = Resources()
+                    resources.value = await opening.enter_async_context(app.lifespan())
+                if has_mock_clock():
+                    served = self.serve(None, resources)
+                elif isinstance(self._transport, WebSocketTransport):
+                    serve = partial(self.serve, current_loop(), resources)
+                    served = in_own_thread(serve, "flowactor worker")
+                else:  # in-memory connections belong to one event loop
+                    served = self.serve(current_loop(), resources)
+                await opening.enter_async_context(served)
+                opening.push_async_exit(self._on_exit)
+                self._stack = opening.pop_all()
+        return self
+
+    async def _on_exit(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        """Programs are often stopped by an exception or a cancellation, so the worker also drains
+        then. Another cancellation aborts that.
+        """
+        if self._home is not None and not isinstance(error, GeneratorExit):
+            # CallerError: the worker has failed, and the block raises the reason.
+            with suppress(CallerError), nullcontext() if error is None else shielded():
+                await self._home.ask(Call.run, self.drain)
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> bool | None:
+        with single_error():
+            return await self._stack.__aexit__(kind, error, traceback)
+
+    # -- for the command line, the simulator and ``sync.Worker`` ----------------------------------
+
+    @asynccontextmanager
+    async def serve(
+        self, host: EventLoop | None = None, resources: Resources | None = None
+    ) -> AsyncIterator[Home]:
+        """Run the worker in this Trio event loop until the block ends, which cancels its bodies.
+
+        Args:
+            host: the event loop of the surrounding program, if steps may run there.
+            resources: the value of the app's lifespan, if that is open already.
+        """
+        if self._links is not None:
+            raise CallerError("this worker is running already: create another Worker")
+        if isinstance(self._transport, WebSocketTransport):
+            await refuse_green_sockets()
+        app, shared = self.app, resources or Resources()
+        shared.share()
+        with single_error(), ExitStack() as closing:
+            observer = self._open_sink(host, closing)
+            async with trio.open_nursery() as tasks:
+                opened = open_steps(
+                    tasks, self._slots, app.loop, self._clock, observer, host, self._processes
+                )
+                executor = closing.enter_context(opened)
+                if app.lifespan is not None and resources is None:
+                    await executor.open_resources(app.lifespan, shared, tasks)
+                home = Home(tasks)
+                client = self._step_client(tasks, home)
+                calls = {step.name: partial(_call_of, app, step) for step in self._steps}
+                bodies = Bodies(tasks, executor, calls, self._lease, lambda: client, observer)
+                if not has_mock_clock():  # a record has the real time
+                    closing.enter_context(forwarding_logs(bodies))
+                random, seeds = Random(self._entropy.seed()), self._options.addresses
+                self._links = Links(tasks, seeds, self.dial, self._join(), bodies, random)
+                self._home = home
+                closing.callback(self._forget)
+                await self._links.open()
+                yield home
+                tasks.cancel_scope.cancel()
+
+    async def drain(self) -> None:
+        """Take no more steps, and wait for the running ones. Call it in the loop of ``serve``."""
+        if self._links is not None and not await self._links.drain(self._drain_seconds):
+            _LOGGER.warning(
+                "worker %s cancels the steps that are still running after a drain of %g s",
+                self.name,
+                self._drain_seconds,
+            )
+
+    async def dial(self, address: str) -> tuple[Connection, Hello]:
+        """Connect to a node as a worker, and return the connection with the node's hello."""
+        options = self._options
+        if options.token and options.tls is None and not is_loopback(address):
+            raise ConfigurationError(
+                f"without TLS the token could be intercepted on the way to {address}: use a"
+                " certificate (tls=, --tls)"
+            )
+        facts = {WORKER_FACT: WORKER_PROTOCOL, **_token_fact(options)}
+        own = with_facts(Hello(), level=LEVEL, **facts)
+        return await dial_and_greet(self._transport, address, own, _refusal_for)
+
+    def _forget(self) -> None:
+        self._links = self._home = None
+
+    def _join(self) -> Join:
+        steps = tuple((step.on, step.name) for step in self._steps if step.on)
+        return Join(self.name, steps, self._slots, round(self._lease * 1000))
+
+    def _open_sink(self, host: EventLoop | None, closing: ExitStack) -> EventSink:
+        sink = EventSink(self._on_event, is_simulated=has_mock_clock())
+        closing.callback(sink.close)
+        if host is not None and host is not current_loop():
+            sink.call = partial(current_loop().call, host)
+        elif host is None and not has_mock_clock():
+            sink.call_apart()
+        return sink
+
+    def _step_client(self, tasks: trio.Nursery, home: Home) -> Client:
+        options, levels = self._options, dict[str, int]()
+        dial = dial_one_cluster(self._transport, levels, _token_fact(options))
+        remote = RemoteChannel(options.addresses, dial, self._entropy.seed(), levels)
+        channel = _ChannelOnDemand(remote, tasks)
+        if has_mock_clock():
+            return inline_client(channel.request, self._entropy, tasks)
+        return Client(channel, entropy=self._entropy, home=home)
+
+
+class _ChannelOnDemand:
+    """A ``Channel`` that connects at its first request. Most steps never use a client."""
+
+    def __init__(self, remote: RemoteChannel, tasks: trio.Nursery) -> None:
+        self._remote: Final = remote
+        self._tasks: trio.Nursery | None = tasks
+
+    async def request(self, request: Request) -> Answer:
+        if self._tasks is not None:
+            self._tasks.start_soon(self._remote.run_lazily, name="client of steps")
+            self._tasks = None
+        return await self._remote.request(request)
+
+
+def _call_of(app: App, step: Step[..., Any], begin: Begin) -> StepCall:
+    assert isinstance(begin.arguments, bytes), "this worker has asked for payloads"
+    return call_of(step, begin.arguments, begin.run_level, dict(begin.context), app.around)
+
+
+def _token_fact(options: ConnectOptions) -> dict[str, str]:
+    return {"token": options.token} if options.token else {}
+
+
+def _refusal_for(node: Hello) -> str | None:
+    if level_of(node) >= WORKERS:
+        return None
+    return (
+        f"workers need level {WORKERS}, and this node knows level {level_of(node)}: upgrade all"
+        " nodes of the cluster first"
+    )
+
+
+# -- settings --------------------------------------------------------------------------------------
+
+
+def _steps_of(app: object, labels: tuple[str, ...]) -> tuple[Step[..., Any], ...]:
+    if not isinstance(app, App):
+        raise ConfigurationError(f"a worker takes an App, not {app!r:.80}: write fa.App([my_step])")
+    known = sorted({step.on for step in app.steps if step.on})
+    if not known:
+        raise ConfigurationError(
+            "the app lists no step with a label, so a worker would have nothing to do: declare the"
+            ' steps with @fa.step(on="LABEL"), and list them, as in fa.App([my_step])'
+        )
+    for label in labels:
+        if label not in (ALL_LABELS, *known):
+            raise ConfigurationError(
+                f"the app lists no step with the label {label!r}; its labels are {', '.join(known)}"
+            )
+    return tuple(step for step in app.steps if step.on and has_label(labels, step.on))
+
+
+def _checked_name(name: object) -> str:
+    if not isinstance(name, str) or not name.isprintable() or not name:
+        raise ConfigurationError(f"name must be a printable string, not {name!r:.80}")
+    if len(name.encode()) > NAME_BYTES_MAX:
+        raise ConfigurationError(f"name must have at most {NAME_BYTES_MAX} bytes")
+    return name
+
+
+def _whole(name: str, value: object) -> int:
+    if type(value) is not int or not 1 <= value <= WORKER_SLOTS_MAX:
+        raise ConfigurationError(
+            f"{name} must be a whole number from 1 to {WORKER_SLOTS_MAX}, not {value!r:.80}"
+        )
+    return value
+
+
+def _seconds(name: str, given: float | timedelta, least: float, most: float) -> float:
+    value: object = to_seconds(given)
+    if isinstance(value, bool) or not isinstance(value, int | float) or not least <= value <= most:
+        bounds = f"from {least:g} up" if math.isinf(most) else f"from {least:g} to {most:g}"
+        raise ConfigurationError(f"{name} must be a number of seconds {bounds}, not {given!r:.80}")
+    return value

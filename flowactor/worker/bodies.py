@@ -1,0 +1,315 @@
+"""The bodies that a worker runs, and the results that it still holds.
+
+A body belongs to a step, not to a connection. Each owner that waits for it has a *claim* on it, and
+gets its reports and its outcome. Usually there is one claim. There is none while the run changes
+its owner, and there are two while the old owner has not noticed the change. A body without a claim
+is cancelled after a lease.
+"""
+
+import math
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final, Protocol
+
+import trio
+
+from flowactor.cluster.protocol.workers import Begin, Ended, OutOfTime, Unknown
+from flowactor.errors import MalformedDataError, WorkerLost
+from flowactor.identity import RunId
+from flowactor.limits import WORKER_RESULTS_BYTES_MAX
+from flowactor.machine.failures import Failure
+from flowactor.machine.traces import TraceContext
+from flowactor.observability.events import Observer, StepAbandoned, StepFinished, StepStarted
+from flowactor.observability.tracing import below
+from flowactor.steps import StepExecutor, TakenSlots
+from flowactor.worker.reports import BodyReports
+from flowactor.workflow import StepCall, StepInfo, encode_failure
+
+_KEY_WEIGHT: Final = 64
+"""Every beat repeats the key of a result, so each byte of the key counts this many times."""
+
+MakeCall = Callable[[Begin], StepCall]
+
+
+class Claimant(Protocol):
+    """The connection to a node.
+
+    Attributes:
+        claims: the bodies for which the node waits, by the number of their attempt.
+        confirmed_at: when the worker sent the last beat that the node has answered.
+    """
+
+    claims: "dict[int, Body]"
+    confirmed_at: float
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The size of the messages that wait to be sent."""
+
+    def send(self, message: object) -> None:
+        """Queue a message."""
+
+
+class Body:
+    """One execution of a step, and afterwards its result.
+
+    Attributes:
+        claims: for each connection and number, the attempt that the owner is at.
+        scope: cancels the body. Its deadline is the end of the lease while there is no claim.
+        outcome: None while the body runs.
+        is_delivered: an owner was sent the outcome.
+    """
+
+    def __init__(self, key: str, reports: "Callable[[Body], BodyReports]") -> None:
+        self.key: Final = key
+        self.claims: Final[dict[tuple[Claimant, int], int]] = {}
+        self.scope: Final = trio.CancelScope()
+        self.reports: Final = reports(self)
+        self.outcome: bytes | Failure | OutOfTime | None = None
+        self.is_delivered = False
+        self.claimed_until = -math.inf
+
+    @property
+    def is_cancelled(self) -> bool:
+        """True if an owner has cancelled the body, or its lease has ended."""
+        return self.scope.cancel_called
+
+    @property
+    def has_streamed(self) -> bool:
+        """True if the body has sent a value to a stream."""
+        return self.reports.has_streamed
+
+    @property
+    def has_failed(self) -> bool:
+        """True if the body has ended without a result."""
+        return self.outcome is not None and not isinstance(self.outcome, bytes)
+
+
+def may_hold(body: Body) -> bool:
+    """True if another attempt may adopt the body or its result.
+
+    The stream values of a body may have died with its owner. An attempt that adopted it would then
+    succeed with a gap in the stream.
+    """
+    return not (body.has_failed or body.is_cancelled or body.has_streamed)
+
+
+def lease_end(claimant: Claimant, lease: float) -> float:
+    """Until when a claim that has just ended keeps a body alive. This counts from the sending of a
+    beat, so the worker gives up a body no later than a node gives up a silent worker.
+    """
+    return claimant.confirmed_at + lease
+
+
+class Bodies:
+    """All bodies of one worker. Everything is called in the worker's event loop.
+
+    Args:
+        tasks: runs a task for each body.
+        executor: runs the bodies, and has the worker's slots.
+        calls: for the name of each step, a function that makes its call.
+        lease: in seconds.
+        client: returns the client that bodies may use.
+        observer: told when bodies start and finish.
+
+    Attributes:
+        on_unclaimed: called when a body has lost its last claim and waits to be adopted.
+    """
+
+    def __init__(
+        self,
+        tasks: trio.Nursery,
+        executor: StepExecutor,
+        calls: Mapping[str, MakeCall],
+        lease: float,
+        client: Callable[[], object],
+        observer: Observer,
+    ) -> None:
+        self.slots: Final = executor.slots
+        self.on_unclaimed: Callable[[], None] = lambda: None
+        self._tasks: Final = tasks
+        self._executor: Final = executor
+        self._calls: Final = calls
+        self._lease: Final = lease
+        self._client: Final = client
+        self._observer: Final = observer
+        self._bodies: Final[dict[str, Body]] = {}  # the newest running body of each key
+        self._running: Final[dict[Body, None]] = {}
+        self._results: Final[OrderedDict[str, tuple[Body, float]]] = OrderedDict()
+        self._result_bytes = 0
+
+    def running(self, key: str) -> Body | None:
+        """The newest running body of a step. For any thread."""
+        return self._bodies.get(key)
+
+    def held(self) -> tuple[str, ...]:
+        """The keys for a beat."""
+        self._forget_results()
+        return (*(key for key, body in self._bodies.items() if may_hold(body)), *self._results)
+
+    @property
+    def is_busy(self) -> bool:
+        """True while a body runs, or a result waits for an owner."""
+        self._forget_results()
+        return bool(self._running) or any(
+            not body.is_delivered for body, _ in self._results.values()
+        )
+
+    # -- what nodes say ---------------------------------------------------------------------------
+
+    def begin(self, claimant: Claimant, begin: Begin, taken: TakenSlots | None) -> None:
+        """Attach an attempt to the body that is held for its step. Otherwise start a body in the
+        ``taken`` slots, or answer ``Unknown`` if there are none.
+
+        Raises:
+            MalformedDataError: the worker has not asked for this.
+        """
+        if begin.step not in self._calls or not isinstance(begin.arguments, bytes):
+            raise MalformedDataError("the node sent a step that this worker cannot execute")
+        self._forget_results()
+        body = self._bodies.get(begin.key) or self._results.get(begin.key, (None, 0))[0]
+        if body is not None and may_hold(body):
+            if taken is not None:
+                taken.release()
+            self._claim(body, claimant, begin)
+        elif taken is None:
+            claimant.send(Unknown(begin.number))
+        else:
+            body = self._bodies[begin.key] = Body(begin.key, partial(self._reports, begin))
+            self._running[body] = None
+            self._claim(body, claimant, begin)
+            self._tasks.start_soon(self._run, body, begin, taken, name=f"step {begin.step}")
+
+    def stop(self, claimant: Claimant, number: int, *, cancel: bool) -> None:
+        """End a claim. An outdated owner cannot cancel a body that a later attempt has adopted."""
+        body = claimant.claims.pop(number, None)
+        if body is None:
+            return
+        attempt = body.claims.pop((claimant, number))
+        body.claimed_until = max(body.claimed_until, lease_end(claimant, self._lease))
+        if cancel and all(other <= attempt for other in body.claims.values()):
+            body.scope.cancel()
+        elif not body.claims and may_hold(body):
+            body.scope.deadline = body.claimed_until
+            self.on_unclaimed()
+        elif not body.claims:
+            body.scope.cancel()
+
+    def _claim(self, body: Body, claimant: Claimant, begin: Begin) -> None:
+        if body.outcome is not None:
+            body.is_delivered = True
+            claimant.send(Ended(begin.number, body.outcome))
+            return
+        body.claims[claimant, begin.number] = begin.attempt
+        claimant.claims[begin.number] = body
+        body.scope.deadline = math.inf
+        body.reports.repeat()
+
+    # -- running ----------------------------------------------------------------------------------
+
+    def _reports(self, begin: Begin, body: Body) -> BodyReports:
+        def unsent_bytes() -> int:
+            return max((claimant.unsent_bytes for claimant, _ in list(body.claims)), default=0)
+
+        return BodyReports(begin, self._tasks, partial(self._report, body), unsent_bytes)
+
+    def _report(self, body: Body) -> None:
+        if body.claims:
+            for report in body.reports.take():
+                for claimant, number in body.claims:
+                    claimant.send(report(number))
+        elif not may_hold(body):
+            body.scope.cancel()
+
+    async def _run(self, body: Body, begin: Begin, taken: TakenSlots) -> None:
+        run_id, reports = RunId(begin.run_id), body.reports
+        outcome: bytes | Failure | OutOfTime | None = None
+        call = self._calls[begin.step](begin)
+        info = self._info(begin, call, reports)
+        reports.prepare(is_plain=call.is_plain, is_slow=call.in_process)
+        self._observer(StepStarted(run_id, info.name, begin.attempt))
+        try:
+            with body.scope:
+                seconds = begin.timeout_ms / 1000 or None
+                outcome = await self._executor.run(call, info, seconds, taken.release)
+                outcome = OutOfTime(tuple(info.stopped_at)) if outcome is None else outcome
+        finally:
+            reports.is_over = True
+            self._observer(StepFinished(run_id, info.name, begin.attempt, _NAMES[type(outcome)]))
+            if not taken.is_returned:
+                taken.abandon()
+                self._observer(StepAbandoned(run_id, info.name, begin.attempt))
+        if outcome is None:
+            outcome = encode_failure(WorkerLost(f"another owner has cancelled step {info.name}"))
+        self._finish(body, outcome)
+
+    def _info(self, begin: Begin, call: StepCall, reports: BodyReports) -> StepInfo:
+        trace = TraceContext.parse(begin.trace) if begin.trace else None
+        return StepInfo(
+            workflow_id=begin.workflow_id,
+            run_id=RunId(begin.run_id),
+            step=(begin.scope, begin.step, begin.occurrence),
+            attempt=begin.attempt,
+            idempotency_key=begin.key,
+            non_retryable=begin.non_retryable,
+            level=begin.level,
+            workflow_type=begin.workflow_type,
+            reporter=reports,
+            around=None if trace is None else partial(below, trace),
+            client=None if call.in_process else self._client,
+            is_plain=call.is_plain,
+        )
+
+    def _finish(self, body: Body, outcome: bytes | Failure | OutOfTime) -> None:
+        self._report(body)
+        body.outcome, body.is_delivered = outcome, bool(body.claims)
+        for claimant, number in body.claims:
+            del claimant.claims[number]
+            claimant.send(Ended(number, outcome))
+        body.claims.clear()
+        del self._running[body]
+        if self._bodies.get(body.key) is body:
+            del self._bodies[body.key]
+            if may_hold(body):
+                body.scope.deadline = math.inf
+                self._keep(body)
+
+    # -- results ----------------------------------------------------------------------------------
+
+    def _keep(self, body: Body) -> None:
+        """Keep a result for a lease, because its owner may die before the result is recorded."""
+        self._drop(body.key)
+        self._results[body.key] = body, trio.current_time() + self._lease
+        self._result_bytes += _weight(body)
+        if self._result_bytes > WORKER_RESULTS_BYTES_MAX:
+            # Those that an owner was sent go first. A tenth is freed, so that this is rare.
+            for old, _ in sorted(self._results.values(), key=lambda each: not each[0].is_delivered):
+                if self._result_bytes <= WORKER_RESULTS_BYTES_MAX * 0.9:
+                    break
+                self._drop(old.key)
+
+    def _forget_results(self) -> None:
+        now = trio.current_time()
+        while self._results:
+            body, until = next(iter(self._results.values()))
+            if until > now:
+                return
+            self._drop(body.key)
+
+    def _drop(self, key: str) -> None:
+        if kept := self._results.pop(key, None):
+            self._result_bytes -= _weight(kept[0])
+
+
+_NAMES: Final[dict[type, str]] = {
+    bytes: "completed",
+    Failure: "failed",
+    OutOfTime: "timed out",
+    type(None): "cancelled",
+}
+
+
+def _weight(body: Body) -> int:
+    size = len(body.outcome) if isinstance(body.outcome, bytes) else 0
+    return size + _KEY_WEIGHT * len(body.key)

@@ -1,0 +1,352 @@
+"""The connections of a worker: one to every node, which it finds by asking any of them."""
+
+import logging
+import sys
+from collections import deque
+from collections.abc import Awaitable, Callable
+from random import Random
+from typing import Final, assert_never
+
+import trio
+
+from flowactor.cluster.protocol.workers import (
+    Beat,
+    Begin,
+    FromNode,
+    Join,
+    Nodes,
+    Nothing,
+    Offer,
+    Stop,
+    Take,
+)
+from flowactor.codec import records
+from flowactor.concurrency import Promise
+from flowactor.errors import (
+    ConfigurationError,
+    FlowactorError,
+    MalformedDataError,
+    Refused,
+    Unavailable,
+)
+from flowactor.limits import (
+    LINK_STABLE_SECONDS,
+    LOOK_SECONDS,
+    STEP_GRACE_SECONDS,
+    WORKER_BEAT_SECONDS,
+)
+from flowactor.ports import Connection
+from flowactor.steps import TakenSlots
+from flowactor.transport import Hello, Outbox, pump
+from flowactor.transport import message_batches as frames
+from flowactor.transport.backoff import Backoff
+from flowactor.worker.bodies import Bodies, Body
+
+Dial = Callable[[str], Awaitable[tuple[Connection, Hello]]]
+"""Connects to an address as a worker, and returns the connection with the node's hello."""
+
+_LOGGER: Final = logging.getLogger("flowactor")
+_REFUSED_SECONDS: Final = 5.0
+"""The pause after a node has refused the worker. The node logs each refusal."""
+
+
+class Link:
+    """The connection to one node. It is a ``Claimant``.
+
+    Attributes:
+        nodes: the ids and addresses in the node's last answer.
+        is_draining: take no more offers.
+    """
+
+    def __init__(self, hello: Hello, join: Join, bodies: Bodies) -> None:
+        self.cluster: Final = hello.cluster
+        self.claims: dict[int, Body] = {}
+        self.confirmed_at = trio.current_time()
+        self.nodes: tuple[tuple[int, str], ...] = ()
+        self.is_draining = False
+        self._join: Final = join
+        self._lease: Final = join.lease_ms / 1000
+        self._bodies: Final = bodies
+        self._outbox: Final = Outbox(sys.maxsize)  # nothing may be dropped; slots bound its size
+        self._scope: Final = trio.CancelScope(deadline=self.confirmed_at + self._lease)
+        self._pause = trio.CancelScope()
+        self._beats: Final[deque[tuple[int, float]]] = deque()  # not answered yet
+        self._count = 0
+        self._acquiring: Final[dict[int, trio.CancelScope]] = {}
+        self._taken: Final[dict[int, TakenSlots]] = {}
+
+    @property
+    def unsent_bytes(self) -> int:
+        """See ``Claimant``."""
+        return self._outbox.statistics().bytes
+
+    @property
+    def has_taken(self) -> bool:
+        """True while the node may still send a body for an offer that was taken."""
+        return bool(self._taken)
+
+    @property
+    def is_answered(self) -> bool:
+        """True if the node has read everything up to the last beat."""
+        return not self._beats
+
+    def send(self, message: object) -> None:
+        """See ``Claimant``."""
+        self._outbox.put(records.encode(message))
+
+    def beat(self) -> None:
+        """Send a beat now."""
+        self._count += 1
+        self._beats.append((self._count, trio.current_time()))
+        self.send(Beat(self._count, self._bodies.held(), self.is_draining))
+
+    def beat_soon(self) -> None:
+        """Send the next beat early. Many calls in a row cause one beat."""
+        self._pause.cancel()
+
+    async def run(self, connection: Connection, on_nodes: Callable[[], None]) -> None:
+        """Serve the node until the connection ends, which raises the reason. ``on_nodes`` is called
+        when ``nodes`` has changed.
+        """
+        self.send(self._join)
+        self.beat()
+        try:
+            with self._scope:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(pump, connection, self._outbox)
+                    nursery.start_soon(self._keep_beating)
+                    while True:
+                        for message in frames.unpack(await connection.receive(), FromNode):
+                            self._handle(message, nursery, on_nodes)
+                        self._outbox.flush()
+        finally:
+            for taken in self._taken.values():
+                taken.release()
+            self._taken.clear()
+            for number in list(self.claims):
+                self._bodies.stop(self, number, cancel=False)
+        raise Unavailable(f"{connection.remote} has not answered for {self._lease:g} s")
+
+    async def _keep_beating(self) -> None:
+        while True:
+            self._pause = trio.CancelScope()
+            with self._pause:
+                await trio.sleep(min(WORKER_BEAT_SECONDS, self._lease / 4))
+            self.beat()
+
+    def _handle(self, message: FromNode, tasks: trio.Nursery, on_nodes: Callable[[], None]) -> None:
+        match message:
+            case Offer():
+                self._on_offer(message, tasks)
+            case Begin():
+                self._on_begin(message)
+            case Nothing():
+                if scope := self._acquiring.pop(message.number, None):
+                    scope.cancel()
+                elif taken := self._taken.pop(message.number, None):
+                    taken.release()
+            case Stop():
+                self._bodies.stop(self, message.number, cancel=message.cancel)
+            case Nodes():
+                while self._beats and self._beats[0][0] <= message.count:
+                    _, self.confirmed_at = self._beats.popleft()
+                self._scope.deadline = self.confirmed_at + self._lease
+                if message.nodes != self.nodes:
+                    self.nodes = message.nodes
+                    on_nodes()
+            case _:
+                assert_never(message)
+
+    def _on_offer(self, offer: Offer, tasks: trio.Nursery) -> None:
+        if self.is_draining:
+            return
+        if taken := self._bodies.slots.take(offer.slots):
+            self._take(offer.number, taken)
+        else:
+            scope = self._acquiring[offer.number] = trio.CancelScope()
+            tasks.start_soon(self._acquire, offer, scope)
+
+    async def _acquire(self, offer: Offer, scope: trio.CancelScope) -> None:
+        with scope:
+            taken = await self._bodies.slots.acquire(offer.slots)
+            if self._acquiring.pop(offer.number, None) and not self._is_ending:
+                self._take(offer.number, taken)
+            else:
+                taken.release()
+
+    @property
+    def _is_ending(self) -> bool:
+        return self.is_draining or self._scope.cancel_called
+
+    def _take(self, number: int, taken: TakenSlots) -> None:
+        self._taken[number] = taken
+        self.send(Take(number))
+
+    def _on_begin(self, begin: Begin) -> None:
+        taken = None if begin.adopt else self._taken.get(begin.number)
+        if taken is None and not begin.adopt:
+            raise MalformedDataError("the node sent a step for an offer that was not taken")
+        if taken is not None and 0 < begin.slots < taken.count:
+            taken.keep(begin.slots)
+        self._bodies.begin(self, begin, taken)
+        self._taken.pop(begin.number, None)
+
+
+class Links:
+    """Keeps a ``Link`` to every node.
+
+    Args:
+        seeds: the addresses that the user gave. They are tried for as long as the worker runs.
+        join: the first message on each connection.
+    """
+
+    def __init__(
+        self,
+        tasks: trio.Nursery,
+        seeds: tuple[str, ...],
+        dial: Dial,
+        join: Join,
+        bodies: Bodies,
+        random: Random,
+    ) -> None:
+        self._tasks: Final = tasks
+        self._seeds: Final = seeds
+        self._dial: Final = dial
+        self._join: Final = join
+        self._bodies: Final = bodies
+        self._random: Final = random
+        self._links: Final[dict[int, Link]] = {}  # by the id of the node
+        self._known: dict[str, int] = {}  # the addresses that nodes have named, with their ids
+        self._dialing: Final[set[str]] = set()
+        self._errors: Final[dict[str, FlowactorError]] = {}
+        self._changed = trio.Event()
+        self._tried: Final[Promise[None]] = Promise()
+        self._is_draining = False
+        bodies.on_unclaimed = self._beat_soon
+
+    @property
+    def connected(self) -> tuple[int, ...]:
+        """The ids of the nodes that have accepted the worker."""
+        return tuple(sorted(node for node, link in self._links.copy().items() if link.nodes))
+
+    async def open(self) -> None:
+        """Return when a node has accepted the worker, or all seeds were tried once.
+
+        Raises:
+            FlowactorError: no node has accepted the worker, and one of them has refused it.
+        """
+        for address in self._seeds:
+            self._start(address)
+        await self._tried.wait()
+
+    async def drain(self, seconds: float) -> bool:
+        """Take nothing new, and wait until the nodes have the outcomes of all bodies. Return False
+        if that took longer than ``seconds``.
+        """
+        self._is_draining = True
+        for link in self._links.values():
+            link.is_draining = True
+            link.beat()
+        with trio.move_on_after(seconds):
+            while self._bodies.is_busy or any(  # noqa: ASYNC110  # it depends on all links
+                link.has_taken for link in self._links.values()
+            ):
+                await trio.sleep(LOOK_SECONDS)
+        is_done = not self._bodies.is_busy
+        for link in self._links.values():
+            link.beat()
+        with trio.move_on_after(WORKER_BEAT_SECONDS):
+            while not all(link.is_answered for link in self._links.values()):  # noqa: ASYNC110
+                await trio.sleep(LOOK_SECONDS / 10)
+        return is_done
+
+    def _beat_soon(self) -> None:
+        for link in self._links.values():
+            link.beat_soon()
+
+    def _start(self, address: str) -> None:
+        if address not in self._dialing:
+            self._dialing.add(address)
+            self._tasks.start_soon(self._keep_connected, address, name=f"link to {address}")
+
+    def _on_nodes(self) -> None:
+        self._known = {
+            address: node for link in self._links.values() for node, address in link.nodes
+        }
+        for address in self._known:
+            self._start(address)
+        self._tried.set(None)
+        self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def _keep_connected(self, address: str) -> None:
+        """Several addresses may lead to one node, and the address of a load balancer to any."""
+        backoff, node = Backoff(self._random, seconds_max=WORKER_BEAT_SECONDS), 0
+        while address in self._seeds or address in self._known:
+            if self._known.get(address, node) in self._links:
+                await self._changed.wait()
+                continue
+            pause, began = 0.0, trio.current_time()
+            try:
+                connection, hello = await self._dial(address)
+                node = hello.node
+                await self._use(address, connection, hello)
+            except* FlowactorError as errors:
+                error = _first(errors)
+                self._failed(address, error)
+                pause = _REFUSED_SECONDS if _is_refusal(error) else 0.0
+            if trio.current_time() - began > LINK_STABLE_SECONDS:
+                backoff.reset()
+            await trio.sleep(pause or backoff.next_seconds())
+        self._dialing.remove(address)
+        self._errors.pop(address, None)
+
+    async def _use(self, address: str, connection: Connection, hello: Hello) -> None:
+        def on_nodes() -> None:
+            if self._errors.pop(address, None):
+                _LOGGER.info("worker %s is connected to %s", self._join.name, address)
+            self._on_nodes()
+
+        reason = "the worker stops"
+        try:
+            if any(link.cluster != hello.cluster for link in self._links.values()):
+                raise Refused(f"{address} belongs to another cluster than the other nodes")
+            if hello.node in self._links:
+                reason = "the worker has a connection already"
+                return
+            link = self._links[hello.node] = Link(hello, self._join, self._bodies)
+            link.is_draining = self._is_draining
+            try:
+                await link.run(connection, on_nodes)
+            finally:
+                del self._links[hello.node]
+                self._notify()
+        except* FlowactorError as errors:
+            reason = str(_first(errors))
+            raise
+        finally:
+            with trio.move_on_after(STEP_GRACE_SECONDS, shield=True):
+                await connection.aclose(reason)
+
+    def _failed(self, address: str, error: FlowactorError) -> None:
+        before, self._errors[address] = self._errors.get(address), error
+        if not self._tried.done and all(seed in self._errors for seed in self._seeds):
+            if refusal := next(filter(_is_refusal, self._errors.values()), None):
+                self._tried.fail(refusal)
+                return
+            self._tried.set(None)
+        if type(before) is not type(error):
+            name = self._join.name
+            _LOGGER.warning("worker %s has no connection and keeps trying: %s", name, error)
+
+
+def _is_refusal(error: FlowactorError) -> bool:
+    return isinstance(error, Refused | MalformedDataError | ConfigurationError)
+
+
+def _first(errors: BaseExceptionGroup[FlowactorError]) -> FlowactorError:
+    first = errors.exceptions[0]
+    return _first(first) if isinstance(first, BaseExceptionGroup) else first

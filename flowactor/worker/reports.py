@@ -1,0 +1,178 @@
+"""Collects the heartbeats, stream values and log lines of a body on a worker."""
+
+import math
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import trio
+
+from flowactor.cluster.protocol.workers import Begin, Logged, Report
+from flowactor.errors import Overloaded, WorkflowMisuse
+from flowactor.fork_safety import FORKS
+from flowactor.limits import FRAME_BYTES_TARGET, LOG_LINES_MAX, STREAM_BUFFER_BYTES_MAX
+from flowactor.workflow import Cancelled
+
+_PAUSE_SECONDS: Final = 0.1
+"""Heartbeats and log lines are sent at most this often, however often a body produces them."""
+_VALUE_BYTES: Final = 128
+"""What a stream value counts beside its payload."""
+
+
+class BodyReports:
+    """A ``Reporter``. It is created in the worker's event loop; the body calls it from any thread.
+
+    Args:
+        begin: the attempt that started the body.
+        tasks: runs the timer for reports that come too quickly.
+        on_news: called in the worker's event loop when there is something to ``take``.
+        unsent_bytes: returns how much is waiting in the connections of the body's owners.
+
+    Attributes:
+        is_over: the body has ended or was cancelled, so further reports do not count.
+        has_streamed: the body has sent a value to a stream.
+    """
+
+    def __init__(
+        self,
+        begin: Begin,
+        tasks: trio.Nursery,
+        on_news: Callable[[], None],
+        unsent_bytes: Callable[[], int],
+    ) -> None:
+        self.last_details = begin.details if isinstance(begin.details, bytes) else b""
+        self.is_over = self.has_streamed = False
+        self._tasks: Final = tasks
+        self._on_news: Final = on_news
+        self._unsent_bytes: Final = unsent_bytes
+        self._pause: Final = min(_PAUSE_SECONDS, (begin.heartbeat_ms or math.inf) / 4000)
+        self._token: Final = trio.lowlevel.current_trio_token()
+        self._thread: Final = threading.get_ident()
+        self._fork_depth: Final = FORKS.depth
+        self._lock: Final = threading.Lock()
+        self._values: list[tuple[str, bytes]] = []
+        self._lines: Final[deque[Logged]] = deque(maxlen=LOG_LINES_MAX)
+        self._size = 0
+        self._details: bytes | None = None  # the newest, which an adopting owner gets again
+        self._has_details = self._has_heartbeat = self._must_report = False
+        self._is_plain = self._is_preparing = self._is_signalled = self._has_timer = False
+        self._quiet_until = -math.inf
+
+    # -- for the body -----------------------------------------------------------------------------
+
+    def begin(self) -> None:
+        """See ``Reporter``."""
+        if self._is_preparing:
+            self.heartbeat(b"")
+
+    def heartbeat(self, details: bytes) -> None:
+        """See ``Reporter``."""
+        if self._counts():
+            with self._lock:
+                self._is_preparing, self._has_heartbeat = False, True
+                if details:
+                    self._details, self._has_details = details, True
+            if not self._has_timer:
+                self._signal()
+
+    def send(self, stream: str, value: bytes) -> None:
+        """See ``Reporter``."""
+        if not self._counts():
+            return
+        if self._size + self._unsent_bytes() > STREAM_BUFFER_BYTES_MAX:
+            raise Overloaded(f"stream {stream}: this step sends faster than its node receives")
+        self.has_streamed = True
+        with self._lock:
+            self._values.append((stream, value))
+            self._size += _size_of(stream, value)
+        self._signal()
+
+    def log(self, line: Logged) -> None:
+        """Keep a log line for the owner."""
+        if FORKS.depth == self._fork_depth:
+            self._lines.append(line)
+            self._signal()
+
+    def _counts(self) -> bool:
+        if FORKS.depth != self._fork_depth:
+            raise WorkflowMisuse(
+                "heartbeats and stream values cannot reach the node from a process that a step has"
+                " forked: send them from the step itself, or declare it with process=True"
+            )
+        if self.is_over and self._is_plain:
+            raise Cancelled("the attempt was cancelled, or has timed out")
+        return not self.is_over
+
+    def _signal(self) -> None:
+        if self._is_signalled:
+            return
+        self._is_signalled = True
+        if threading.get_ident() == self._thread:
+            self._wake()
+            return
+        with suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(self._wake)
+
+    # -- in the worker's event loop ---------------------------------------------------------------
+
+    def prepare(self, *, is_plain: bool, is_slow: bool) -> None:
+        """Call this before the body runs. ``is_slow`` means that it may take long to begin."""
+        self._is_plain = is_plain
+        if is_slow:
+            self._is_preparing = self._must_report = True
+            self._on_news()
+
+    def repeat(self) -> None:
+        """Tell a new owner what the previous one may not have recorded."""
+        with self._lock:
+            self._has_details = self._details is not None
+            self._must_report = self._is_preparing
+        if self._has_details or self._must_report or self._lines:
+            self._on_news()
+
+    def _wake(self) -> None:
+        self._is_signalled = False
+        if self.is_over:
+            return
+        now = trio.current_time()
+        if self._values or now >= self._quiet_until:
+            self._quiet_until = now + self._pause
+            self._on_news()
+        elif not self._has_timer:
+            self._has_timer = True
+            self._tasks.start_soon(self._wake_later)
+
+    async def _wake_later(self) -> None:
+        await trio.sleep_until(self._quiet_until)
+        self._has_timer = False
+        self._wake()
+
+    def take(self) -> Iterator[Callable[[int], Report]]:
+        """Yield the reports that are due, as functions of the attempt's number. Details come last,
+        so an attempt that continues from them leaves no gap in a stream.
+        """
+        with self._lock:
+            values, self._values, self._size = self._values, [], 0
+            details = self._details if self._has_details else None
+            is_heartbeat, must_report = self._has_heartbeat, self._must_report
+            self._has_details = self._has_heartbeat = self._must_report = False
+            report = partial(Report, is_preparing=self._is_preparing)
+        lines = tuple(self._lines.popleft() for _ in range(len(self._lines)))
+        first = size = 0
+        for index, value in enumerate(values):
+            if size > FRAME_BYTES_TARGET:
+                yield partial(report, is_heartbeat=False, values=tuple(values[first:index]))
+                first, size = index, 0
+            size += _size_of(*value)
+        if values or lines or details or is_heartbeat or must_report:
+            rest = tuple(values[first:])
+            yield partial(
+                report, is_heartbeat=is_heartbeat, details=details, values=rest, lines=lines
+            )
+
+
+def _size_of(stream: str, value: bytes) -> int:
+    return len(stream) + len(value) + _VALUE_BYTES
