@@ -52,6 +52,28 @@ async def take_seat(first_run: str) -> str:
     return fa.step_info().run_id
 
 
+@fa.step(retry=fa.RetryPolicy(non_retryable_error_types=(SoldOut,)))
+async def post_entry(first_run: str) -> str:
+    """Returns the run id in its original key. In the first run, it fails instead."""
+    if fa.step_info().run_id == first_run:
+        raise SoldOut
+    return fa.step_info().original_key.partition(":")[0]
+
+
+@fa.workflow
+class Ledger:
+    """Its first run fails in a step. A fork resumes that call, and makes the next one itself."""
+
+    async def run(self) -> str:
+        if _is_old():
+            return RIGHT
+        first = fa.workflow_info().run_id
+        await fa.sleep(0.05)
+        if await post_entry(first) != first:
+            return "the resumed step has a new original key"
+        return RIGHT if await post_entry(first) != first else "a new step has an old key"
+
+
 @fa.workflow
 class Voucher:
     """Returns the run id of its last descendant. Each descendant has a fixed id."""
@@ -158,7 +180,17 @@ class Chime:
         return RIGHT
 
 
-WORKFLOWS: Final = (Voucher, Booking, WakeUpCall, PiggyBank, Saver, Audition, Casting, Chime)
+WORKFLOWS: Final = (
+    Ledger,
+    Voucher,
+    Booking,
+    WakeUpCall,
+    PiggyBank,
+    Saver,
+    Audition,
+    Casting,
+    Chime,
+)
 SCHEDULE: Final = fa.Schedule("chime", fa.call(Chime.run, 2), every=1)
 
 
@@ -197,3 +229,5 @@ def _acts(chance: Random) -> Iterator[Act]:
         yield Fork(at + 0.1, name, client=4)
     for number, at in enumerate((chance.uniform(0.1, 0.5), chance.uniform(1, 2))):
         yield Start(at, "Saver", f"{PREFIX}saver{number}", (bank,), client=2)
+    yield Start(0, "Ledger", f"{PREFIX}ledger", client=2)
+    yield Fork(chance.uniform(0.5, 2), f"{PREFIX}ledger", client=3)

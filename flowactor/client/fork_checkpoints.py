@@ -1,4 +1,6 @@
-"""Chooses the checkpoints that a fork inherits, so that a failed step need not start over."""
+"""What a fork inherits for the steps that it resumes, so that they do not repeat their effects:
+their checkpoints, and their original keys.
+"""
 
 from collections.abc import Iterable, Sequence
 
@@ -6,11 +8,13 @@ from attrs import evolve
 
 from flowactor.client.compensations import Compensations
 from flowactor.client.fork_effects import ForkPoint
+from flowactor.identity import StepKey
 from flowactor.machine.commands import CancelStep, ScheduleStep
-from flowactor.machine.events import StepCompleted, StepEnded
+from flowactor.machine.events import Forked, RunStarted, StepCompleted, StepEnded
 from flowactor.machine.forks.plan import ForkPlan
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
 from flowactor.machine.interaction.checkpoints import digest_of_arguments
+from flowactor.machine.level import RESUMED_STEPS
 from flowactor.workflow import Activated
 
 
@@ -26,14 +30,7 @@ def inherited_checkpoints(
     recorded = [row for row in origin if isinstance(row, Checkpoint)]
     if not recorded:
         return ()
-    arrived = (row.event for row in origin if isinstance(row, Arrived))
-    events = [*arrived, *(event for activated in history for event in activated.events)]
-    dropped = Compensations(history).undone()
-    dropped.update(event.step for event in events if isinstance(event, StepCompleted))
-    dropped.update(event.step for event in plan.events if isinstance(event, StepEnded))
-    dropped.update(each.step for each in plan.commands if isinstance(each, CancelStep))
-    dropped.update(call.step for call in _calls(history[point.position + point.repeats :]))
-    steps = {row.step for row in recorded} - dropped
+    steps = {row.step for row in recorded} - _not_resumed(origin, history, point, plan)
     digests = {
         each.step: digest_of_arguments(each) for each in _calls(history) if each.step in steps
     }
@@ -43,6 +40,40 @@ def inherited_checkpoints(
         if row.step in steps and row.arguments in (b"", digest):
             inherited.append(evolve(row, attempt=0, previous=0, arguments=digest))
     return tuple(inherited)
+
+
+def with_resumed_steps(
+    origin: Sequence[HistoryRecord], history: Sequence[Activated], point: ForkPoint, plan: ForkPlan
+) -> ForkPlan:
+    """Fill in ``Forked.resumed``. If the origin is itself a fork, its own entries are passed on."""
+    first, origin_id = plan.events[0], plan.origin.run_id
+    if not isinstance(first, RunStarted) or first.level < RESUMED_STEPS:
+        return plan
+    first_runs = {call.step: origin_id for call in _calls(history)}
+    for row in origin:
+        match row:
+            case Arrived(event=Forked() as earlier) if earlier.run_id == origin_id:
+                first_runs.update(earlier.resumed)
+            case _:
+                pass
+    dropped = _not_resumed(origin, history, point, plan)
+    resumed = tuple((step, run_id) for step, run_id in first_runs.items() if step not in dropped)
+    inbox = (evolve(e, resumed=resumed) if isinstance(e, Forked) else e for e in plan.inbox)
+    return evolve(plan, inbox=tuple(inbox))
+
+
+def _not_resumed(
+    origin: Sequence[HistoryRecord], history: Sequence[Activated], point: ForkPoint, plan: ForkPlan
+) -> set[StepKey]:
+    """The steps that the fork does not run, or runs from scratch."""
+    arrived = (row.event for row in origin if isinstance(row, Arrived))
+    events = [*arrived, *(event for activated in history for event in activated.events)]
+    dropped = Compensations(history).undone()
+    dropped.update(event.step for event in events if isinstance(event, StepCompleted))
+    dropped.update(event.step for event in plan.events if isinstance(event, StepEnded))
+    dropped.update(each.step for each in plan.commands if isinstance(each, CancelStep))
+    dropped.update(call.step for call in _calls(history[point.position + point.repeats :]))
+    return dropped
 
 
 def _calls(history: Iterable[Activated]) -> list[ScheduleStep]:

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from flowactor.client.compensations import Compensations, OldCompensations
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.fork_checkpoints import inherited_checkpoints
+from flowactor.client.fork_checkpoints import inherited_checkpoints, with_resumed_steps
 from flowactor.client.fork_effects import ForkPoint, check_repeats
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.codec.records import encode
@@ -356,6 +356,7 @@ def _plan(origin: ExportedHistory, before: str, forked: events.Forked) -> ForkPl
         tuple((key, waits.update_ids.get(key, "")) for key in waits.sends),
         _delayed_until_ns(origin),
     )
+    plan = with_resumed_steps(origin.rows, history, point, plan)
     return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
 
 

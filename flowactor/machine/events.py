@@ -23,12 +23,17 @@ class Origin:
 @record(736)
 @frozen
 class Forked:
-    """What came before is kept from the origin. From here on the code sees these ids."""
+    """What came before is kept from the origin. From here on the code sees these ids.
+
+    ``resumed`` lists the calls of steps that the origin left unfinished and the fork resumes, each
+    with the run that first attempted it.
+    """
 
     workflow_id: str
     run_id: RunId
     origin_id: str
     origin_run_id: RunId
+    resumed: tuple[tuple[StepKey, RunId], ...] = since(6, default=())
 
 
 @record(10)

@@ -254,6 +254,8 @@ WORKERS: Final = 6
 replicated rule depends on it.
 """
 
+RESUMED_STEPS: Final = 6
+"""From this level on, a fork records which unfinished steps of its origin it resumes."""
 NODE_CHECKS: Final = 6
 """A node of this level can check whether it has caught up, and whether it is safe to stop."""
 

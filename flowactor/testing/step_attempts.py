@@ -94,6 +94,7 @@ class StepAttempt:
 def step_attempt(
     *,
     attempt: int = 1,
+    idempotency_key: str | None = None,
     last_heartbeat: object = None,
     checkpoints: Mapping[str, object] | None = None,
     resources: object = None,
@@ -106,6 +107,7 @@ def step_attempt(
 
     Args:
         attempt: the attempt number that ``fa.step_info()`` reports.
+        idempotency_key: by default, all blocks have the same key, like the attempts of one call.
         last_heartbeat: the heartbeat details left by earlier attempts.
         checkpoints: the results of ``fa.compute`` that earlier attempts recorded. Pass the
             ``checkpoints`` of an earlier block, or a dict such as ``{"plan": "go north"}``.
@@ -132,7 +134,7 @@ def step_attempt(
         run_id,
         ((), "test", 0),
         attempt,
-        f"{run_id}:/test#0",
+        idempotency_key or f"{run_id}:/test#0",
         reporter=reports,
         client=get_client,
         checkpoints=Checkpoints(),

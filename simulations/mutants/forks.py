@@ -50,6 +50,13 @@ def fork_skips_the_delay(original: Original, fork: ForkRun, state: Any) -> Any:
     return original(evolve(fork, plan=evolve(fork.plan, until_ns=0)), state)
 
 
+@mutant(Lineage.resume_step, rule="fork_keeps_original_keys", workload=FORKED)
+def fork_forgets_original_keys(
+    original: Original, lineage: Any, fork: str, step: Any, first_run: str
+) -> None:
+    """A step that a fork resumes cannot find the write that it committed in the origin."""
+
+
 @mutant(Updates.inherit, rule="fork_inherits_its_start", workload=FORKED)
 def fork_forgets_update_ids(original: Original, updates: Any, run_id: str, answer: Any) -> None:
     """A fork applies an update again that its origin received before a continue-as-new."""

@@ -14,7 +14,7 @@ from flowactor.codec.payload_forms import with_payloads
 from flowactor.errors import NotFound, Refused
 from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine.commands import Command, MarkUndo, ScheduleStep, Send
-from flowactor.machine.events import RunStarted
+from flowactor.machine.events import Forked, RunStarted
 from flowactor.machine.forks.plan import ForkPlan
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
 from flowactor.machine.level import FAITHFUL_FORKS, SCHEDULED_TIMES
@@ -87,6 +87,8 @@ def _row(row: HistoryRecord) -> HistoryRecord:
             return evolve(row, commands=kept)
         case Arrived(event=RunStarted() as started):
             return evolve(row, event=evolve(started, scheduled="", earlier_signals=()))
+        case Arrived(event=Forked() as forked):
+            return evolve(row, event=evolve(forked, resumed=()))
         case _:
             return row
 

@@ -237,6 +237,7 @@ class StepRunner:
             reporter=reports,
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,
+            original_run_id=self._group.machine.lineage.first_run_of(run.run_id, key),
             checkpoints=None if call.is_plain else Checkpoints(),
         )
         reports.recorded = RecordedCheckpoints(self._group, run, pending)

@@ -57,8 +57,16 @@ class KeptStarts:
     keys: tuple[StepKey, ...]
 
 
+@record(1380)
+@frozen
+class ResumedStep:
+    """The run that first attempted a call which a fork resumes. Since level 6."""
+
+    first_run: RunId
+
+
 OPEN_FORKS: Final = ResidentTable[ForkedFrom | Rerun]("open_forks", order=30)
-ORIGINS: Final = StoredTable[ForkedFrom | NamedChild | Rerun | KeptStarts | Starter](
+ORIGINS: Final = StoredTable[ForkedFrom | NamedChild | Rerun | KeptStarts | Starter | ResumedStep](
     "origins", order=43
 )
 
@@ -137,6 +145,17 @@ class Lineage:
         rerun = self._origins.get_as(Rerun, run_id, "rerun")
         return None if rerun is None else rerun.original
 
+    def resume_step(self, fork: RunId, step: StepKey, first_run: RunId) -> None:
+        """Note that the fork resumes a call which ``first_run`` left unfinished."""
+        self._origins.put(fork, _resumed_key(step), ResumedStep(first_run))
+
+    def first_run_of(self, run_id: RunId, step: StepKey) -> str:
+        """The run that first attempted a step of an open run. Empty unless a fork resumes it."""
+        if not self.is_open_fork(run_id):
+            return ""
+        resumed = self._origins.get_as(ResumedStep, run_id, _resumed_key(step))
+        return "" if resumed is None else resumed.first_run
+
     def keep_starts(self, fork: RunId, workflow_id: str, keys: tuple[StepKey, ...]) -> None:
         """Note the starts of a workflow id that lie before the fork point."""
         self._origins.put(fork, f"kept {workflow_id}", KeptStarts(keys))
@@ -162,3 +181,8 @@ class Lineage:
         if starter is None and (parent := self.parent_of(workflow_id, run_id)):
             return Starter(parent.run_id, parent.run_id, parent.key)
         return starter
+
+
+def _resumed_key(step: StepKey) -> str:
+    scope, name, occurrence = step
+    return f"resumed {'.'.join(map(str, scope))}/{name}#{occurrence}"

@@ -5,7 +5,7 @@ from attrs import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey, TimerKey
 from flowactor.machine.commands import AnswerUpdate, Command, Send
-from flowactor.machine.events import RunEvent, RunStarted
+from flowactor.machine.events import Forked, RunEvent, RunStarted
 from flowactor.machine.history import Checkpoint
 from flowactor.machine.level import STEP_CHECKPOINTS
 
@@ -60,6 +60,7 @@ class ForkPlan:
         starts = [event for event in self.events if isinstance(event, RunStarted)]
         is_new = any(s.level >= 6 or s.scheduled for s in starts)
         is_new |= bool(self.until_ns or self.answers or self.checkpoints)
+        is_new |= any(isinstance(event, Forked) and event.resumed for event in self.events)
         return max([6 if is_new else 4, *(getattr(each, "level", 1) for each in self.commands)])
 
     @property

@@ -10,7 +10,7 @@ from flowactor.machine import events
 from flowactor.machine.commands import ArmTimer, BeginMessage, ContinueAsNew, EndMessage, Send
 from flowactor.machine.forks.plan import ForkPlan, ForkStart, KeptActivation
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS, PendingUpdate
-from flowactor.machine.level import FAITHFUL_FORKS
+from flowactor.machine.level import FAITHFUL_FORKS, RESUMED_STEPS
 from flowactor.machine.messages.kinds import Rerun, SendUpdate, StartChild, id_of_message
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import Rejected, Reply, Started
@@ -93,6 +93,8 @@ class ForkRun:
         if live.level >= FAITHFUL_FORKS:
             _note_rerun(live, run, plan, takes_over=current is not None)
             _inherit_answers(live, run, plan)
+        if live.level >= RESUMED_STEPS:
+            _note_resumed(live, run, plan)
         run.position = plan.position
         for kept in plan.kept:
             _copy(live, run, kept)
@@ -149,6 +151,12 @@ def _note_rerun(live: "LiveState", run: RunState, plan: ForkPlan, *, takes_over:
             starts.setdefault(send.target, []).append(send.key)
     for workflow_id, keys in starts.items():
         lineage.keep_starts(run.run_id, workflow_id, tuple(keys))
+
+
+def _note_resumed(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
+    for event in plan.inbox:
+        for step, first_run in event.resumed if isinstance(event, events.Forked) else ():
+            live.lineage.resume_step(run.run_id, step, first_run)
 
 
 def _inherit_answers(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
