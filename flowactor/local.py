@@ -13,6 +13,7 @@ from flowactor.node_config import NodeConfig, World
 from flowactor.observability import Observer, ignore
 from flowactor.transport import MemoryNetwork, MemoryTransport
 from flowactor.workflow import App
+from flowactor.workflow.names import ALL_LABELS
 
 
 @asynccontextmanager
@@ -20,7 +21,7 @@ async def local_cluster(
     app: App, *, data: str | PathLike[str], size: int = 3, on_event: Observer = ignore
 ) -> AsyncIterator[list[Node]]:
     """Run ``size`` nodes in this process, with in-memory connections and real files below ``data``.
-    They share a thread, and steps run as in a ``Node``.
+    They share a thread, and steps run as in a ``Node``. That includes steps with a label.
 
     For tests and experiments. Leaving the block stops all nodes. Another call with the same
     ``data`` continues where they stopped.
@@ -35,6 +36,7 @@ async def local_cluster(
             peers=addresses,
             bootstrap=True,
             insecure=True,  # there is no network
+            labels=(ALL_LABELS,),  # no worker can connect
             on_event=on_event,
         )
         world = World(transport=MemoryTransport(network, address), warm_seconds=0)

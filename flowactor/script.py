@@ -35,6 +35,7 @@ from flowactor.workflow import App, RunOptions, definition_of
 from flowactor.workflow.discovery import collect_app
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.functions import Startable
+from flowactor.workflow.names import ALL_LABELS
 
 R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
@@ -155,7 +156,9 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     directory = (
         default_directory("scripts", script and Path(script)) if data is None else Path(data)
     )
-    node = sync.Node(app, NodeConfig(data=directory, listen="127.0.0.1:0", bootstrap=True))
+    # No worker knows the port of this node, so it executes all steps itself.
+    config = NodeConfig(data=directory, listen="127.0.0.1:0", bootstrap=True, labels=(ALL_LABELS,))
+    node = sync.Node(app, config)
     with ExitStack() as stack:
         is_shown = partial(_is_shown)  # a new object, because other calls may be in progress
         _LOGGER.addFilter(is_shown)

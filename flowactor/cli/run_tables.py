@@ -191,4 +191,7 @@ def print_calls(output: Output, calls: CallsView) -> None:
 def step_row(view: StepView) -> Sequence[object]:
     last = view.last_failure
     why = "-" if last is None else failure_line(last)
-    return view.key, view.attempt, view.state, day_and_time(view.due_ns), why
+    state = view.state
+    if view.label:
+        state += f" on {view.worker}" if view.worker else f" with the label {view.label}"
+    return view.key, view.attempt, state, day_and_time(view.due_ns), why

@@ -15,7 +15,7 @@ import trio
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.streams import POLL_SECONDS
 from flowactor.cluster.protocol.requests import DescribeRun, Ended, GetResult
-from flowactor.cluster.protocol.run_views import RunView, StepView
+from flowactor.cluster.protocol.run_views import WAITING_FOR_A_WORKER, RunView, StepView
 from flowactor.codec import payloads
 from flowactor.errors import (
     DeadlineExceeded,
@@ -125,6 +125,8 @@ def _waits(steps: list[StepView], view: RunView) -> Iterator[str]:
 
 
 def _step(step: StepView) -> str:
+    if step.state == WAITING_FOR_A_WORKER:
+        return f"step {step.key}, which is waiting for a worker with the label {step.label}"
     if step.last_failure is None:
         return f"step {step.key}, attempt {step.attempt}"
     why = " ".join(summary(step.last_failure).split())

@@ -136,26 +136,7 @@ class AttemptReports:
         """Call ``request(answer, *args)`` in the node's event loop, and wait for the answer."""
         if self.is_over:
             raise _attempt_is_over()
-        if threading.get_ident() == self._thread:
-            promise = Promise[Any]()
-            request(promise.set, *args)
-            answer = await (call_trio(promise.wait) if in_inline_loop() else promise.wait())
-        else:
-            loop = current_loop()
-            reply = loop.reply()
-
-            def wake(value: object) -> None:
-                loop.inbox.put(reply.set, value)
-                loop.inbox.flush()
-
-            try:
-                self._token.run_sync_soon(partial(request, wake, *args))
-            except trio.RunFinishedError:
-                raise _attempt_is_over() from None
-            answer = await reply.wait()
-        if isinstance(answer, BaseException):
-            raise answer
-        return answer
+        return await ask_in_loop(self._token, self._thread, request, *args)
 
     def _counts(self) -> bool:
         if FORKS.depth != self._fork_depth:
@@ -278,6 +259,34 @@ class AttemptReports:
         while due > self._now():
             await trio.sleep_until(due)
             due = min(self.alive_at, self._now()) + seconds
+
+
+async def ask_in_loop(
+    token: trio.lowlevel.TrioToken, thread: int, request: Callable[..., None], *args: object
+) -> Any:
+    """From a body in any event loop, call ``request(answer, *args)`` in the Trio loop that has this
+    token and thread. Return the value that is passed to ``answer``, or raise it.
+    """
+    if threading.get_ident() == thread:
+        promise = Promise[Any]()
+        request(promise.set, *args)
+        answer = await (call_trio(promise.wait) if in_inline_loop() else promise.wait())
+    else:
+        loop = current_loop()
+        reply = loop.reply()
+
+        def wake(value: object) -> None:
+            loop.inbox.put(reply.set, value)
+            loop.inbox.flush()
+
+        try:
+            token.run_sync_soon(partial(request, wake, *args))
+        except trio.RunFinishedError:
+            raise _attempt_is_over() from None
+        answer = await reply.wait()
+    if isinstance(answer, BaseException):
+        raise answer
+    return answer
 
 
 def _attempt_is_over() -> Cancelled:

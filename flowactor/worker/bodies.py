@@ -1,7 +1,7 @@
 """The bodies that a worker runs, and the results that it still holds.
 
 A body belongs to a step, not to a connection. Each owner that waits for it has a *claim* on it, and
-gets its reports and its outcome. Usually there is one claim. There is none while the run changes
+gets its outcome. Usually there is one claim. There is none while the run changes
 its owner, and there are two while the old owner has not noticed the change. A body without a claim
 is cancelled after a lease.
 """
@@ -25,6 +25,7 @@ from flowactor.observability.tracing import below
 from flowactor.steps import StepExecutor, TakenSlots
 from flowactor.worker.reports import BodyReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure
+from flowactor.workflow.checkpoints import Checkpoints
 
 _KEY_WEIGHT: Final = 64
 """Every beat repeats the key of a result, so each byte of the key counts this many times."""
@@ -216,9 +217,11 @@ class Bodies:
 
     def _report(self, body: Body) -> None:
         if body.claims:
-            for report in body.reports.take():
-                for claimant, number in body.claims:
-                    claimant.send(report(number))
+            newest = max(body.claims.values())  # other owners could not record anything
+            for message in body.reports.take():
+                for (claimant, number), attempt in body.claims.items():
+                    if attempt == newest:
+                        claimant.send(message(number))
         elif not may_hold(body):
             body.scope.cancel()
 
@@ -235,7 +238,7 @@ class Bodies:
                 outcome = await self._executor.run(call, info, seconds, taken.release)
                 outcome = OutOfTime(tuple(info.stopped_at)) if outcome is None else outcome
         finally:
-            reports.is_over = True
+            reports.close()
             self._observer(StepFinished(run_id, info.name, begin.attempt, _NAMES[type(outcome)]))
             if not taken.is_returned:
                 taken.abandon()
@@ -259,6 +262,7 @@ class Bodies:
             around=None if trace is None else partial(below, trace),
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,
+            checkpoints=None if call.is_plain else Checkpoints(),
         )
 
     def _finish(self, body: Body, outcome: bytes | Failure | OutOfTime) -> None:

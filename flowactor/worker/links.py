@@ -12,6 +12,7 @@ import trio
 from flowactor.cluster.protocol.workers import (
     Beat,
     Begin,
+    CheckpointAnswer,
     FromNode,
     Join,
     Nodes,
@@ -147,6 +148,9 @@ class Link:
                     taken.release()
             case Stop():
                 self._bodies.stop(self, message.number, cancel=message.cancel)
+            case CheckpointAnswer():
+                if body := self.claims.get(message.number):
+                    body.reports.on_answer(message)
             case Nodes():
                 while self._beats and self._beats[0][0] <= message.count:
                     _, self.confirmed_at = self._beats.popleft()

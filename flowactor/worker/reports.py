@@ -1,4 +1,4 @@
-"""Collects the heartbeats, stream values and log lines of a body on a worker."""
+"""Collects the heartbeats, stream values, checkpoints and log lines of a body on a worker."""
 
 import math
 import threading
@@ -10,20 +10,33 @@ from typing import Final
 
 import trio
 
-from flowactor.cluster.protocol.workers import Begin, Logged, Report
+from flowactor.cluster.protocol.workers import (
+    Begin,
+    CheckpointAnswer,
+    LoadCheckpoints,
+    Logged,
+    Report,
+    SaveCheckpoint,
+)
 from flowactor.errors import Overloaded, WorkflowMisuse
 from flowactor.fork_safety import FORKS
 from flowactor.limits import FRAME_BYTES_TARGET, LOG_LINES_MAX, STREAM_BUFFER_BYTES_MAX
-from flowactor.workflow import Cancelled
+from flowactor.steps.reports import ask_in_loop
+from flowactor.workflow import Cancelled, decode_failure
 
 _PAUSE_SECONDS: Final = 0.1
 """Heartbeats and log lines are sent at most this often, however often a body produces them."""
 _VALUE_BYTES: Final = 128
 """What a stream value counts beside its payload."""
+_OVER: Final = "the attempt was cancelled, or has timed out"
+
+Message = Callable[..., object]
+"""Makes a message for the attempt with a given number."""
 
 
 class BodyReports:
-    """A ``Reporter``. It is created in the worker's event loop; the body calls it from any thread.
+    """A ``Reporter`` and a ``CheckpointStore``. It is created in the worker's event loop; the body
+    calls it from any thread.
 
     Args:
         begin: the attempt that started the body.
@@ -60,6 +73,8 @@ class BodyReports:
         self._has_details = self._has_heartbeat = self._must_report = False
         self._is_plain = self._is_preparing = self._is_signalled = self._has_timer = False
         self._quiet_until = -math.inf
+        self._requests: Final[dict[int, tuple[Message, Callable[[object], object]]]] = {}
+        self._last_request = self._last_sent = 0
 
     # -- for the body -----------------------------------------------------------------------------
 
@@ -90,6 +105,25 @@ class BodyReports:
             self._size += _size_of(stream, value)
         self._signal()
 
+    async def load_checkpoints(self) -> dict[str, bytes]:
+        """See ``CheckpointStore``."""
+        values, cursor = dict[str, bytes](), None
+        while cursor != 0:
+            page = await self._ask(partial(LoadCheckpoints, cursor=cursor))
+            values.update(page.values)
+            cursor = page.cursor
+        return values
+
+    async def save_checkpoint(self, key: str, value: bytes) -> None:
+        """See ``CheckpointStore``. While the body has no owner, this waits for the next one."""
+        await self._ask(partial(SaveCheckpoint, key=key, value=value))
+
+    async def _ask(self, request: Message) -> CheckpointAnswer:
+        answer: CheckpointAnswer = await ask_in_loop(self._token, self._thread, self._add, request)
+        if answer.error is not None:
+            raise decode_failure(answer.error)
+        return answer
+
     def log(self, line: Logged) -> None:
         """Keep a log line for the owner."""
         if FORKS.depth == self._fork_depth:
@@ -103,7 +137,7 @@ class BodyReports:
                 " forked: send them from the step itself, or declare it with process=True"
             )
         if self.is_over and self._is_plain:
-            raise Cancelled("the attempt was cancelled, or has timed out")
+            raise Cancelled(_OVER)
         return not self.is_over
 
     def _signal(self) -> None:
@@ -125,12 +159,32 @@ class BodyReports:
             self._is_preparing = self._must_report = True
             self._on_news()
 
+    def close(self) -> None:
+        """The body has ended or was abandoned. Nothing that it reports from now on counts."""
+        self.is_over = True
+        while self._requests:
+            self._requests.popitem()[1][1](Cancelled(_OVER))
+
+    def _add(self, wake: Callable[[object], object], request: Message) -> None:
+        if self.is_over:
+            wake(Cancelled(_OVER))
+            return
+        self._last_request += 1
+        self._requests[self._last_request] = partial(request, request=self._last_request), wake
+        self._on_news()
+
+    def on_answer(self, answer: CheckpointAnswer) -> None:
+        """Wake the call that waits for this answer, unless another owner was faster."""
+        if waiting := self._requests.pop(answer.request, None):
+            waiting[1](answer)
+
     def repeat(self) -> None:
         """Tell a new owner what the previous one may not have recorded."""
         with self._lock:
             self._has_details = self._details is not None
             self._must_report = self._is_preparing
-        if self._has_details or self._must_report or self._lines:
+        self._last_sent = 0
+        if self._has_details or self._must_report or self._lines or self._requests:
             self._on_news()
 
     def _wake(self) -> None:
@@ -150,9 +204,9 @@ class BodyReports:
         self._has_timer = False
         self._wake()
 
-    def take(self) -> Iterator[Callable[[int], Report]]:
-        """Yield the reports that are due, as functions of the attempt's number. Details come last,
-        so an attempt that continues from them leaves no gap in a stream.
+    def take(self) -> Iterator[Message]:
+        """Yield the messages that are due. Details and checkpoints come after stream values, so an
+        attempt that continues from them leaves no gap in a stream.
         """
         with self._lock:
             values, self._values, self._size = self._values, [], 0
@@ -172,6 +226,8 @@ class BodyReports:
             yield partial(
                 report, is_heartbeat=is_heartbeat, details=details, values=rest, lines=lines
             )
+        last_sent, self._last_sent = self._last_sent, self._last_request
+        yield from (message for key, (message, _) in self._requests.items() if key > last_sent)
 
 
 def _size_of(stream: str, value: bytes) -> int:

@@ -144,7 +144,31 @@ class Beat:
     is_draining: bool = False
 
 
-FromWorker = Join | Take | Report | Ended | Unknown | Beat
+@record(1289)
+@frozen
+class SaveCheckpoint:
+    """Record the payload of an ``fa.compute`` in a step. The node sends ``CheckpointAnswer`` once
+    it is committed. ``request`` is chosen by the worker, and repeated in the answer.
+    """
+
+    number: int
+    request: int
+    key: str
+    value: bytes
+
+
+@record(1290)
+@frozen
+class LoadCheckpoints:
+    """Read a page of the checkpoints of a step. ``cursor`` is None for the first page."""
+
+    number: int
+    request: int
+    cursor: int | None
+
+
+AboutAttempt = Take | Report | Ended | Unknown | SaveCheckpoint | LoadCheckpoints
+FromWorker = Join | Beat | AboutAttempt
 
 
 # -- from the node ---------------------------------------------------------------------------------
@@ -235,4 +259,22 @@ class Nodes:
     nodes: tuple[tuple[int, str], ...]
 
 
-FromNode = Offer | Begin | Nothing | Stop | Nodes
+@record(1305)
+@frozen
+class CheckpointAnswer:
+    """The answer to ``SaveCheckpoint`` or ``LoadCheckpoints``.
+
+    Attributes:
+        values: keys and payloads. A key on a later page replaces the same key on an earlier page.
+        cursor: for the next page; 0 after the last one.
+        error: why the request has failed.
+    """
+
+    number: int
+    request: int
+    values: tuple[tuple[str, bytes], ...] = ()
+    cursor: int = 0
+    error: Failure | None = None
+
+
+FromNode = Offer | Begin | Nothing | Stop | Nodes | CheckpointAnswer

@@ -10,15 +10,19 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 import trio
+from attrs import evolve
 
 from flowactor.cluster.protocol.workers import (
     JSON,
     Begin,
+    CheckpointAnswer,
     Ended,
+    LoadCheckpoints,
     Nothing,
     OutOfTime,
     Raised,
     Report,
+    SaveCheckpoint,
     Stop,
 )
 from flowactor.cluster.runs import worker_values
@@ -27,17 +31,21 @@ from flowactor.cluster.user_code import UserCode
 from flowactor.concurrency import Promise
 from flowactor.errors import FlowactorError, InvalidInput, Overloaded, Refused, WorkerLost
 from flowactor.limits import (
+    CHECKPOINTS_BYTES_MAX,
     FRAMES_INNER_MAX,
     FRAMES_OUTER_MAX,
     HEARTBEAT_BYTES_MAX,
     NANOSECONDS,
     PAYLOAD_BYTES_MAX,
     STEP_GRACE_SECONDS,
+    TEXT_BYTES_MAX,
 )
 from flowactor.machine.failures import Failure
+from flowactor.machine.level import STEP_CHECKPOINTS
 from flowactor.steps import Outcome
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import Cancelled, StepCall, StepInfo, encode_failure
+from flowactor.workflow.checkpoints import checkpoint_bytes
 from flowactor.workflow.names import checked_name
 
 _LATE_SECONDS: Final = 2 * STEP_GRACE_SECONDS
@@ -96,7 +104,7 @@ class Loan:
         self.may_adopt = True
         self._code: Final = code
         self._borrower: Borrower | None = None
-        self._number = 0
+        self._number = self._checkpoint_bytes = 0
         self.is_adoption = self._is_preparing = False
         self._answer: Final[Promise[bytes | str | Failure | None]] = Promise()
         self._limit: trio.CancelScope | None = None
@@ -246,6 +254,33 @@ class Loan:
         except (InvalidInput, Overloaded, Refused) as error:
             self.close(cancels=True)
             self._answer.set(encode_failure(error))
+
+    async def answer(self, asked: SaveCheckpoint | LoadCheckpoints, info: StepInfo) -> None:
+        """Save or load checkpoints, and answer unless the attempt ends first."""
+        reports, answer = info.reporter, CheckpointAnswer(asked.number, asked.request)
+        assert isinstance(reports, AttemptReports), "the runner collects reports"
+        try:
+            if isinstance(asked, LoadCheckpoints):
+                values, cursor = await reports.read_checkpoints(asked.cursor)
+                answer = evolve(answer, values=tuple(values.items()), cursor=cursor)
+            else:
+                self._check_checkpoint(asked)
+                if info.level < STEP_CHECKPOINTS:
+                    await reports.read_checkpoints(None)  # refuses, unless the level has risen
+                await reports.save_checkpoint(asked.key, asked.value)
+        except Cancelled:
+            return
+        except FlowactorError as error:
+            answer = evolve(answer, error=encode_failure(error))
+        if self._borrower is not None:
+            self._borrower.taker.send(answer)
+
+    def _check_checkpoint(self, asked: SaveCheckpoint) -> None:
+        """Python workers check the limits themselves, and may send a checkpoint again."""
+        self._checkpoint_bytes += checkpoint_bytes(asked.key, asked.value)
+        if self._checkpoint_bytes > 2 * CHECKPOINTS_BYTES_MAX or len(asked.key) > TEXT_BYTES_MAX:
+            raise InvalidInput(f"the checkpoints of step {self.kind.step} are too large")
+        worker_values.reported_payload(asked.value, PAYLOAD_BYTES_MAX, f"compute {asked.key}")
 
     def on_ended(self, ended: Ended, info: StepInfo) -> None:
         """Take the outcome of the body.

@@ -16,6 +16,7 @@ from flowactor.cluster.protocol.inspection import LogLine
 from flowactor.cluster.protocol.workers import (
     JSON,
     PAYLOADS,
+    AboutAttempt,
     Beat,
     Ended,
     FromWorker,
@@ -300,7 +301,7 @@ class WorkerPool:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(pump, connection, link.outbox)
                     nursery.start_soon(link.watch_lease)
-                    await self._receive(connection, link, messages[1:], account)
+                    await self._receive(connection, link, messages[1:], account, nursery)
         except* FlowactorError as errors:
             reason = str(errors.exceptions[0])
             raise
@@ -318,6 +319,7 @@ class WorkerPool:
         link: _Link,
         messages: list[FromWorker],
         account: Callable[[], Account | None],
+        tasks: trio.Nursery,
     ) -> None:
         while True:
             for message in messages:
@@ -325,12 +327,12 @@ class WorkerPool:
                     _rights(account, link.taker.account)
                     self._on_beat(link, message)
                 else:
-                    self._handle(link, message)
+                    self._handle(link, message, tasks)
             link.outbox.flush()
             messages = _messages_in(await connection.receive())
             link.hear()
 
-    def _handle(self, link: _Link, message: Join | Take | Report | Ended | Unknown) -> None:
+    def _handle(self, link: _Link, message: Join | AboutAttempt, tasks: trio.Nursery) -> None:
         if isinstance(message, Join):
             raise MalformedDataError("a worker must send Join only once")
         if not 0 < message.number <= link.taker.number:
@@ -349,8 +351,10 @@ class WorkerPool:
         elif isinstance(message, Report):
             self._keep_lines(message.lines, loan.info)
             loan.on_report(message, loan.info)
-        else:
+        elif isinstance(message, Unknown):
             loan.on_unknown()
+        else:
+            tasks.start_soon(loan.answer, message, loan.info)
 
     def _on_take(self, link: _Link, number: int) -> None:
         loan = self._offers.take(link.taker, number)

@@ -54,6 +54,7 @@ from flowactor.simulation.trace import Kind
 from flowactor.simulation.world import World, at_place
 from flowactor.transport import WebSocketTransport
 from flowactor.workflow import App
+from flowactor.workflow.names import ALL_LABELS
 
 CHUNK_BYTES: Final = 4000
 """Size of a snapshot chunk. Larger than at core depth, because here a snapshot is an SQLite file.
@@ -352,6 +353,7 @@ class NodeCluster(Machines[NodeHost]):
             peers=() if machine.seeds else self._founders,
             join=tuple(map(address_of, machine.seeds)),
             insecure=True,
+            labels=(ALL_LABELS,),
             on_event=observer.observed,
             idle_runs=IDLE_RUNS_MAX if self._idle_runs is None else self._idle_runs,
         )

@@ -35,6 +35,7 @@ from flowactor.simulation.runtime import NodeClock, Runtime, SeededEntropy
 from flowactor.simulation.trace import Kind
 from flowactor.simulation.world import World, at_place
 from flowactor.stores import MemoryStore
+from flowactor.workflow.names import ALL_LABELS
 
 OPERATOR: Final = 3000
 """The machine of the client that makes the backups."""
@@ -168,6 +169,7 @@ class _RestoredCluster:
             listen=address_of(number),
             join=() if number == NEW_MACHINES[0] else (address_of(NEW_MACHINES[0]),),
             insecure=True,
+            labels=(ALL_LABELS,),
         )
         surroundings = Surroundings(
             clock=self._clock,
