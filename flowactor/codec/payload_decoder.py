@@ -146,7 +146,7 @@ def _check_lookup(cls: Any, raw: Any) -> None:
         check_hashing(raw, "__repr__")  # the enum puts it into its error
 
 
-class _Reader:
+class Reader:
     """The cattrs hooks whose behaviour depends on the source.
 
     Args:
@@ -755,9 +755,9 @@ _MODEL_PARTS: Final = 4
 _WITH_ATTRIBUTES: Final = 3
 """The parts of an object whose sender has added the attributes that its constructor sets."""
 _BUILT: Final = (set, frozenset, collections.deque)
-_READER: Final = _Reader()
-_STRICT_READER: Final = _Reader(strict=True)
-_JSON_READER: Final = _Reader(json=True, strict=True)
+_READER: Final = Reader()
+_STRICT_READER: Final = Reader(strict=True)
+_JSON_READER: Final = Reader(json=True, strict=True)
 
 
 def use_new_converters() -> None:
@@ -772,7 +772,7 @@ def decoder_of(hint: Any, strict: bool) -> Callable[[Any], Any]:
 
 
 def from_wire(plain: Any, hint: Any, json: bool = False, strict: bool = False) -> Any:
-    """Decode ``plain`` as a value of type ``hint``. For ``json`` and ``strict`` see ``_Reader``.
+    """Decode ``plain`` as a value of type ``hint``. For ``json`` and ``strict`` see ``Reader``.
 
     Raises:
         TypeMismatch: with the path from the root of ``plain``.
