@@ -594,7 +594,9 @@ LOG_LINES_MAX: Final = 200
 """Log lines in one answer, which then fits a message."""
 
 WEB_CONNECTIONS_MAX: Final = 256
-"""Connections to the dashboard of a node, and to its metrics. A new one ends the oldest."""
+"""Connections to the dashboard of a node, and to its metrics. A new one ends the oldest idle
+one, or the oldest of all if each is streaming or waiting for an answer.
+"""
 WEB_LOGIN_SECONDS: Final = 12 * 3600
 """How long a login to the dashboard lasts."""
 WEB_LOGINS_MAX: Final = 64
@@ -607,6 +609,14 @@ WEB_HEAD_BYTES_MAX: Final = 32 * 1024
 """The address and headers of an HTTP request. Login proxies add several KiB of cookies."""
 WEB_HEADERS_MAX: Final = 128
 """The number of headers of an HTTP request. Each takes far more memory than its bytes."""
+API_BODY_BYTES_MAX: Final = 2 * PAYLOAD_BYTES_MAX
+"""The body of a request to the HTTP API. JSON is larger than the payload that it becomes."""
+API_INLINE_BYTES_MAX: Final = 32 * 1024
+"""A larger body is decoded in a thread, so that it does not block the server's event loop."""
+API_WAIT_SECONDS_MAX: Final = 3600
+"""How long a request to the HTTP API may wait for a result."""
+API_KEEPALIVE_SECONDS: Final = 15
+"""A quiet stream of server-sent events gets a comment this often, so that proxies keep it open."""
 
 PROTOCOL_VERSION: Final = 1
 STORAGE_VERSION: Final = 2

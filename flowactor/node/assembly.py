@@ -147,7 +147,7 @@ class Assembly:
         disk = world.disk(config.data)
         with ExitStack() as closing:
             closing.callback(disk.close)
-            dashboard = bind_dashboard(config, observe, closing)
+            dashboard = bind_dashboard(self._app, config, observe, closing)
             probes = bind_metrics(config.metrics, closing)
             closing.callback(self._note_end)
             async with trio.open_nursery() as nursery:

@@ -1,10 +1,11 @@
-"""The dashboard: pages about runs and the cluster, and actions on them.
+"""The dashboard and the HTTP API.
 
-A node serves it (``NodeConfig.web``), or a program mounts it in its own service (``asgi``). Nothing
-here is imported before that: Starlette, Jinja2 and Hypercorn take a third of a second.
+A node serves them (``NodeConfig.web``), or a program mounts them in its own service (``asgi`` and
+``api``). Nothing here is imported before that: Starlette, Jinja2 and Hypercorn take a third of a
+second.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager, ExitStack, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
@@ -19,13 +20,14 @@ from flowactor.node_config import NodeConfig
 from flowactor.observability import Observer
 from flowactor.security import TokenFile
 from flowactor.transport import open_tls
+from flowactor.workflow import App
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
     from flowactor.metrics.routes import MeasuredNode
 
-__all__ = ["asgi", "bind_dashboard", "bind_metrics"]
+__all__ = ["api", "asgi", "bind_dashboard", "bind_metrics"]
 
 
 def asgi(client: Client) -> "ASGIApp":
@@ -39,26 +41,60 @@ def asgi(client: Client) -> "ASGIApp":
     Raises:
         ConfigurationError: it is not an open, async client.
     """
-    given: object = client
-    if not isinstance(given, Client):
-        raise ConfigurationError(
-            "fa.web.asgi takes node.client, or the client of `async with fa.connect(...)`, not"
-            f" {given!r:.80}: mount it in the lifespan of your service"
-        )
+    _check_client("asgi", client)
     from flowactor.web.site import build_site
     from flowactor.web.visitors import TrustedVisitors
 
     return build_site(TrustedVisitors(client))
 
 
+def api(client: Client, app: App, *, origins: Iterable[str] = ()) -> "ASGIApp":
+    """The HTTP API of an app as an ASGI application, to mount in a service of your own::
+
+        service.mount("/api", fa.web.api(client, app))
+
+    It runs under Trio and asyncio, and serves its OpenAPI document at ``/openapi.json``. Every
+    caller has the rights of the client, so put it behind the login of the service.
+
+    Args:
+        client: an open, async client.
+        app: its workflows and actors get routes. Their code does not run in this process, except
+            for the validators of their arguments.
+        origins: other sites whose pages may call the API, such as ``"https://shop.example"``.
+            The service needs CORS middleware for them as well.
+
+    Raises:
+        ConfigurationError: an argument has the wrong type.
+    """
+    _check_client("api", client)
+    given: object = app
+    if not isinstance(given, App):
+        raise ConfigurationError(
+            f"the second argument of fa.web.api is your fa.App, not {given!r:.80}"
+        )
+    from flowactor.web.http_api.application import Api
+    from flowactor.web.visitors import TrustedVisitors
+
+    allowed = {origins} if isinstance(origins, str) else set(origins)
+    return Api(TrustedVisitors(client), app, origins=allowed)
+
+
+def _check_client(function: str, client: object) -> None:
+    if not isinstance(client, Client):
+        raise ConfigurationError(
+            f"fa.web.{function} takes node.client, or the client of `async with fa.connect(...)`,"
+            f" not {client!r:.80}: mount it in the lifespan of your service"
+        )
+
+
 def bind_dashboard(
-    config: NodeConfig, observe: Observer, closing: ExitStack
+    app: App, config: NodeConfig, observe: Observer, closing: ExitStack
 ) -> Callable[["MeasuredNode", Serve, Home], AbstractAsyncContextManager[str | None]]:
     """Bind the address of a node's dashboard, and import its libraries before anything is urgent.
 
     Returns a function that serves it during a block, whose value is the address with its port,
-    together with the metrics and probes of the node. It takes the node, what answers its requests,
-    and the event loop of that.
+    together with the HTTP API, metrics and probes of the node. It takes the node, what answers its
+    requests, and the event loop of that.
 
     Raises:
         ConfigurationError: the address cannot be used.
@@ -66,6 +102,7 @@ def bind_dashboard(
     if config.web is None:
         return lambda *_: nullcontext()
     from flowactor.metrics.routes import routes
+    from flowactor.web.http_api.application import Api, mounted
     from flowactor.web.logins import Logins
     from flowactor.web.proxies import checked_prefix
     from flowactor.web.server import bind, serving
@@ -85,7 +122,10 @@ def bind_dashboard(
         if has_mock_clock():
             raise ConfigurationError("a node in virtual time cannot serve a dashboard: unset web")
         visitors = NodeVisitors(serve, home, observe, logins)
-        build = partial(build_site, visitors, routes(node), prefix)
+        more = routes(node)
+        if config.api:
+            more = (*more, mounted(Api(visitors, app, webhooks=config.webhooks)))
+        build = partial(build_site, visitors, more, prefix)
         return in_own_thread(partial(serving, build, listener, tls), "flowactor web")
 
     return serve_pages

@@ -16,7 +16,7 @@ from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from starlette.responses import PlainTextResponse
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from flowactor.errors import FlowactorError
 from flowactor.limits import LOOK_SECONDS, WEB_CONNECTIONS_MAX, WEB_HEAD_BYTES_MAX, WEB_HEADERS_MAX
@@ -40,6 +40,7 @@ class Connections:
         self._tls: Final = tls
         self._context: Final = WorkerContext(None)
         self._open: Final[dict[trio.SocketStream, trio.CancelScope]] = {}
+        self._busy: Final[set[trio.SocketStream]] = set()
 
     async def serve(self, plain: trio.SocketStream) -> None:
         """Serve one connection. Nothing that happens on it raises, as that would end the node."""
@@ -58,13 +59,34 @@ class Connections:
         app: Any = _certified(self._site, stream) if isinstance(stream, TlsStream) else self._site
         connection: Any = _Connection(stream, plain.socket)
         if len(self._open) >= WEB_CONNECTIONS_MAX:
-            self._end(next(iter(self._open)))
+            idle = (each for each in self._open if each not in self._busy)
+            self._end(next(idle, None) or next(iter(self._open)))
+        app = self._noting_work(app, plain)
         try:
             with trio.CancelScope() as self._open[plain]:
                 server = _Http1Server(ASGIWrapper(app), self._config, self._context, {}, connection)
                 await server.run()
         finally:
             self._open.pop(plain, None)
+
+    def _noting_work(self, site: ASGIApp, plain: trio.SocketStream) -> ASGIApp:
+        """A connection is busy from the end of a request until the end of its response."""
+
+        async def app(scope: Scope, receive: Receive, send: Send) -> None:
+            async def receiving() -> Message:
+                message = await receive()
+                if message["type"] == "http.request" and not message.get("more_body"):
+                    self._busy.add(plain)
+                return message
+
+            if scope.get("method") == "GET":
+                self._busy.add(plain)
+            try:
+                await site(scope, receiving, send)
+            finally:
+                self._busy.discard(plain)
+
+        return app
 
     async def finish(self) -> None:
         """Let each connection end after its present request, and wait for that."""

@@ -77,10 +77,14 @@ def is_this_machine(host: str) -> bool:
 
 def is_from_this_site(request: Request, cookie: str, field: str) -> bool:
     """True if a page of this site has sent the form."""
+    is_own = has_own_origin(request)
+    return is_own and bool(cookie) and compare_digest(cookie.encode(), field.encode())
+
+
+def has_own_origin(request: Request) -> bool:
+    """False if a browser reports that a page of another site has made the request."""
     headers = request.headers
     if site := headers.get("sec-fetch-site"):  # also right behind a proxy that changes the host
-        is_own = site == "same-origin"
-    else:
-        origin = headers.get("origin")
-        is_own = origin is None or origin.partition("//")[2] in public_hosts(request)
-    return is_own and bool(cookie) and compare_digest(cookie.encode(), field.encode())
+        return site == "same-origin"
+    origin = headers.get("origin")
+    return origin is None or origin.partition("//")[2] in public_hosts(request)

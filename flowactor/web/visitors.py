@@ -26,9 +26,9 @@ CERTIFIED: Final = "flowactor.account"
 _CLIENTS_MAX: Final = 256
 
 
-def remote_of(request: Request) -> str:
+def remote_of(request: Request, through: str = "dashboard") -> str:
     """Where a request comes from, for the audit log."""
-    return f"{request.client.host if request.client else 'unknown'} (dashboard)"
+    return f"{request.client.host if request.client else 'unknown'} ({through})"
 
 
 class Visitors(Protocol):
@@ -40,6 +40,9 @@ class Visitors(Protocol):
 
     def account_of(self, request: Request, /) -> Account | None:
         """Who asks, or None for somebody who must log in."""
+
+    def caller_of(self, request: Request, /) -> Account | None:
+        """The same for the HTTP API, where a cookie never counts."""
 
     def must_be_local(self, request: Request, /) -> bool:
         """Whether the request must name this machine as its host. Without a login, a page of
@@ -61,6 +64,9 @@ class TrustedVisitors:
     logins: None = None
 
     def account_of(self, _: Request, /) -> Account:
+        return ANYBODY
+
+    def caller_of(self, _: Request, /) -> Account:
         return ANYBODY
 
     def must_be_local(self, _: Request, /) -> bool:
@@ -93,6 +99,15 @@ class NodeVisitors:
             return certified or ANYBODY
         has_login = self.logins.cookie in request.cookies
         return self.logins.account_of(request) if has_login else certified
+
+    def caller_of(self, request: Request, /) -> Account | None:
+        certified: Account | None = request.scope.get(CERTIFIED)
+        if self.logins is None:
+            return certified or ANYBODY
+        if "authorization" not in request.headers:
+            return certified
+        scheme, _, token = request.headers["authorization"].partition(" ")
+        return self.logins.tokens.find(token.strip()) if scheme.lower() == "bearer" else None
 
     def must_be_local(self, request: Request, /) -> bool:
         return self.logins is None and CERTIFIED not in request.scope

@@ -312,6 +312,7 @@ async def use_client(client: fa.Client) -> None:
     await stock.set(7)
     assert await stock.update(lambda old: (old or 0) - 1) == 6
     assert callable(fa.web.asgi(client))
+    assert callable(fa.web.api(client, fa.App([])))
     await use_graph(client)
     await use_updates(client)
     await use_streams(client)

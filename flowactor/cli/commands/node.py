@@ -209,6 +209,14 @@ Example:
     help="Path at which a reverse proxy publishes the dashboard, such as /flows.",
 )
 @click.option(
+    "--api", is_flag=True, help="Serve the app's HTTP API at the --web address, below /api."
+)
+@click.option(
+    "--webhooks",
+    is_flag=True,
+    help="Let anybody who has the token of a promise resolve it through the HTTP API.",
+)
+@click.option(
     "--metrics",
     metavar="HOST:PORT",
     help="Serve /metrics, /health and /ready at this address, without a login. Other"

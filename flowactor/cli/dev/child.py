@@ -69,7 +69,7 @@ def main(descriptor: int, target: str, data: Path, listen: str, web: str, log_le
             logging.getLogger("flowactor").addFilter(_is_worth_logging)
         workflows = list(dict.fromkeys(name for name, _ in loaded.app.registered))
         details.update(workflows=workflows, stopped_at=loaded.stopped_at)
-        return loaded.app, NodeConfig(data=data, listen=listen, web=web, bootstrap=True)
+        return loaded.app, NodeConfig(data=data, listen=listen, web=web, api=True, bootstrap=True)
 
     def announce(node: Node) -> None:
         send(ready={"address": node.address, "web": node.web_address, **details})

@@ -1,0 +1,63 @@
+"""Requests whose arguments are encoded already, and whose results stay encoded."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from flowactor.client import updates
+from flowactor.client.client import Client
+from flowactor.client.connection.request_sender import expect, request_span
+from flowactor.client.start_policy import start_fields
+from flowactor.cluster.protocol.calls import ReadStream, StreamPage
+from flowactor.cluster.protocol.requests import Ended, GetResult, PayloadAnswer, Query
+from flowactor.machine.replies import Started
+from flowactor.machine.requests import SignalRun, UpdateRun
+from flowactor.workflow import Call
+from flowactor.workflow.names import checked_signal_id
+
+Run = tuple[str, str]
+"""A workflow id, and a run id that may be empty."""
+
+
+class EncodedCalls:
+    """For a gateway such as the HTTP API, which converts values itself. The methods raise the same
+    errors as their namesakes in ``Client`` and ``WorkflowHandle``.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client: Final = client
+        self._sender: Final = client._sender  # noqa: SLF001
+
+    async def start(
+        self, call: Call, workflow_id: str | None, options: Mapping[str, Any]
+    ) -> Started:
+        """``options`` are ``StartOptions`` and ``timeout``."""
+        others = {name: value for name, value in options.items() if name != "timeout"}
+        fields = start_fields(call, 0, options.get("timeout"), others)
+        body = self._client._start_request(call, workflow_id, fields)  # noqa: SLF001
+        return expect(await self._sender.change(body), Started)
+
+    async def signal(self, run: Run, name: str, arguments: bytes, key: str | None) -> None:
+        await self._sender.change(SignalRun(*run, name, arguments, id=checked_signal_id(key)))
+
+    async def update(
+        self, run: Run, name: str, arguments: bytes, key: str | None, seconds: float
+    ) -> bytes:
+        body = UpdateRun(*run, updates.update_id(key, self._sender.entropy), name, arguments)
+        with request_span(body, self._sender.entropy) as trace:
+            answer = await self._sender.run(updates.send_update, body, seconds, trace)
+            if answer.failure:
+                updates.value_of(answer, Any)  # raises UpdateFailed
+            return answer.result
+
+    async def query(self, run: Run, name: str, arguments: bytes) -> bytes:
+        return expect(await self._sender.read(Query(*run, name, arguments)), PayloadAnswer).payload
+
+    async def status(self, run: Run, seconds: float) -> Ended:
+        """How the run has ended, or after ``seconds`` that it is still open."""
+        body = GetResult(*run, int(seconds * 1000))
+        return expect(await self._sender.read(body, wait_seconds=seconds), Ended)
+
+    async def stream(self, run: Run, name: str, after: int, seconds: float) -> StreamPage:
+        """The next values of a stream. The page is empty if none arrives within ``seconds``."""
+        body = ReadStream(*run, name, after, int(seconds * 1000))
+        return expect(await self._sender.read(body, wait_seconds=seconds), StreamPage)

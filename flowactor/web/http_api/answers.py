@@ -1,0 +1,147 @@
+"""The functions that answer requests. Some docstrings are part of the OpenAPI document."""
+
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Any
+
+import attrs
+from starlette.responses import Response
+
+from flowactor.client.encoded_calls import Run
+from flowactor.client.streams import POLL_SECONDS
+from flowactor.client.views import runs as views
+from flowactor.cluster.protocol.run_views import RunView
+from flowactor.cluster.protocol.selection import ListPlace
+from flowactor.codec import payloads
+from flowactor.codec.api_json import to_api_json
+from flowactor.errors import InvalidInput, NotFound
+from flowactor.machine.interaction.promises import parse_token
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.requests import RunControl
+from flowactor.web.http_api import parameters
+from flowactor.web.http_api.exchange import Exchange
+from flowactor.web.http_api.problems import json_response
+from flowactor.workflow import Call, HandlerKind, actor_id
+from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
+from flowactor.workflow.keyed.definition import ActorDefinition
+
+
+async def start(definition: WorkflowDefinition, exchange: Exchange) -> Response:
+    """Start a run of this version."""
+    call = Call(definition.name, await exchange.arguments(definition.run), Any, definition.version)
+    options = {each.name: exchange[each] for each in parameters.START_OPTIONS}
+    started = await exchange.calls.start(call, exchange[parameters.NEW_ID], options)
+    status = HTTPStatus.CREATED if started.created else HTTPStatus.OK
+    return json_response(views.started(started), status)
+
+
+async def result(workflow_type: str, exchange: Exchange) -> Response:
+    """Get the result of a run, or wait for it."""
+    view = await _run_of_type(workflow_type, exchange)
+    run, left = (view.workflow_id, view.run_id), exchange[parameters.RESULT_WAIT]
+    ended = await exchange.calls.status(run, min(left, POLL_SECONDS))
+    while ended.status.is_open and (left := left - POLL_SECONDS) > 0:
+        ended = await exchange.calls.status(run, min(left, POLL_SECONDS))
+    shown = views.ended(view.workflow_id, attrs.evolve(ended, result=b""))
+    status = HTTPStatus.ACCEPTED if ended.status.is_open else HTTPStatus.OK
+    return json_response(shown | {"result": to_api_json(ended.result)}, status)
+
+
+async def _run_of_type(workflow_type: str, exchange: Exchange) -> RunView:
+    """The run that a request names. Another type could have a handler with the same name."""
+    handle = exchange.client.get_handle(exchange[parameters.ID], exchange[parameters.RUN])
+    view = await handle.describe()
+    if view.workflow_type != workflow_type:
+        raise NotFound(f"{handle.id!r} is a run of {view.workflow_type}, not of {workflow_type}")
+    return view
+
+
+async def call_handler(
+    definition: WorkflowDefinition, versions: Mapping[int, HandlerDefinition], exchange: Exchange
+) -> Response:
+    """Call a signal, an update or a query. ``versions`` has its definition in each version."""
+    handler = versions[max(versions)]
+    run: Run
+    if isinstance(definition, ActorDefinition):
+        run = (actor_id(definition.name, exchange[parameters.KEY]), "")
+    else:
+        try:
+            view = await _run_of_type(definition.name, exchange)
+        except NotFound:
+            await exchange.arguments(handler.signature)  # a wrong body is reported first
+            raise
+        run, handler = (view.workflow_id, view.run_id), versions.get(view.version, handler)
+    arguments, calls = await exchange.arguments(handler.signature), exchange.calls
+    key = exchange[parameters.IDEMPOTENCY_KEY]
+    match handler.kind:
+        case HandlerKind.SIGNAL:
+            await calls.signal(run, handler.name, arguments, key)
+            return json_response({"id": run[0]})
+        case HandlerKind.UPDATE:
+            seconds = exchange[parameters.UPDATE_WAIT]
+            value = await calls.update(run, handler.name, arguments, key, seconds)
+        case HandlerKind.QUERY:
+            value = await calls.query(run, handler.name, arguments)
+    return json_response({"result": to_api_json(value)})
+
+
+async def delete_actor(actor_type: str, exchange: Exchange) -> Response:
+    """Delete the state and the reminders of an actor, after its earlier messages."""
+    exchange.named({}, {}, "delete")
+    actor = exchange.client.get_actor(actor_type, exchange[parameters.KEY])
+    return json_response({"id": actor.id, "changed": await actor.delete()})
+
+
+def fields_of(kind: type[RunControl]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """The types and the defaults of what a control takes besides its run."""
+    own = [each for each in attrs.fields(kind) if each.name not in ("workflow_id", "run_id")]
+    defaults = {each.name: "" if each.default is attrs.NOTHING else each.default for each in own}
+    return {each.name: each.type for each in own}, defaults
+
+
+async def control(kind: type[RunControl], exchange: Exchange) -> Response:
+    """Cancel a run, pause it, and so on."""
+    hints, defaults = fields_of(kind)
+    given = exchange.named(hints, defaults, kind.command)
+    payloads.encode_exact(given, Any, kind.command)  # refuses invalid Unicode
+    handle = exchange.client.get_handle(exchange[parameters.ANY_ID], exchange[parameters.RUN])
+    changed = await handle.control(kind, **defaults | given)
+    return json_response({"id": handle.id, "changed": changed})
+
+
+async def show_run(exchange: Exchange) -> Response:
+    """Get the status of a run or an actor, and what it is waiting for."""
+    handle = exchange.client.get_handle(exchange[parameters.ANY_ID], exchange[parameters.RUN])
+    view, failure = await handle.describe(), None
+    if view.status is RunStatus.FAILED:
+        failure = (await exchange.calls.status((view.workflow_id, view.run_id), 0)).failure
+    variables = {name: to_api_json(value) for name, value in view.variables}
+    return json_response(views.run_in_full(view, failure) | {"variables": variables})
+
+
+async def list_runs(exchange: Exchange) -> Response:
+    """List runs, newest first."""
+    after, limit = None, exchange[parameters.LIMIT]
+    if text := exchange[parameters.PAGE]:
+        started_ns, run_id, workflow_id = text.split(":", 2)
+        after = ListPlace(int(started_ns), workflow_id, run_id)
+    found = await exchange.client.search(exchange[parameters.SEARCH]).page(limit, after=after)
+    last = found.runs[-1] if len(found.runs) == limit else None
+    return json_response(
+        {
+            "runs": [views.run(run) for run in found.runs],
+            "total": found.total,
+            "next": last and f"{last.started_ns}:{last.run_id}:{last.workflow_id}",
+        }
+    )
+
+
+async def resolve(exchange: Exchange) -> Response:
+    """Resolve a promise. The body is its value. Only the first answer counts."""
+    token = exchange[parameters.TOKEN]
+    try:
+        workflow_id, _ = parse_token(token)
+    except InvalidInput as error:
+        raise NotFound(str(error)) from None
+    changed = await exchange.client.resolve_json(token, exchange.body or "null")
+    return json_response({"id": workflow_id, "changed": changed})

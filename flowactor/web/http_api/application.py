@@ -1,0 +1,199 @@
+"""The ASGI application: checks the caller and the request, and lets an operation answer."""
+
+import logging
+import re
+from collections.abc import Collection, Mapping
+from contextlib import aclosing, suppress
+from functools import lru_cache, partial
+from typing import Any, Final
+
+import anyio
+from starlette.requests import ClientDisconnect, Request
+from starlette.routing import Mount
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from flowactor.codec.payloads import parse_json
+from flowactor.errors import FlowactorError, Forbidden, InternalError, InvalidInput, NotFound
+from flowactor.limits import API_BODY_BYTES_MAX
+from flowactor.observability.events import AccountRefused
+from flowactor.security import Account, Role
+from flowactor.web.guard import has_own_origin
+from flowactor.web.http_api import problems
+from flowactor.web.http_api.document import document_of
+from flowactor.web.http_api.exchange import Exchange
+from flowactor.web.http_api.operations import PROMISE_PATH, Operation, operations_of
+from flowactor.web.http_api.parameters import CONTEXT
+from flowactor.web.visitors import TrustedVisitors, Visitors, remote_of
+from flowactor.workflow import App
+from flowactor.workflow.contexts import NO_CONTEXT, context, current_context, in_context
+
+_log: Final = logging.getLogger("flowactor.web")
+_DOCUMENT_PATH: Final = "/openapi.json"
+_WEBHOOK: Final = Account("webhook", Role.OPERATOR)
+"""Whoever has the token of a promise. It is used for that one route."""
+_DOCUMENTS_MAX: Final = 16
+
+
+class Api:
+    """The HTTP API of an app, for Trio and asyncio.
+
+    Args:
+        visitors: identifies callers, and has a client with the rights of each.
+        app: its workflows and actors get routes.
+        webhooks: the token of a promise is enough to resolve it.
+        origins: other sites whose pages may call the API.
+    """
+
+    def __init__(
+        self, visitors: Visitors, app: App, *, webhooks: bool = False, origins: Collection[str] = ()
+    ) -> None:
+        self._visitors: Final = visitors
+        self._is_mounted: Final = isinstance(visitors, TrustedVisitors)
+        self._app: Final = app
+        self._webhooks: Final = webhooks
+        self._origins: Final = origins
+        self._operations: Final = {each.path: each for each in operations_of(app)}
+        self._documents: Final = lru_cache(_DOCUMENTS_MAX)(self._document)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] != "http":
+            return
+        request = Request(scope, receive)
+        if request.method != "GET":  # a change is made even if its caller hangs up
+            await self._serve(request, send)
+            return
+        async with anyio.create_task_group() as tasks:
+
+            async def stop_at_disconnect() -> None:
+                while (await receive())["type"] != "http.disconnect":
+                    pass
+                tasks.cancel_scope.cancel()
+
+            tasks.start_soon(stop_at_disconnect)
+            await self._serve(request, send)
+            tasks.cancel_scope.cancel()
+
+    async def _serve(self, request: Request, send: Send) -> None:
+        try:
+            response = await self._answer(request)
+        except ClientDisconnect:
+            return
+        except FlowactorError as error:
+            response = problems.problem_response(error)
+        except Exception:  # noqa: BLE001  # it is logged
+            _log.exception("the HTTP API failed to answer %r", request.scope["path"])
+            failed = InternalError("the request failed; the server's log has the details")
+            failed.outcome_unknown = True
+            response = problems.problem_response(failed)
+        with suppress(OSError):  # the caller has hung up
+            await response(request.scope, request.receive, send)
+
+    async def _answer(self, request: Request) -> ASGIApp:
+        root = request.scope.get("root_path", "")
+        path = request.scope["path"].removeprefix(root)
+        if path.rpartition("/")[0] == PROMISE_PATH.rpartition("/")[0]:
+            path = PROMISE_PATH  # which also keeps the token out of the audit log
+        operation = self._operations.get(path)
+        account = await self._admit(request, path, operation)
+        if operation is None and path != _DOCUMENT_PATH:
+            raise NotFound(f"there is no route {path!r:.200}; {root}{_DOCUMENT_PATH} lists them")
+        if request.method != (method := "GET" if operation is None else operation.method):
+            raise problems.MethodNotAllowed(method)
+        if operation is None:
+            servers = {"servers": [{"url": root or "/"}]}
+            return problems.json_response(self._documents(account.types) | servers)
+        values = {each: each.read(request) for each in operation.parameters}
+        body = await _read_body(request) if operation.body else ""
+        check_rights = partial(self._check_unchanged, request, path, account)
+        check_rights()
+        client = self._visitors.client_of(account, remote_of(request, "HTTP API"))
+        with in_context(self._context_of(values.get(CONTEXT))):
+            response = await operation.answer(Exchange(client, values, body, check_rights))
+        if operation.needs is Role.READER:  # a change has happened, so its caller has to know
+            check_rights()
+        return response
+
+    def _context_of(self, header: str | None) -> Mapping[str, str]:
+        """The values of the header. A service's middleware has the last word, because it may have
+        taken the tenant from a login.
+        """
+        trusted = current_context() if self._is_mounted else {}
+        if header is None:
+            return trusted
+        where = f"the header {CONTEXT.name}"
+        claimed = parse_json(_text_of(header.encode("latin-1"), where), where)
+        if not isinstance(claimed, dict):
+            raise InvalidInput(f"{where} must be a JSON object of strings, not {header!r:.80}")
+        try:
+            with in_context(NO_CONTEXT), context(claimed), context(trusted):
+                return current_context()
+        except InvalidInput as error:
+            raise InvalidInput(f"{where}: {error}") from None
+
+    def _caller_of(self, request: Request, path: str) -> Account | None:
+        is_webhook = self._webhooks and path == PROMISE_PATH
+        return _WEBHOOK if is_webhook else self._visitors.caller_of(request)
+
+    async def _admit(self, request: Request, path: str, operation: Operation | None) -> Account:
+        """Return the caller, or report and raise ``Forbidden``."""
+        account, origin = self._caller_of(request, path), request.headers.get("origin")
+        what = f"{request.method} {path:.200}"
+        try:
+            if account is None:
+                raise problems.Unauthenticated(
+                    "send a valid token in the header Authorization: Bearer TOKEN"
+                )
+            if origin is not None and origin not in self._origins and not has_own_origin(request):
+                raise Forbidden(f"pages of {origin!r:.80} may not call this API")  # noqa: TRY301
+            if operation is None:
+                account.check(Role.READER, what)
+            else:
+                account.check(operation.needs, what, operation.workflow_type)
+        except Forbidden as error:
+            name, role = (account.name, account.role.value) if account else ("unknown", "none")
+            remote = remote_of(request, "HTTP API")
+            await self._visitors.report(AccountRefused(name, role, remote, what, "", str(error)))
+            raise
+        return account
+
+    def _check_unchanged(self, request: Request, path: str, account: Account) -> None:
+        if self._caller_of(request, path) != account:
+            raise problems.Unauthenticated("the token was revoked or changed during this request")
+
+    def _document(self, types: tuple[str, ...]) -> dict[str, Any]:
+        """The document for an account that is limited to these types, or to none."""
+        operations = self._operations.values()
+        shown = (each for each in operations if not types or each.workflow_type in (None, *types))
+        has_tokens = self._visitors.logins is not None
+        return document_of(self._app, shown, has_tokens=has_tokens, webhooks=self._webhooks)
+
+
+def mounted(api: Api) -> Mount:
+    """The route at which a node serves the API."""
+    route = Mount("/api", api)
+    # Or the dashboard would answer for a path with a line break, and redirect to its login.
+    route.path_regex = re.compile(route.path_regex.pattern, re.DOTALL)
+    return route
+
+
+async def _read_body(request: Request) -> str:
+    """A page of another site cannot send this content type unless the server has agreed."""
+    media_type = request.headers.get("content-type", "").partition(";")[0].strip().lower()
+    if media_type != problems.JSON_TYPE:
+        raise problems.NotJson(
+            f"the header Content-Type must be {problems.JSON_TYPE}, not {media_type!r:.80}"
+        )
+    body = bytearray()
+    async with aclosing(request.stream()) as chunks:
+        async for chunk in chunks:
+            if len(body) + len(chunk) > API_BODY_BYTES_MAX:
+                raise problems.TooLarge(f"the body has more than {API_BODY_BYTES_MAX} bytes")
+            body += chunk
+    return _text_of(body, "the body")
+
+
+def _text_of(data: bytes | bytearray, where: str) -> str:
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        raise InvalidInput(f"{where} is not UTF-8: {error}") from None

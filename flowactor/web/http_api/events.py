@@ -1,0 +1,69 @@
+"""The stream of a run as server-sent events."""
+
+from http import HTTPStatus
+from typing import Any, Final
+
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from flowactor.cluster.protocol.calls import StreamPage
+from flowactor.codec.api_json import to_api_json
+from flowactor.errors import FlowactorError
+from flowactor.limits import API_KEEPALIVE_SECONDS
+from flowactor.web.http_api import parameters
+from flowactor.web.http_api.exchange import Exchange
+from flowactor.web.http_api.problems import json_text, problem_of
+
+EVENTS_TYPE: Final = "text/event-stream"
+_HEADERS: Final = (
+    (b"content-type", EVENTS_TYPE.encode()),
+    (b"cache-control", b"no-store"),
+    (b"x-accel-buffering", b"no"),  # or nginx would hold the events back
+)
+_COMMENT: Final = ": keep-alive\n\n"
+
+
+async def stream(exchange: Exchange) -> ASGIApp:
+    """Follow a stream of a run, as server-sent events.
+
+    Each value is an event whose `data` is JSON and whose `id` is its offset. The last event is
+    `end`, or `error` with a problem as its data.
+    """
+    workflow_id, name = exchange[parameters.ANY_ID], exchange[parameters.STREAM]
+    resumed, follows = exchange[parameters.LAST_EVENT], exchange[parameters.FOLLOW]
+    after = exchange[parameters.AFTER] if resumed is None else resumed
+    # An error in the first page can still be the status of the response.
+    first = await exchange.calls.stream(
+        (workflow_id, exchange[parameters.RUN] or ""), name, after, 0
+    )
+    run, seconds = (workflow_id, first.run_id), API_KEEPALIVE_SECONDS if follows else 0
+
+    async def respond(_scope: Scope, _receive: Receive, send: Send) -> None:
+        async def write(text: str, *, is_last: bool = False) -> None:
+            body = {"body": text.encode(), "more_body": not is_last}
+            await send({"type": "http.response.body", **body})
+
+        await send({"type": "http.response.start", "status": HTTPStatus.OK, "headers": [*_HEADERS]})
+        page, offset = first, after
+        try:
+            while True:
+                await write(_events_of(page, offset) or _COMMENT)
+                offset += len(page.values)
+                if page.is_last or not (follows or page.values):
+                    break
+                page = await exchange.calls.stream(run, name, offset, seconds)
+                exchange.check_rights()
+            last = _event("event: end", {"run_id": first.run_id, "closed": page.is_last})
+        except FlowactorError as error:
+            last = _event("event: error", problem_of(error))
+        await write(last, is_last=True)
+
+    return respond
+
+
+def _events_of(page: StreamPage, after: int) -> str:
+    values = enumerate(page.values, after + 1)
+    return "".join(_event(f"id: {offset}", to_api_json(value)) for offset, value in values)
+
+
+def _event(head: str, data: Any) -> str:
+    return f"{head}\ndata: {json_text(data)}\n\n"

@@ -1,0 +1,159 @@
+"""The parameters of operations: each one has its schema, and the code that reads it."""
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Any, Final, Literal, get_args
+
+from attrs import frozen
+from starlette.requests import Request
+
+from flowactor.client.start_policy import IfClosed, IfRunning
+from flowactor.errors import InvalidInput
+from flowactor.limits import API_WAIT_SECONDS_MAX, PAGE_ITEMS_MAX
+
+_INTEGER_MAX: Final = 2**53 - 1
+"""The largest integer that JavaScript can represent."""
+_FORMS: Final[Mapping[str, tuple[str, str, Callable[[str], Any]]]] = {
+    "string": (r"(?s).+", "a string that is not empty", str),
+    "integer": (r"-?[0-9]{1,18}", "a whole number", int),
+    "number": (r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?", "a number", float),
+    "boolean": (r"true|false", "true or false", lambda text: text == "true"),
+}
+"""For each JSON type: the pattern of its text, its name in errors, and its parser."""
+
+
+@frozen(eq=False)
+class Parameter:
+    """A parameter in the query string, the path or a header.
+
+    Attributes:
+        schema: the schema of its value, which ``read`` enforces.
+        json_schema: if its value is JSON text, the schema of that JSON. Its reader checks it.
+    """
+
+    name: str
+    description: str
+    schema: Mapping[str, Any] = {"type": "string", "minLength": 1}
+    place: Literal["query", "header", "path"] = "query"
+    is_required: bool = False
+    json_schema: Mapping[str, Any] | None = None
+
+    def read(self, request: Request) -> Any:
+        """Return its value in a request, or else its default or None.
+
+        Raises:
+            InvalidInput: it is missing, repeated, or does not match its schema.
+        """
+        where = f"the {'header' if self.place == 'header' else 'parameter'} {self.name}"
+        if self.place == "path":
+            texts = [request.scope["path"].rpartition("/")[2]]
+        else:
+            source = request.headers if self.place == "header" else request.query_params
+            texts = source.getlist(self.name)
+        if len(texts) > 1:
+            raise InvalidInput(f"{where} is given {len(texts)} times: give it once")
+        if not texts and self.is_required:
+            raise InvalidInput(f"{where} is missing. {self.description}")
+        if not texts or texts[0] == self.schema.get("default"):
+            return self.schema.get("default")
+        return self._parse(texts[0], where)
+
+    def _parse(self, text: str, where: str) -> Any:
+        schema = self.schema
+        pattern, wanted, parse = _FORMS[schema["type"]]
+        value: Any = parse(text) if re.fullmatch(pattern, text) else None
+        if "enum" in schema and value not in schema["enum"]:
+            value, wanted = None, f"one of {', '.join(schema['enum'])}"
+        if not re.match(schema.get("pattern", ""), text):
+            value, wanted = None, f"a string like {schema['pattern']}"
+        if "minimum" in schema and (
+            value is None or not schema["minimum"] <= value <= schema["maximum"]
+        ):
+            value, wanted = None, f"{wanted} from {schema['minimum']} to {schema['maximum']}"
+        if value is None:
+            raise InvalidInput(f"{where} must be {wanted}, not {text!r:.80}")
+        return value
+
+
+def _range(kind: str, maximum: float, minimum: float = 0, **more: Any) -> dict[str, Any]:
+    return {"type": kind, "minimum": minimum, "maximum": maximum, **more}
+
+
+def _choice(choices: Any) -> dict[str, Any]:
+    return {"type": "string", "enum": list(get_args(choices))}
+
+
+_SECONDS_MAX: Final = 10**9
+
+ID: Final = Parameter("id", "It is the workflow id.", is_required=True)
+ANY_ID: Final = Parameter(
+    "id", "It is the workflow id, or TYPE/KEY for a keyed actor.", is_required=True
+)
+KEY: Final = Parameter("id", "It is the key of the actor, without its type.", is_required=True)
+RUN: Final = Parameter("run", "The run id. The default is the workflow id's current run.")
+NEW_ID: Final = Parameter(
+    "id", "The workflow id, which makes the start safe to repeat. The default is random."
+)
+START_OPTIONS: Final = (
+    Parameter("timeout", "Seconds until the run times out.", _range("number", _SECONDS_MAX, 0.001)),
+    Parameter("delay", "Seconds until the run's code starts.", _range("number", _SECONDS_MAX)),
+    Parameter("queue", "The queue in which the run waits."),
+    Parameter("key", "The run's key in the queue. It needs a queue."),
+    Parameter(
+        "priority",
+        "Runs with a higher priority leave the queue first. It needs a queue.",
+        _range("integer", _INTEGER_MAX, -_INTEGER_MAX),
+    ),
+    Parameter("if_running", "What to do if the id has an open run.", _choice(IfRunning)),
+    Parameter("if_closed", "What to do if the id has a closed run.", _choice(IfClosed)),
+)
+IDEMPOTENCY_KEY: Final = Parameter(
+    "Idempotency-Key", "Requests with the same key take effect only once.", place="header"
+)
+CONTEXT: Final = Parameter(
+    "Flowactor-Context",
+    'A JSON object of strings for fa.current_context(), such as {"tenant": "acme"}.',
+    place="header",
+    json_schema={
+        "type": "object",
+        "propertyNames": {"minLength": 1},
+        "additionalProperties": {"type": ["string", "null"]},
+    },
+)
+RESULT_WAIT: Final = Parameter(
+    "wait",
+    "Seconds to wait for the run to end.",
+    _range("number", API_WAIT_SECONDS_MAX, default=0),
+)
+UPDATE_WAIT: Final = Parameter(
+    "wait",
+    "Seconds to wait for the result. The update continues after that.",
+    _range("number", API_WAIT_SECONDS_MAX, default=30),
+)
+STREAM: Final = Parameter("name", "It is the name of the stream.", is_required=True)
+AFTER: Final = Parameter(
+    "after", "Begin after this offset.", _range("integer", _INTEGER_MAX, default=0)
+)
+LAST_EVENT: Final = Parameter(
+    "Last-Event-ID",
+    "Resume after this offset. It overrides the parameter after.",
+    _range("integer", _INTEGER_MAX),
+    "header",
+)
+FOLLOW: Final = Parameter(
+    "follow", "Keep sending values until the run ends.", {"type": "boolean", "default": True}
+)
+TOKEN: Final = Parameter("token", "It is the promise's token.", place="path", is_required=True)
+SEARCH: Final = Parameter(
+    "q",
+    "A filter, such as: type=Order status=failed since=2h tenant=acme",
+    {"type": "string", "default": ""},
+)
+LIMIT: Final = Parameter(
+    "limit", "The size of the page.", _range("integer", PAGE_ITEMS_MAX, 1, default=100)
+)
+PAGE: Final = Parameter(
+    "after",
+    "The value of next in the previous page.",
+    {"type": "string", "pattern": "^[0-9]{1,19}:[^:]+:"},
+)
