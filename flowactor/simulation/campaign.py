@@ -8,10 +8,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.simulation.coverage import Coverage
-from flowactor.simulation.outcome import ENDLESS, Failure, Outcome
+from flowactor.simulation.outcome import ENDLESS, ESCAPE, Failure, Outcome
 from flowactor.simulation.scenario import Scenario
 from flowactor.simulation.shrink import BUDGET, Runner, ShrinkProgress, Shrunk, shrink
 
@@ -28,12 +28,14 @@ class FailedSeed:
         failure: of the original scenario.
         shrunk: the smallest scenario found that fails in the same way; None if it was not shrunk.
         schedule: the scenario as a Python script, shrunk if possible.
+        is_refusal: the code leaves the simulation even without faults, so nothing was tested.
     """
 
     seed: int
     failure: Failure
     shrunk: Shrunk | None
     schedule: str
+    is_refusal: bool = False
 
     def as_dict(self) -> dict[str, Any]:
         """The failure as JSON-like values."""
@@ -192,6 +194,17 @@ def run_campaign(
     )
 
 
+def refused_without_faults(scenario: Scenario, failure: Failure, runner: Runner) -> Scenario | None:
+    """If ``failure`` is an escape that needs none of the faults, return the scenario without them.
+    Some code runs only after a fault, and then the faults help to understand the failure.
+    """
+    if failure.checker != ESCAPE:
+        return None
+    calm = evolve(scenario, faults=(), changes=(), core=(), old=())
+    again = failure if calm == scenario else runner(calm).failure
+    return calm if again is not None and again.checker == ESCAPE else None
+
+
 def _found(
     scenario: Scenario,
     failure: Failure,
@@ -203,6 +216,8 @@ def _found(
     """Describe a failed seed. Shrinks it, unless ``budget`` is 0 or the code never awaits, which
     makes runs too slow.
     """
+    if (calm := refused_without_faults(scenario, failure, runner)) is not None:
+        return FailedSeed(scenario.seed, failure, None, script(calm, failure), is_refusal=True)
     if not budget or failure.checker == ENDLESS:
         return FailedSeed(scenario.seed, failure, None, script(scenario, failure))
     shrunk = shrink(scenario, failure, runner, budget=budget, progress=shrinking)

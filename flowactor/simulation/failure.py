@@ -33,4 +33,10 @@ class Endless(Deadlocked):
 
 
 class SimulationEscape(CallerError):
-    """Simulated code used the real world (time, files, sockets). Names the line and the remedy."""
+    """Simulated code used the real world (time, files, sockets). Names the line and the remedy.
+
+    Attributes:
+        what: the part of the message that says which line called what.
+    """
+
+    what = ""

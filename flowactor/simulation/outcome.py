@@ -10,6 +10,8 @@ from flowactor.simulation.failure import CheckFailed, Deadlocked, Endless, Simul
 from flowactor.simulation.trace import Line
 from flowactor.stack_frames import is_user
 
+ESCAPE: Final = "escape"
+"""Checker name for code that leaves the simulation."""
 ENDLESS: Final = "endless"
 """Checker name for code that never awaits. Not shrunk: each run of it takes many seconds."""
 
@@ -52,7 +54,7 @@ class Failure:
             case Deadlocked():
                 checker = "deadlock"
             case SimulationEscape():
-                checker = "escape"
+                checker = ESCAPE
             case AssertionError():
                 checker, place = "assertion", _place(error)
             case _:

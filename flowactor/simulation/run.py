@@ -5,6 +5,7 @@ from typing import assert_never
 
 from flowactor.errors import ConfigurationError
 from flowactor.simulation.core.run import simulate_core
+from flowactor.simulation.fakes import faked
 from flowactor.simulation.faults import Disaster
 from flowactor.simulation.nodes.run import simulate_nodes
 from flowactor.simulation.outcome import Outcome
@@ -39,10 +40,11 @@ def simulate(
         RuntimeError: called from inside another simulation.
     """
     run = partial(_simulate, depth=depth, keep=keep, strike=strike)
-    if not scenario.real_steps:
-        return run(scenario)
-    run_plainly = partial(_simulate, depth=depth, keep=False, strike=None)
-    return simulate_real(scenario, run, run_plainly, {} if references is None else references)
+    with faked(scenario.app, scenario.fakes):
+        if not scenario.real_steps:
+            return run(scenario)
+        run_plainly = partial(_simulate, depth=depth, keep=False, strike=None)
+        return simulate_real(scenario, run, run_plainly, {} if references is None else references)
 
 
 def _simulate(scenario: Scenario, *, depth: Depth, keep: bool, strike: Strike | None) -> Outcome:

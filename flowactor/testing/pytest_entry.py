@@ -20,8 +20,8 @@ CLOCK = "flowactor_clock"
 FIXTURES = frozenset({"simulated_client", "simulated_cluster", "simulated_world"})
 MARKER = (
     "simulated(nodes=3, seeds=1, seed=None, sockets=False, settle_seconds=60.0, "
-    "limit_seconds=600.0, invariants=()): run an async test inside a simulation of flowactor, "
-    "once for each seed"
+    "limit_seconds=600.0, invariants=(), fakes={}): run an async test inside a simulation of "
+    "flowactor, once for each seed"
 )
 _PREPARED: "pytest.StashKey[SimulatedItem]" = pytest.StashKey()
 

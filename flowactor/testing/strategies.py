@@ -23,6 +23,7 @@ from flowactor.client.typed_calls import workflow_name
 from flowactor.conversions import to_seconds
 from flowactor.errors import ConfigurationError
 from flowactor.simulation import faults as f
+from flowactor.simulation.fakes import Fakes
 from flowactor.simulation.faults import DOWN, KINDS, Fault, end_of, nodes_of, parse_kinds
 from flowactor.simulation.generate.client_load import made_up_arguments
 from flowactor.simulation.generate.scenarios import draw_partition, lost_nodes
@@ -303,6 +304,7 @@ def scenarios(
     healing_seconds: float | timedelta = 60.0,
     depth: Depth = Depth.CORE,
     invariants: Iterable[Invariant] = (),
+    fakes: Fakes = (),
     real_steps: bool = False,
     setup: Setup | None = None,
     state: StateReader | None = None,
@@ -323,6 +325,7 @@ def scenarios(
         depth: the depth at which the scenario will run. The order of tasks is only drawn for node
             depth.
         invariants: the user's own checks.
+        fakes: a dict from steps, or from the app's lifespan, to the functions that replace them.
         real_steps: run the steps and the lifespan unchanged, against real test systems.
         setup: resets those systems before each example. Real steps require it.
         state: reads those systems after each example. The result must be the same as without
@@ -360,6 +363,7 @@ def scenarios(
             seconds=seconds,
             healing_seconds=healing_seconds,
             invariants=checks,
+            fakes=fakes,
             real_steps=real_steps,
             setup=setup,
             state=state,

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 from flowactor.errors import WorkflowMisuse
 from flowactor.workflow.step_calls import step_info
@@ -22,6 +22,17 @@ class Resources:
     def share(self) -> None:
         """Let steps find these resources that are started from this context."""
         _SHARED.set(self)
+
+
+class Unopened:
+    """Stands for the value of a lifespan that a simulation could not open.
+
+    Args:
+        refuse: raises the reason.
+    """
+
+    def __init__(self, refuse: Callable[[], NoReturn]) -> None:
+        self.refuse: Final = refuse
 
 
 _SHARED: Final[ContextVar[Resources]] = ContextVar("flowactor_resources")
@@ -51,6 +62,8 @@ def resources(type: type[T]) -> T:  # noqa: A002 - the name in the public API
     step_info()
     shared = _SHARED.get(None)
     value = None if shared is None else shared.value
+    if isinstance(value, Unopened):
+        value.refuse()
     if not isinstance(value, type):
         found = (
             f"yields {value!r:.100}; see fa.App(lifespan=)"

@@ -396,3 +396,73 @@ def test_a_seed_is_the_same_in_another_process(command, shop):
         check=True,
     )
     assert json.loads(there.stdout)["digests"] == here["digests"]
+
+
+# -- fakes and refusals -------------------------------------------------------------------------
+
+OUTSIDE = """
+import socket
+
+import flowactor as fa
+
+
+@fa.step
+async def charge(amount: int) -> int:
+    return socket.socket().fileno()
+
+
+app = fa.App([charge])
+"""
+
+
+@pytest.fixture
+def outside(shop, monkeypatch):
+    """The arguments for an app whose step opens a socket."""
+    (shop / "outside_shop.py").write_text(OUTSIDE)
+    monkeypatch.delitem(sys.modules, "outside_shop", raising=False)
+    return ("simulate", "outside_shop:app", "--input", "5")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("how", [("--shrink", "0"), ("--seed", "3")], ids=["seeds", "one seed"])
+def test_a_refusal_shows_no_faults(command, outside, shop, how):
+    """The output names the line and the two ways forward, without a schedule or a timeline."""
+    result = command(*outside, *how)
+    assert result.exit_code == Exit.RUN_ENDED_BADLY
+    for part in ("outside_shop.py:9 calls socket.socket", "--fake", "--real-steps"):
+        assert part in result.stdout
+    assert len(result.stdout.splitlines()) <= 4
+    assert not list(shop.glob("*.html"))
+
+
+@pytest.mark.long
+def test_a_fake_replaces_a_step_also_in_the_printed_script(command, outside, shop):
+    """The fake's double charge is found, and the script and the repeat command keep the fake."""
+    (shop / "shop_fakes.py").write_text(
+        "from flowactor.testing import current_world\n"
+        "async def charge(amount):\n"
+        "    return await current_world().ledger('payments').record(amount, seconds=0.05)\n"
+    )
+    fake = ("--fake", "outside_shop:charge=shop_fakes:charge")
+    assert command(*outside, *fake, "--seeds", "1").exit_code == Exit.OK
+    check = ("--invariant", "simulated_shop:charged_once", "--exhaustive", "owner-crash", "--json")
+    result = command(*outside, *fake, *check)
+    script = next(each["schedule"] for each in json.loads(result.stdout)["failures"])
+    with pytest.raises(SystemExit, match="ledger payments"):
+        exec(script, {"__name__": "__main__"})
+    assert " ".join(fake) in SimulationPlan(app_path="a:b", fakes=fake[1:]).command()
+
+
+@pytest.mark.parametrize(
+    ("fake", "told"),
+    [
+        ("outside_shop:charge", "write MODULE:STEP=MODULE:FAKE"),
+        ("outside_shop:app=simulated_shop:blind", "neither a step nor the lifespan"),
+        ("outside_shop:charge=simulated_shop:blind", "replacement of step charge"),
+    ],
+)
+def test_a_bad_fake_is_refused(command, outside, fake, told):
+    """The error says what is wrong before any seed runs."""
+    result = command(*outside, "--fake", fake)
+    assert told in result.stderr
+    assert not result.stdout

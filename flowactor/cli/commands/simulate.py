@@ -70,6 +70,7 @@ Examples:
   python -m flowactor simulate orders:app --faults crash,partition --seeds 10000
   python -m flowactor simulate orders:app --seed 17
   python -m flowactor simulate orders:app --exhaustive owner-crash
+  python -m flowactor simulate orders:app --fake orders:charge=fakes:charge
   python -m flowactor simulate orders:app --real-steps --setup checks:reset --state checks:rows
 """
 
@@ -183,6 +184,13 @@ positive = Seconds(finite=True, positive=True)
     multiple=True,
     metavar="MODULE:FUNCTION",
     help="Your own check, called with the simulated world after each run. May be repeated.",
+)
+@click.option(
+    "--fake",
+    "fakes",
+    multiple=True,
+    metavar="MODULE:STEP=MODULE:FAKE",
+    help="Run the function FAKE instead of a step, or instead of the lifespan. May be repeated.",
 )
 @click.option(
     "--real-steps",
@@ -357,8 +365,8 @@ class _Session:
         if not campaign.failures:
             return None
         found = campaign.failures[0]
-        if found.failure.checker == ENDLESS and self._timeline is None:
-            return None  # repeating an endless run would take as long again and show nothing
+        if (found.failure.checker == ENDLESS or found.is_refusal) and self._timeline is None:
+            return None  # it would show nothing, and an endless run would take as long again
         scenario = found.shrunk.scenario if found.shrunk else self.plan.draw(found.seed)
         return self._draw_page(scenario, self.plan.watch(scenario), f"seed {found.seed}")
 
@@ -409,6 +417,8 @@ class _Session:
         text, shrunk = self.output.text, found.shrunk
         failure = found.failure
         self.output.message(f"seed {found.seed} failed: {failure.checker}: {failure.message}")
+        if found.is_refusal:
+            return
         if shrunk is not None:
             small = "the smallest schedule" if shrunk.minimal else "the smallest schedule so far"
             scenario = shrunk.scenario
@@ -440,7 +450,8 @@ class _Session:
         if self.output.as_json:
             self.output.document(campaign.as_dict() | {"timeline": page and str(page)})
             return _exit(outcome.failure is None)
-        self.output.block(render_text(_picture(scenario, outcome, f"seed {seed}")))
+        if not any(found.is_refusal for found in campaign.failures):
+            self.output.block(render_text(_picture(scenario, outcome, f"seed {seed}")))
         if page is not None:
             self.output.text(f"timeline: {page}")
         self.output.text(f"digest:   {outcome.digest}")

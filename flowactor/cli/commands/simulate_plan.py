@@ -17,6 +17,7 @@ from flowactor.errors import ConfigurationError
 from flowactor.identity import BACKUP_TYPE
 from flowactor.simulation.as_python import script_of
 from flowactor.simulation.campaign import play
+from flowactor.simulation.fakes import Function, faked
 from flowactor.simulation.faults import KINDS
 from flowactor.simulation.generate.client_load import draw_answers, draw_run
 from flowactor.simulation.generate.scenarios import draw_scenario
@@ -49,6 +50,7 @@ class SimulationPlan:
         cancels: also cancel or terminate some runs.
         resolve: JSON with which a promise of each run is answered; empty for none.
         invariants: the user's checks, each as ``MODULE:FUNCTION``.
+        fakes: each as ``MODULE:STEP=MODULE:FUNCTION``.
         real_steps, setup, state: see ``Scenario``. The functions are ``MODULE:FUNCTION``, or empty.
     """
 
@@ -63,6 +65,7 @@ class SimulationPlan:
     cancels: bool = False
     resolve: str = ""
     invariants: tuple[str, ...] = ()
+    fakes: tuple[str, ...] = ()
     real_steps: bool = False
     setup: str = ""
     state: str = ""
@@ -75,7 +78,8 @@ class SimulationPlan:
             UnknownWorkflowType: the app does not have the workflow.
             InvalidInput: the workflow does not accept the input; contains the path of the field.
         """
-        self.draw(0)
+        with faked(self.app, self.draw(0).fakes):
+            pass
         self.app.get(self._type()).run.encode_json(self.input)
 
     @property
@@ -124,10 +128,19 @@ class SimulationPlan:
         """The fields of a scenario that refer to the user's test code."""
         return {
             "invariants": self._checks(),
+            "fakes": tuple(map(self._fake, self.fakes)),
             "real_steps": self.real_steps,
             "setup": load_attribute(self.setup, "--setup") if self.setup else None,
             "state": load_attribute(self.state, "--state") if self.state else None,
         }
+
+    def _fake(self, option: str) -> tuple[Function, Function]:
+        real, equals, fake = option.partition("=")
+        if not equals:
+            raise ConfigurationError(
+                f"--fake {option!r}: write MODULE:STEP=MODULE:FAKE, as in shop:charge=fakes:charge"
+            )
+        return load_attribute(real, "--fake"), load_attribute(fake, "--fake")
 
     def _type(self) -> str:
         """The workflow type. It must be given if the app has several."""
@@ -212,6 +225,8 @@ class SimulationPlan:
                     words += ["--depth", value.value]
                 case "invariants", _:
                     words += [word for path in value for word in ("--invariant", path)]
+                case "fakes", _:
+                    words += [word for pair in value for word in ("--fake", pair)]
                 case _, bool():
                     words.append(f"--{name.replace('_', '-')}")
                 case _, float():

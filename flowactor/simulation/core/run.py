@@ -57,13 +57,16 @@ def _make(
     heap = Heap(runtime.time, settle, slot_ns)
     windows = draw_windows(stream(scenario.seed, "limits"))
     context = RunContext(scenario, heap, trace, strike, windows)
+    bodies = StepTasks(nursery, runtime.random("bodies"))
+    if not scenario.real_steps:
+        bodies.open_lifespan(scenario.app)
     cluster = CoreCluster(
         scenario.app,
         scenario.nodes,
         scenario.seed,
         heap,
         context.checkers,
-        StepTasks(nursery, runtime.random("bodies")),
+        bodies,
         context.world,
         windows,
         scenario.level_of,

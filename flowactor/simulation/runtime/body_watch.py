@@ -3,7 +3,8 @@
 ``sandbox`` replaces functions in their modules. That misses methods of C types (``datetime.now``)
 and names that were imported before (``from time import time``). So while workflow code or a step
 body runs, and in all tasks that the body started, Python's profile hook checks every call to a C
-function, and the audit hook is active.
+function, and the audit hook is active. The same hook detects the use of connections that were
+opened before the simulation (``open_connections``). The lifespan of the app is watched like a body.
 
 The profile hook makes code several times slower. So it is off while an activation is repeated that
 the same code has made, watched, as the owner. If a repetition has another outcome, that is found
@@ -13,8 +14,10 @@ when its commands are compared.
 import os
 import random
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from importlib import import_module
 from types import FrameType
 from typing import Any, Final
@@ -23,6 +26,8 @@ import trio
 
 from flowactor.simulation.failure import SimulationEscape
 from flowactor.simulation.runtime.audit_hook import EARS
+from flowactor.simulation.runtime.lifespans import opened_if_possible, outside_lifespans
+from flowactor.simulation.runtime.open_connections import C_METHODS, PYTHON_ENTRIES, TARGETS, use_of
 from flowactor.simulation.runtime.sandbox import (
     CHANCE,
     FILE,
@@ -32,10 +37,12 @@ from flowactor.simulation.runtime.sandbox import (
     TIME,
     WAIT,
     Cure,
-    explain,
+    escape,
 )
-from flowactor.simulation.runtime.stack_frames import user_behind
-from flowactor.workflow import Interpreter, StepCall, WorkflowDefinition
+from flowactor.simulation.runtime.stack_frames import is_harmless, user_behind
+from flowactor.stack_frames import top_package
+from flowactor.steps import InlineSteps
+from flowactor.workflow import Interpreter, Lifespan, StepCall, WorkflowDefinition
 from flowactor.workflow.guards.nondeterminism import C_EVENTS, may_raise
 
 _SHARED: Final = getattr(random.random, "__self__", None)
@@ -100,18 +107,18 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
     Args:
         on_escape: called with each escape, because user code may swallow the exception.
     """
-    watch = _Watch(on_escape)
+    watch = _Watch(outside_lifespans(on_escape))
+    open_resources = InlineSteps.open_resources
     invoke, consume = StepCall.invoke, Interpreter.consume
     owners_code: dict[str, WorkflowDefinition] = {}  # by run id
 
     async def watched_invoke(call: StepCall) -> bytes:
-        mark = IN_BODY.set(True)
-        watch.begin()
-        try:
+        with watch.body():
             return await invoke(call)
-        finally:
-            watch.end()
-            IN_BODY.reset(mark)
+
+    async def watched_open(steps: InlineSteps, lifespan: Lifespan, *more: Any) -> None:
+        opens = partial(opened_if_possible, lifespan, watch.body, on_escape)
+        await open_resources(steps, opens, *more)
 
     def watched_consume(interpreter: Interpreter, work: Any) -> None:
         run_id, code = interpreter.info.run_id, interpreter.definition
@@ -126,13 +133,18 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
         finally:
             watch.rest()
 
-    changes = ((StepCall, "invoke", watched_invoke), (Interpreter, "consume", watched_consume))
+    changes = (
+        (StepCall, "invoke", watched_invoke),
+        (Interpreter, "consume", watched_consume),
+        (InlineSteps, "open_resources", watched_open),
+    )
     for owner, name, function in changes:
         setattr(owner, name, function)
     try:
         yield
     finally:
         StepCall.invoke, Interpreter.consume = invoke, consume  # type: ignore[method-assign]
+        InlineSteps.open_resources = open_resources  # type: ignore[method-assign]
         watch.rest()
 
 
@@ -144,35 +156,42 @@ class _Watch(trio.abc.Instrument):
     def __init__(self, on_escape: Callable[[SimulationEscape], None]) -> None:
         self._usual: Final = sys.getprofile()
         self._on_escape: Final = on_escape
-        self._bodies = 0
+        self._bodies: Final[Counter[trio.lowlevel.Task]] = Counter()
         EARS.open()
 
     def __dir__(self) -> tuple[str, ...]:
         """Trio examines all these names whenever the instrument is installed."""
         return "before_task_step", "after_task_step"
 
-    def begin(self) -> None:
-        """A step body begins in the current task."""
-        self._bodies += 1
-        if self._bodies == 1:
-            trio.lowlevel.add_instrument(self)
-        self.watch()
-
-    def end(self) -> None:
-        """A step body has ended."""
-        self.rest()
-        self._bodies -= 1
+    @contextmanager
+    def body(self) -> Iterator[None]:
+        """Watch the current task in this block, and the tasks that it starts. An asyncio body has
+        a context of its own, so its Trio task is not recognized by ``IN_BODY``.
+        """
+        mark, task = IN_BODY.set(True), trio.lowlevel.current_task()
         if not self._bodies:
-            trio.lowlevel.remove_instrument(self)
+            trio.lowlevel.add_instrument(self)
+        self._bodies[task] += 1
+        self.watch()
+        try:
+            yield
+        finally:
+            self.rest()
+            self._bodies[task] -= 1
+            if not self._bodies[task]:
+                del self._bodies[task]
+            if not self._bodies:
+                trio.lowlevel.remove_instrument(self)
+            IN_BODY.reset(mark)
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         """See ``Instrument``."""
-        if task.context.get(IN_BODY, False):
+        if task in self._bodies or task.context.get(IN_BODY, False):
             self.watch()
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
         """See ``Instrument``."""
-        if task.context.get(IN_BODY, False):
+        if task in self._bodies or task.context.get(IN_BODY, False):
             self.rest()
 
     def watch(self) -> None:
@@ -195,13 +214,59 @@ class _Watch(trio.abc.Instrument):
         Raises:
             SimulationEscape: in code that calls a forbidden function.
         """
-        if event in C_EVENTS and called in _CURES and may_raise(frame, event):
-            self._refuse(frame, _name(called), _CURES[called])
+        try:
+            if event == "call":
+                module = frame.f_globals.get("__name__")
+                if module in PYTHON_ENTRIES:
+                    self._check_entry(frame, module)
+            elif event not in C_EVENTS:
+                return
+            elif called in _CURES:
+                if may_raise(frame, event):
+                    self._refuse(frame, _name(called), _CURES[called])
+            elif getattr(called, "__name__", "") in C_METHODS and may_raise(frame, event):
+                use = use_of(called, frame)
+                if use is not None:
+                    self._refuse_anybody(frame, *use)
+        except BaseException:
+            self._watch_again(frame)
+            raise
+
+    def _watch_again(self, frame: FrameType) -> None:
+        """Python removes a profile function that raises, so code that catches the error and tries
+        again would get through. A trace function for a single event installs it again.
+        """
+        usual = sys.gettrace()
+        frames = [(each, each.f_trace) for each in (frame, frame.f_back) if each is not None]
+
+        def trace_once(*_: object) -> None:
+            for each, before in frames:
+                each.f_trace = before
+            sys.settrace(usual)
+            self.watch()
+
+        for each, _ in frames:
+            each.f_trace = trace_once
+        sys.settrace(trace_once)
+
+    def _check_entry(self, frame: FrameType, module: str) -> None:
+        names, cure = PYTHON_ENTRIES[module]
+        code, caller = frame.f_code, frame.f_back
+        if code.co_name in names and caller is not None and top_package(caller) != "flowactor":
+            self._refuse_anybody(frame, TARGETS[cure], cure)
 
     def _refuse(self, frame: FrameType, name: str, cure: Cure) -> None:
-        user = user_behind(frame)
-        if user is not None:
-            error = SimulationEscape(explain(name, user, cure))
+        """Refuse a call, unless a library makes it. A library may read its own files, for example,
+        but must not open a database.
+        """
+        if name == "sqlite3.connect":
+            self._refuse_anybody(frame, name, cure)
+        elif (user := user_behind(frame)) is not None:
+            self._refuse_anybody(user, name, cure)
+
+    def _refuse_anybody(self, frame: FrameType, name: str, cure: Cure) -> None:
+        if not is_harmless(frame):
+            error = escape(name, frame, cure)
             self._on_escape(error)
             raise error
 
