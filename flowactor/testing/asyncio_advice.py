@@ -12,7 +12,7 @@ _FOREIGN_AWAIT: Final = "unrecognized yield message"
 """Trio's words for a task that awaits something of another library."""
 
 _TASKS: Final = "async with trio.open_nursery() as nursery: nursery.start_soon(function, argument)"
-_TIMEOUT: Final = "with trio.fail_after(seconds): ..."
+_TIMEOUT: Final = "with trio.fail_after(seconds)"
 _INSTEAD: Final = {
     "sleep": "await cluster.sleep(seconds)",
     **dict.fromkeys(("gather", "create_task", "ensure_future", "wait", "as_completed"), _TASKS),
