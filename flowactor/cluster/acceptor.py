@@ -1,5 +1,5 @@
-"""Accepts incoming connections: serves clients, hands peers to their links, and tells everyone else
-why it is refused.
+"""Accepts incoming connections: serves clients and workers, hands peers to their links, and tells
+everyone else why it is refused.
 
 A node that was down learns only here that it was removed from the cluster meanwhile, or that its
 data directory is an old copy. A removal is final and applies to one data directory. So any node
@@ -16,6 +16,8 @@ from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.peers.disk_marks import OLD_COPY, DiskMarks
 from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.protocol.validation import Serve, readable_at
+from flowactor.cluster.protocol.workers import WORKER_FACT, WORKER_PROTOCOL
+from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.service.context import rejection_of
 from flowactor.errors import FlowactorError, Refused, Unavailable
 from flowactor.identity import NodeId
@@ -38,6 +40,7 @@ class ConnectionAcceptor:
         observer: receives an event if a node of another cluster connects, and the events of
             ``Access``.
         tokens: the tokens that clients may present.
+        workers: serves the connections of workers.
         audits_all: also report the changes of clients without a certificate or token.
 
     Attributes:
@@ -53,11 +56,13 @@ class ConnectionAcceptor:
         marking: DiskMarks,
         serve: Serve,
         observer: Observer,
+        workers: WorkerPool,
         tokens: TokenFile | None = None,
         audits_all: bool = False,
     ) -> None:
         self._anonymous: Final = EVERYTHING if audits_all else None
         self._tokens: Final = tokens
+        self._workers: Final = workers
         self._hello: Final = hello
         self._links: Final = links
         self._topology: Final = topology
@@ -86,6 +91,8 @@ class ConnectionAcceptor:
             self._links.greeted(theirs)
         if theirs.role == PEER:
             await self._links.use_incoming(NodeId(theirs.node), connection, self._serve)
+        elif theirs.role == CLIENT and WORKER_FACT in facts_of(theirs):
+            await self._workers.serve(connection, partial(self._account_of, certified, theirs))
         elif theirs.role == CLIENT:
             level = level_of(theirs)
             serve = readable_at(level, self._serve)
@@ -101,9 +108,13 @@ class ConnectionAcceptor:
 
     def _refusal_for(self, remote: str, certified: Account | None, theirs: Hello) -> str | None:
         if theirs.role == CLIENT:
-            if "token" not in facts_of(theirs) or self._token_of(theirs):
+            account = self._account_of(certified, theirs)
+            if account is None:
+                reason = "this node does not know the token"
+            elif reason := _why_no_worker(account, theirs):
+                certified = account
+            else:
                 return None
-            reason = "this node does not know the token"
         elif certified is not None and certified.role is not Role.NODE:
             reason = f"the certificate of {certified.name} is that of a client, not of a node"
         else:
@@ -134,6 +145,10 @@ class ConnectionAcceptor:
         error.outcome_unknown = may_be_applied
         return rejection_of(error)
 
+    def _account_of(self, certified: Account | None, theirs: Hello) -> Account | None:
+        """The rights of a client or worker; None if its token is unknown."""
+        return self._token_of(theirs) if "token" in facts_of(theirs) else certified or EVERYTHING
+
     def _token_of(self, theirs: Hello) -> Account | None:
         """The account of the token in a hello. It replaces the certificate's account."""
         token = facts_of(theirs).get("token")
@@ -160,3 +175,13 @@ class ConnectionAcceptor:
             " let it join as a new node (--join)"
         )
         self._observer(ForeignCluster(address, theirs.cluster, reason))
+
+
+def _why_no_worker(account: Account, theirs: Hello) -> str:
+    """Return the reason to refuse a worker. It is empty for a client, or if there is none."""
+    version = facts_of(theirs).get(WORKER_FACT)
+    if version not in (None, WORKER_PROTOCOL):
+        return f"this node knows version {WORKER_PROTOCOL} of the worker protocol, not {version}"
+    if version is None or account.may(Role.WORKER):
+        return ""
+    return f"a worker needs the role worker, and {account.name} has the role {account.role.value}"

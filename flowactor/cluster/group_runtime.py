@@ -18,6 +18,7 @@ from flowactor.cluster.runs.run_scheduler import RunScheduler
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.steps import StepRunner
 from flowactor.cluster.runs.variable_actors import VariableActors
+from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.dispatch import GroupService
 from flowactor.cluster.service.queries import RunQueries
@@ -46,6 +47,7 @@ class GroupRuntime:
         level: returns the level that all nodes support.
         version: the version of flowactor.
         steps: runs step bodies.
+        workers: runs the step bodies that have a label.
         step_client: returns the client that step bodies may use.
         recorder: records which user code is running, in case the process crashes.
         idle: decides which idle runs of the node are dropped.
@@ -70,6 +72,7 @@ class GroupRuntime:
         clock: Clock,
         observer: Observer,
         steps: StepExecutor,
+        workers: WorkerPool,
         step_client: Callable[[], object],
         recorder: FlightRecorder,
         idle: IdleRuns,
@@ -82,7 +85,9 @@ class GroupRuntime:
         self.incarnation: Final = incarnation
         self.variables: Final = _start_variables(replica)
         self._spans: Final = RunSpans(group, node, incarnation, clock, spans)
-        runner = StepRunner(group, observer, steps, calls, self._spans, others.request, step_client)
+        runner = StepRunner(
+            group, observer, steps, calls, self._spans, others.request, step_client, workers
+        )
         make = _actor_factory(group, app, node, incarnation, runner, calls, clock, observer, code)
         young = YoungRuns(node, app, clock, warm_seconds)
         self.run_actors: Final = self._run_actors(replica, node, make, observer, calls, idle, young)
@@ -108,7 +113,9 @@ class GroupRuntime:
             group=group,
             run_actors=self.run_actors,
             variables=self.variables,
-            queries=RunQueries(group=group, run_actors=self.run_actors, states=replica.states),
+            queries=RunQueries(
+                group=group, run_actors=self.run_actors, states=replica.states, workers=workers
+            ),
             leases=self.leases,
             peers=peers,
             spans=self._spans,

@@ -38,7 +38,9 @@ from flowactor.cluster.peers.wall_clocks import WallClocks
 from flowactor.cluster.runs.flight_recorder import FlightRecorder, open_recorder
 from flowactor.cluster.runs.message_delivery import RoutedGroups
 from flowactor.cluster.runs.owner_leases import common_level
+from flowactor.cluster.runs.recent_logs import RecentLogs
 from flowactor.cluster.runs.residency import IdleRuns
+from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.service.dispatch import GroupService
 from flowactor.cluster.shutdown import hand_over
 from flowactor.cluster.slot_migration import SlotMigrator
@@ -87,6 +89,8 @@ class Assembly:
     router: Router
     checks: NodeChecks
     steps: StepExecutor
+    workers: WorkerPool
+    _logs: RecentLogs
     _step_client: Client
     _nursery: trio.Nursery
     _links: PeerConnections
@@ -190,6 +194,7 @@ class Assembly:
             DeadlineExceeded: that took longer than ``seconds``.
         """
         self.metrics.is_stopping = self.checks.is_stopping = True
+        self.workers.drain()
         with trio.move_on_after(seconds):
             await self.steps.slots.drain()
             await trio.sleep(LOOK_SECONDS)  # lets the run actors receive the last outcomes
@@ -238,6 +243,15 @@ class Assembly:
         self.steps = self.metrics.measured(closing.enter_context(steps))
         code = self._world.code(nursery, clock, config.code_limits, observe)
         self._code = closing.enter_context(code)
+        self._logs = RecentLogs(self.node_id)
+        self.workers = WorkerPool(
+            config.labels,
+            self._code,
+            observe,
+            lambda: self.membership.identity.addresses,
+            logs=self._logs,
+            count=self.metrics.count_attempt,
+        )
 
     def _assemble(self, nursery: trio.Nursery, closing: ExitStack) -> Home:
         """Recover from disk, connect all parts, and start their tasks."""
@@ -279,11 +293,13 @@ class Assembly:
             marking=membership.disk_marks,
             serve=router.request,
             observer=self._observe,
+            workers=self.workers,
             tokens=self._tokens,
             audits_all=self._config.audit is not None,
         )
         self.metrics.admission = router.admission
         self.metrics.attach(identity, replicas, links, acceptor, self.steps, self._code, home)
+        nursery.start_soon(self.workers.run, name="workers")
         self._acceptor.set(acceptor)
         return home
 
@@ -386,7 +402,13 @@ class Assembly:
                 groups=groups,
             ),
             inspector=open_inspector(
-                self.node_id, release, self._config, self._world, self.checks, closing=closing
+                self.node_id,
+                release,
+                self._config,
+                self._world,
+                self.checks,
+                logs=self._logs,
+                closing=closing,
             ),
             backups=BackupService(membership.identity.cluster, self.node_id, replicas, links),
             peers=links,
@@ -418,6 +440,7 @@ class Assembly:
             clock=self._world.clock,
             observer=self._observe,
             steps=self.steps,
+            workers=self.workers,
             step_client=lambda: self._step_client,
             recorder=self._recorder,
             idle=self._idle,

@@ -258,6 +258,7 @@ class Bodies:
             non_retryable=begin.non_retryable,
             level=begin.level,
             workflow_type=begin.workflow_type,
+            original_run_id=RunId(begin.original_run_id),
             reporter=reports,
             around=None if trace is None else partial(below, trace),
             client=None if call.in_process else self._client,

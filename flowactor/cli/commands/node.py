@@ -62,6 +62,14 @@ generations must stay small: a long pause can make the node lose its leadership.
 """
 
 addresses_option = partial(click.option, callback=check_addresses, metavar=ADDRESSES_METAVAR)
+label_option = click.option(
+    "--label",
+    "labels",
+    multiple=True,
+    metavar="LABEL",
+    help="Execute the steps that are declared with on=LABEL on this node, instead of on workers."
+    " Can be repeated. '*' stands for all labels.",
+)
 log_level_option = click.option(
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"]),
@@ -175,14 +183,7 @@ Example:
     show_default="the number of usable CPUs",
     help="Number of worker processes for steps with process=True.",
 )
-@click.option(
-    "--label",
-    "labels",
-    multiple=True,
-    metavar="LABEL",
-    help="Execute the steps that are declared with on=LABEL on this node, instead of on workers."
-    " Can be repeated. '*' stands for all labels.",
-)
+@label_option
 @click.option(
     "--idle-runs",
     type=click.IntRange(min=0),

@@ -49,7 +49,16 @@ _TARGET_VARIABLE: Final = "FLOWACTOR_DEV_TARGET"
 @click.argument("listen")
 @click.argument("web")
 @click.argument("log_level")
-def main(descriptor: int, target: str, data: Path, listen: str, web: str, log_level: str) -> None:
+@click.argument("labels", nargs=-1)
+def main(
+    descriptor: int,
+    target: str,
+    data: Path,
+    listen: str,
+    web: str,
+    log_level: str,
+    labels: tuple[str, ...],
+) -> None:
     """Run the node. ``descriptor`` is the socket to the supervisor."""
     supervisor = socket.socket(fileno=descriptor)
     supervisor.set_inheritable(False)
@@ -69,7 +78,9 @@ def main(descriptor: int, target: str, data: Path, listen: str, web: str, log_le
             logging.getLogger("flowactor").addFilter(_is_worth_logging)
         workflows = list(dict.fromkeys(name for name, _ in loaded.app.registered))
         details.update(workflows=workflows, stopped_at=loaded.stopped_at)
-        return loaded.app, NodeConfig(data=data, listen=listen, web=web, api=True, bootstrap=True)
+        return loaded.app, NodeConfig(
+            data=data, listen=listen, web=web, api=True, bootstrap=True, labels=labels
+        )
 
     def announce(node: Node) -> None:
         send(ready={"address": node.address, "web": node.web_address, **details})

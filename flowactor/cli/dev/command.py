@@ -16,7 +16,7 @@ import click
 import trio
 from attrs import define, field
 
-from flowactor.cli.commands.node import HASH_SEED, log_level_option
+from flowactor.cli.commands.node import HASH_SEED, label_option, log_level_option
 from flowactor.cli.dev import child
 from flowactor.cli.dev.loader import Target
 from flowactor.cli.dev.parked import ParkedRuns
@@ -29,6 +29,7 @@ from flowactor.errors import ConfigurationError, WorldError
 from flowactor.machine.replies import RunStatus
 from flowactor.script import default_directory
 from flowactor.transport.addresses import is_loopback, parse_address
+from flowactor.workflow.names import checked_labels
 
 DEFAULT_WEB_ADDRESS: Final = "127.0.0.1:7480"
 PARKED_POLL_SECONDS: Final = 1.0
@@ -45,6 +46,7 @@ class Supervisor:
     Attributes:
         target: the command's argument, which names the app.
         listen, web: the addresses. A port 0 is replaced by the first node's actual port.
+        labels: see ``NodeConfig``.
         has_served: whether any node process has been ready.
     """
 
@@ -54,6 +56,7 @@ class Supervisor:
     web: str
     log_level: str
     output: Output
+    labels: tuple[str, ...] = ()
     has_served: bool = False
     _parked: ParkedRuns = field(factory=ParkedRuns)
     _process: trio.Process | None = None
@@ -118,6 +121,7 @@ class Supervisor:
                         "--",
                         *map(str, arguments),
                         self.log_level,
+                        *self.labels,
                     ],
                     env=environment,
                     pass_fds=[theirs.fileno()],
@@ -303,8 +307,16 @@ Examples:
     type=click.Path(path_type=Path, file_okay=False),
     help="Data directory. Default: one for this app, in .flowactor/dev.",
 )
+@label_option
 @log_level_option
-def dev(target: str, listen: str, web: str | None, data: Path | None, log_level: str) -> None:
+def dev(
+    target: str,
+    listen: str,
+    web: str | None,
+    data: Path | None,
+    labels: tuple[str, ...],
+    log_level: str,
+) -> None:
     """Run a development node that reloads on changes.
 
     Serves the workflows of a Python file or module, with the dashboard. Uses the file's App if it
@@ -324,6 +336,9 @@ def dev(target: str, listen: str, web: str | None, data: Path | None, log_level:
         source = parsed.file or Path(f"{parsed.module}.py")
         directory = data or default_directory("dev", source)
         dashboard = web or (DEFAULT_WEB_ADDRESS if is_free(DEFAULT_WEB_ADDRESS) else "127.0.0.1:0")
-        return await Supervisor(target, directory, listen, dashboard, log_level, output).run()
+        supervisor = Supervisor(
+            target, directory, listen, dashboard, log_level, output, checked_labels(labels)
+        )
+        return await supervisor.run()
 
     run_to_exit(body, output)

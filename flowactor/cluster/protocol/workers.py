@@ -203,8 +203,8 @@ class Begin:
         trace: the W3C ``traceparent`` of the attempt's span, optionally followed by a space and the
             ``tracestate``. It is empty if the node does not trace.
         context: the names and values of the caller's ``fa.context``.
-        scope, occurrence, non_retryable, level, run_level: for Python workers; see ``StepInfo`` and
-            ``StepCall``.
+        scope, occurrence, non_retryable, level, run_level, original_run_id: for Python workers; see
+            ``StepInfo`` and ``StepCall``.
     """
 
     number: int
@@ -227,6 +227,7 @@ class Begin:
     non_retryable: tuple[str, ...]
     level: int
     run_level: int
+    original_run_id: str
 
 
 @record(1302)

@@ -29,7 +29,14 @@ from flowactor.cluster.runs import worker_values
 from flowactor.cluster.runs.worker_offers import StepKind, Taker
 from flowactor.cluster.user_code import UserCode
 from flowactor.concurrency import Promise
-from flowactor.errors import FlowactorError, InvalidInput, Overloaded, Refused, WorkerLost
+from flowactor.errors import (
+    FlowactorError,
+    InvalidInput,
+    MalformedDataError,
+    Overloaded,
+    Refused,
+    WorkerLost,
+)
 from flowactor.limits import (
     CHECKPOINTS_BYTES_MAX,
     FRAMES_INNER_MAX,
@@ -225,6 +232,7 @@ class Loan:
             non_retryable=info.non_retryable,
             level=info.level,
             run_level=call.run_level,
+            original_run_id=info.original_run_id,
         )
 
     # -- what the worker says ---------------------------------------------------------------------
@@ -299,10 +307,15 @@ class Loan:
         self._detach()
 
     def on_unknown(self) -> None:
-        """The worker cannot adopt the attempt."""
-        if self.is_adoption:
-            self._detach()
-            self._answer.fail(NotHeld())
+        """The worker cannot adopt the attempt.
+
+        Raises:
+            MalformedDataError: it was not asked to.
+        """
+        if not self.is_adoption:
+            raise MalformedDataError("Unknown is only for an adoption")
+        self._detach()
+        self._answer.fail(NotHeld())
 
     def on_lost(self, reason: str) -> None:
         """The connection has ended."""
