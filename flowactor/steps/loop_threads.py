@@ -240,6 +240,20 @@ def _take_selector() -> _Selector:
     return _Selector()
 
 
+_LEFTOVER_TASKS_SECONDS: Final = 1
+"""How long a closing loop waits for tasks that steps have left behind. They may ignore it."""
+
+
+async def _end_other_tasks() -> None:
+    """Cancel the tasks that steps have left behind, as ``asyncio.run`` does. Otherwise the garbage
+    collector would run their cleanup after the loop has closed.
+    """
+    if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks, timeout=_LEFTOVER_TASKS_SECONDS)
+
+
 class AsyncioThread(LoopThread):
     """An event loop of asyncio."""
 
@@ -265,6 +279,7 @@ class AsyncioThread(LoopThread):
                     break
             main.result()
         finally:
+            loop.run_until_complete(_end_other_tasks())
             loop.run_until_complete(loop.shutdown_asyncgens())
             loop.close()
 
