@@ -1,0 +1,197 @@
+"""``invoke``: runs a graph in a step, so that a later attempt continues instead of starting again.
+
+Before it gives the graph any input, ``invoke`` records the state of the thread with ``fa.compute``.
+A later attempt compares that record with the current state, and passes only the input that has not
+arrived. This works with any checkpointer.
+"""
+
+import re
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from langchain_core.runnables import RunnableConfig
+from langgraph.checkpoint.base import BaseCheckpointSaver, PendingWrite
+from langgraph.checkpoint.serde.types import RESUME
+from langgraph.pregel import Pregel
+from langgraph.types import Command, StateSnapshot
+
+import flowactor as fa
+
+_MARK: Final = "flowactor_call"
+"""The key in a checkpoint's metadata that names the call of ``invoke`` which wrote it."""
+_NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
+"""The task id under which LangGraph stores the writes of a ``Command``."""
+_INTERRUPT_ID: Final = re.compile(r"[0-9a-f]{32}")
+
+_Graph = Pregel[Any, Any, Any, Any]
+
+
+@dataclass
+class _Progress:
+    """How far a thread has come. A ``Command`` takes effect without writing a checkpoint.
+
+    Attributes:
+        mark: names the call of ``invoke``.
+        commanded: the number of writes that commands have added to the checkpoint.
+        interrupts: for each waiting interrupt, a value that changes when it receives its answer.
+    """
+
+    mark: str
+    checkpoint_id: str | None
+    commanded: int
+    interrupts: dict[str, list[int]]
+
+
+async def invoke(
+    graph: _Graph,
+    input: Any,  # noqa: A002  # as in LangGraph
+    thread: str,
+    *,
+    config: RunnableConfig | None = None,
+    context: Any = None,
+) -> Any:
+    """Call ``graph.ainvoke`` in an asyncio step, and return its result.
+
+    A later attempt of the step, or a fork, continues from the graph's last checkpoint. The graph
+    receives its input exactly once.
+
+    Args:
+        graph: a graph that was compiled with a checkpointer.
+        input: the graph's input, a ``Command``, or None to continue after a breakpoint.
+        thread: LangGraph's ``thread_id``.
+        config: further settings, such as ``recursion_limit`` or ``callbacks``.
+        context: LangGraph's runtime context.
+
+    Raises:
+        WorkflowMisuse: the caller is not a step.
+        NonRetryableError: the graph cannot be resumed safely. The message says why.
+    """
+    fa.step_info()
+    saver = _checked_saver(graph)
+    configurable = {**(config or {}).get("configurable", {}), "thread_id": thread}
+    given: RunnableConfig = {**(config or {}), "configurable": configurable}
+
+    async def run() -> tuple[str, bytes]:
+        return saver.serde.dumps_typed(await _continue(graph, saver, input, given, context))
+
+    return saver.serde.loads_typed(await fa.compute(f"langgraph {thread}", run))
+
+
+def _checked_saver(graph: _Graph) -> BaseCheckpointSaver[Any]:
+    saver = getattr(graph, "checkpointer", None)
+    if not isinstance(saver, BaseCheckpointSaver):
+        raise fa.NonRetryableError(
+            "invoke needs a graph with a checkpointer: use builder.compile(checkpointer=Saver())"
+        )
+    for name, inner in graph.get_subgraphs(recurse=True):
+        if isinstance(inner, Pregel) and (
+            inner.interrupt_before_nodes or inner.interrupt_after_nodes
+        ):
+            raise fa.NonRetryableError(
+                f"the subgraph {name} has interrupt_before or interrupt_after, which a retry could"
+                " run past: call interrupt() in a node instead"
+            )
+    return saver
+
+
+async def _continue(
+    graph: _Graph, saver: BaseCheckpointSaver[Any], given: Any, config: RunnableConfig, context: Any
+) -> Any:
+    async def progress() -> _Progress:
+        state = await graph.aget_state(config, subgraphs=True)
+        writes = await _writes_of(saver, state)
+        return _Progress(
+            fa.step_info().idempotency_key,
+            state.config["configurable"].get("checkpoint_id"),
+            sum(task == _NO_TASK for task, _, _ in writes),
+            await _waiting(saver, state),
+        )
+
+    first = await fa.compute("thread", progress)
+    options = {
+        key: value for key, value in config["configurable"].items() if key != "checkpoint_id"
+    }
+    latest: RunnableConfig = {"configurable": options}
+    state = await graph.aget_state(latest)
+    if (state.metadata or {}).get(_MARK) == first.mark:
+        if await _is_at_breakpoint(graph, state):
+            return _output_of(graph, state)
+        given, config = None, config | latest
+    else:
+        if state.config["configurable"].get("checkpoint_id") != first.checkpoint_id:
+            await _check_not_begun(graph, latest, first.mark)
+        if isinstance(given, Command):
+            given = _rest_of(given, first, await progress())
+    config = config | {"metadata": {**config.get("metadata", {}), _MARK: first.mark}}
+    return await graph.ainvoke(given, config, context=context, durability="sync")
+
+
+async def _check_not_begun(graph: _Graph, latest: RunnableConfig, mark: str) -> None:
+    if [state async for state in graph.aget_state_history(latest, filter={_MARK: mark}, limit=1)]:
+        raise fa.NonRetryableError(
+            f"thread {latest['configurable']['thread_id']!r} has received this step's input, but"
+            " another caller has used the thread since, so the step cannot continue. Let only one"
+            " run at a time use a thread"
+        )
+
+
+def _rest_of(command: Command[Any], first: _Progress, now: _Progress) -> Command[Any] | None:
+    """The part of the command that earlier attempts have not delivered.
+
+    An answer is addressed to its interrupt by id. Otherwise LangGraph would store it for whichever
+    interrupt comes next, and a retry would answer the node's next question with it too.
+    """
+    answer = command.resume
+    is_by_id = isinstance(answer, dict) and all(_INTERRUPT_ID.fullmatch(str(key)) for key in answer)
+    if answer is not None and not (is_by_id and answer) and len(first.interrupts) == 1:
+        answer, is_by_id = dict.fromkeys(first.interrupts, answer), True
+    if now.commanded > first.commanded and now.checkpoint_id == first.checkpoint_id:
+        command, answer = Command(), answer if is_by_id else None
+    if is_by_id and answer:
+        unchanged = (key for key in answer if now.interrupts.get(key) == first.interrupts.get(key))
+        answer = {key: answer[key] for key in unchanged} or None
+    if answer is None and command.update is None and not command.goto:
+        return None
+    return replace(command, resume=answer)
+
+
+async def _writes_of(saver: BaseCheckpointSaver[Any], state: StateSnapshot) -> list[PendingWrite]:
+    saved = await saver.aget_tuple(state.config)
+    return (saved and saved.pending_writes) or []
+
+
+async def _waiting(saver: BaseCheckpointSaver[Any], state: StateSnapshot) -> dict[str, list[int]]:
+    """For each interrupt, how many answers its task has received, at each level of subgraphs."""
+    found: dict[str, list[int]] = {}
+    for task in state.tasks:
+        if task.interrupts and task.result is None:
+            writes = await _writes_of(saver, state)
+            answers = sum(len(value) for *key, value in writes if key == [task.id, RESUME])
+            inner = (
+                await _waiting(saver, task.state) if isinstance(task.state, StateSnapshot) else {}
+            )
+            found |= {each.id: [answers, *inner.get(each.id, [])] for each in task.interrupts}
+    return found
+
+
+async def _is_at_breakpoint(graph: _Graph, state: StateSnapshot) -> bool:
+    """True if an earlier attempt has stopped here, or would have. Continuing would run past it."""
+    if (state.metadata or {}).get("source") != "loop":
+        return False
+    if _includes(graph.interrupt_before_nodes, state):
+        return True
+    if not graph.interrupt_after_nodes or state.parent_config is None:
+        return False
+    return _includes(graph.interrupt_after_nodes, await graph.aget_state(state.parent_config))
+
+
+def _includes(nodes: Any, state: StateSnapshot) -> bool:
+    names = {task.name for task in state.tasks} - {"__start__"}
+    return bool(names if nodes == "*" else names.intersection(nodes))
+
+
+def _output_of(graph: _Graph, state: StateSnapshot) -> Any:
+    """What ``ainvoke`` returns at a breakpoint."""
+    if isinstance(graph.output_channels, str):
+        return state.values
+    return {key: value for key, value in state.values.items() if key in graph.output_channels}

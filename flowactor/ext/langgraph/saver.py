@@ -1,0 +1,183 @@
+"""``Saver``: a LangGraph checkpointer that keeps each thread in a keyed actor."""
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Any, NoReturn
+
+from langchain_core.runnables import RunnableConfig
+from langgraph.checkpoint.base import (
+    WRITES_IDX_MAP,
+    BaseCheckpointSaver,
+    ChannelVersions,
+    Checkpoint,
+    CheckpointMetadata,
+    CheckpointTuple,
+    get_checkpoint_id,
+    get_checkpoint_metadata,
+)
+from langgraph.checkpoint.serde.base import SerializerProtocol
+
+import flowactor as fa
+from flowactor.ext import system
+from flowactor.ext.langgraph.threads import Blob, Found, GraphThread, Stored, Write, Writer
+
+
+class Saver(BaseCheckpointSaver[str]):
+    """Stores checkpoints in the cluster: ``builder.compile(checkpointer=Saver())``.
+
+    It supports only LangGraph's async methods. The app must include ``GraphThread``.
+
+    Args:
+        client: needed outside of steps. By default, the saver uses ``fa.step_client()``.
+        serde: LangGraph's serializer.
+    """
+
+    def __init__(
+        self, client: fa.Client | None = None, *, serde: SerializerProtocol | None = None
+    ) -> None:
+        super().__init__(serde=serde)
+        self._client = client
+
+    async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
+        """The checkpoint that ``config`` names, or the latest one of its thread."""
+        thread, namespace = _place_of(config)
+        if (writer := _writer())[1] > 1:  # an earlier attempt must not change what this one reads
+            await self._actor(thread).update(GraphThread.take_over, writer)
+        checkpoint_id = get_checkpoint_id(config)
+        found = await self._actor(thread).query(GraphThread.find, namespace, checkpoint_id)
+        return None if found is None else await self._load(thread, namespace, found)
+
+    async def alist(
+        self,
+        config: RunnableConfig | None,
+        *,
+        filter: dict[str, Any] | None = None,  # noqa: A002  # LangGraph's name
+        before: RunnableConfig | None = None,
+        limit: int | None = None,
+    ) -> AsyncIterator[CheckpointTuple]:
+        """The checkpoints of one thread, newest first."""
+        config = config or {}
+        thread, _ = _place_of(config)
+        wanted, only = config["configurable"].get("checkpoint_ns"), get_checkpoint_id(config)
+        end, count = before and get_checkpoint_id(before), 0
+        ids = await self._actor(thread).query(GraphThread.ids)
+        for namespace, each in sorted(ids, key=lambda key: key[1], reverse=True):
+            if limit is not None and count >= limit:
+                return
+            if wanted not in (None, namespace) or only not in (None, each) or (end and each >= end):
+                continue
+            found = await self._actor(thread).query(GraphThread.find, namespace, each)
+            if found is None:
+                return
+            metadata = self.serde.loads_typed(found.stored.metadata)
+            is_match = all(metadata.get(key) == value for key, value in (filter or {}).items())
+            if is_match and (loaded := await self._load(thread, namespace, found)):
+                count += 1
+                yield loaded
+
+    async def aput(
+        self,
+        config: RunnableConfig,
+        checkpoint: Checkpoint,
+        metadata: CheckpointMetadata,
+        new_versions: ChannelVersions,
+    ) -> RunnableConfig:
+        """Store a checkpoint. It is committed when this returns."""
+        (thread, namespace), dump = _place_of(config), self.serde.dumps_typed
+        values, versions = checkpoint["channel_values"], checkpoint["channel_versions"]
+        stored = Stored(
+            checkpoint["id"],
+            get_checkpoint_id(config),
+            dump({**checkpoint, "channel_values": {}}),
+            dump(get_checkpoint_metadata(config, metadata)),
+            {channel: str(version) for channel, version in (versions | new_versions).items()},
+        )
+        new = {channel: dump(values[channel]) for channel in new_versions if channel in values}
+        await self._write(thread, GraphThread.put, namespace, stored, new)
+        return _config_of(thread, namespace, stored.id)
+
+    async def aput_writes(
+        self,
+        config: RunnableConfig,
+        writes: Sequence[tuple[str, Any]],
+        task_id: str,
+        task_path: str = "",
+    ) -> None:
+        """Store what a task has written since the checkpoint."""
+        thread, namespace = _place_of(config)
+        new = [
+            (
+                Write(task_path, task_id, WRITES_IDX_MAP.get(channel, index), channel),
+                self.serde.dumps_typed(value),
+            )
+            for index, (channel, value) in enumerate(writes)
+        ]
+        await self._write(thread, GraphThread.put_writes, namespace, get_checkpoint_id(config), new)
+
+    async def adelete_thread(self, thread_id: str) -> None:
+        """Delete all checkpoints and writes of a thread."""
+        await self._actor(str(thread_id)).delete()
+
+    def get_next_version(self, current: str | None, channel: None) -> str:  # noqa: ARG002
+        """The random suffix keeps two branches of a thread from giving one version two values."""
+        number = int(str(current or 0).partition(".")[0])
+        return f"{number + 1:020}.{system.unique_id()[:16]}"
+
+    def _not_async(self, *_args: object, **_kwargs: object) -> NoReturn:
+        raise fa.NonRetryableError(
+            "flowactor's Saver is async only: call ainvoke, astream or aget_state, also on a"
+            " subgraph inside a node"
+        )
+
+    get_tuple = list = put = put_writes = delete_thread = _not_async
+
+    def _actor(self, thread: str) -> fa.ActorHandle[GraphThread]:
+        if self._client is None and not fa.in_step():
+            raise fa.WorkflowMisuse("outside of a step, Saver needs a client: use Saver(client)")
+        return (self._client or fa.step_client()).get_actor(GraphThread, thread)
+
+    async def _write(self, thread: str, update: Callable[..., None], *args: object) -> None:
+        try:
+            await self._actor(thread).update(update, _writer(), *args)
+        except fa.InvalidInput as error:  # a retry would pay for the same nodes again
+            raise fa.NonRetryableError(
+                f"the state of thread {thread!r} cannot be stored: {error}"
+            ) from error
+
+    async def _load(self, thread: str, namespace: str, found: Found) -> CheckpointTuple | None:
+        keys = [*found.values.values(), *(key for _, key in found.writes)]
+        blobs: list[Blob] = []
+        while len(blobs) < len(keys):
+            if not (page := await self._actor(thread).query(GraphThread.read, keys[len(blobs) :])):
+                return None
+            blobs += page
+        load, stored = self.serde.loads_typed, found.stored
+        values = map(load, blobs)
+        return CheckpointTuple(
+            _config_of(thread, namespace, stored.id),
+            load(stored.checkpoint) | {"channel_values": {c: next(values) for c in found.values}},
+            load(stored.metadata),
+            _config_of(thread, namespace, stored.parent) if stored.parent else None,
+            [(write.task_id, write.channel, next(values)) for write, _ in found.writes],
+        )
+
+
+def _place_of(config: RunnableConfig) -> tuple[str, str]:
+    """The thread and the namespace."""
+    given = config.get("configurable", {})
+    if given.get("thread_id") in (None, ""):
+        raise fa.InvalidInput(
+            "Saver works on one thread at a time: pass {'configurable': {'thread_id': ...}}"
+        )
+    return str(given["thread_id"]), given.get("checkpoint_ns", "")
+
+
+def _config_of(thread: str, namespace: str, checkpoint_id: str) -> RunnableConfig:
+    place = {"thread_id": thread, "checkpoint_ns": namespace, "checkpoint_id": checkpoint_id}
+    return {"configurable": place}
+
+
+def _writer() -> Writer:
+    if not fa.in_step():
+        return "", 1
+    info = fa.step_info()
+    return f"{info.run_id}:{info.name}", info.attempt

@@ -1,0 +1,129 @@
+"""The keyed actor that stores the checkpoints of one thread. It sees only serialized values."""
+
+from dataclasses import dataclass, field
+from itertools import takewhile
+from typing import Final
+
+import flowactor as fa
+
+PAGE_BYTES: Final = 1024 * 1024
+"""``read`` returns this much at a time, because a whole checkpoint may not fit into one answer."""
+
+Blob = tuple[str, bytes]
+"""A value from LangGraph's serializer: its format and its data."""
+BlobKey = tuple[str, str, str, str, int]
+"""(namespace, channel, version, "", 0) for the value of a channel, and
+(namespace, "", checkpoint id, task id, index) for a write.
+"""
+Writer = tuple[str, int]
+"""The call of a step, and the number of its attempt."""
+
+
+@dataclass
+class Stored:
+    """A checkpoint without the values of its channels."""
+
+    id: str
+    parent: str | None
+    checkpoint: Blob
+    metadata: Blob
+    versions: dict[str, str]
+
+
+@dataclass
+class Write:
+    """A value that a task has written to a channel since a checkpoint."""
+
+    task_path: str
+    task_id: str
+    index: int
+    channel: str
+
+
+@dataclass
+class Found:
+    """A checkpoint with the keys of its channels' values, and its writes in LangGraph's order."""
+
+    stored: Stored
+    values: dict[str, BlobKey]
+    writes: list[tuple[Write, BlobKey]]
+
+
+@fa.actor
+@dataclass
+class GraphThread:
+    """The checkpoints of one LangGraph thread. Add this class to your app, and use ``Saver``.
+
+    The value of a channel is stored once for each of its versions.
+    """
+
+    thread: str
+    latest: fa.Map[str, str] = field(default_factory=fa.Map)
+    checkpoints: fa.Map[tuple[str, str], Stored] = field(default_factory=fa.Map)
+    writes: fa.Map[BlobKey, Write] = field(default_factory=fa.Map)
+    blobs: fa.Map[BlobKey, Blob] = field(default_factory=fa.Map)
+    attempts: fa.Map[str, int] = field(default_factory=fa.Map)
+
+    @fa.update
+    def take_over(self, writer: Writer) -> None:
+        """Refuse all further writes of this step's earlier attempts, which may still be running."""
+        step, attempt = writer
+        newest = self.attempts.get(step, 1)
+        if attempt < newest:
+            raise fa.NonRetryableError(
+                f"attempt {newest} of this step has taken over the thread {self.thread!r}"
+            )
+        if attempt > newest:
+            self.attempts[step] = attempt
+
+    @fa.update
+    def put(self, writer: Writer, namespace: str, stored: Stored, new: dict[str, Blob]) -> None:
+        """Store a checkpoint, and the values of the channels that have changed."""
+        self.take_over(writer)
+        self.checkpoints[namespace, stored.id] = stored
+        self.latest[namespace] = max(stored.id, self.latest.get(namespace, ""))
+        for channel, blob in new.items():
+            self.blobs[namespace, channel, stored.versions[channel], "", 0] = blob
+
+    @fa.update
+    def put_writes(
+        self, writer: Writer, namespace: str, checkpoint_id: str, new: list[tuple[Write, Blob]]
+    ) -> None:
+        """Store a task's writes. Only those to special channels replace an earlier write."""
+        self.take_over(writer)
+        for write, blob in new:
+            key = (namespace, "", checkpoint_id, write.task_id, write.index)
+            if write.index < 0 or key not in self.writes:
+                self.writes[key], self.blobs[key] = write, blob
+
+    @fa.query
+    def find(self, namespace: str, checkpoint_id: str | None) -> Found | None:
+        """A checkpoint, by default the latest one of the namespace."""
+        stored = self.checkpoints.get((namespace, checkpoint_id or self.latest.get(namespace, "")))
+        if stored is None:
+            return None
+        keys = {
+            name: (namespace, name, version, "", 0) for name, version in stored.versions.items()
+        }
+        prefix = (namespace, "", stored.id)
+        own = takewhile(lambda key: key[:3] == prefix, self.writes.keys_from(prefix))
+        writes = [(self.writes[key], key) for key in own]
+        writes.sort(key=lambda each: (each[0].task_path, each[0].task_id, each[0].index))
+        return Found(stored, {name: key for name, key in keys.items() if key in self.blobs}, writes)
+
+    @fa.query
+    def read(self, keys: list[BlobKey]) -> list[Blob]:
+        """The values of the first keys. The list is empty only if the thread has been deleted."""
+        blobs: list[Blob] = []
+        size = 0
+        for key in takewhile(self.blobs.__contains__, keys):
+            size += len(self.blobs[key][1])
+            if blobs and size > PAGE_BYTES:
+                break
+            blobs.append(self.blobs[key])
+        return blobs
+
+    @fa.query
+    def ids(self) -> list[tuple[str, str]]:
+        """The namespace and the id of each checkpoint."""
+        return list(self.checkpoints)

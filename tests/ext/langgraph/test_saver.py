@@ -1,0 +1,102 @@
+"""``Saver`` against a real node."""
+
+import asyncio
+
+import pytest
+from langgraph.checkpoint.base import empty_checkpoint
+from langgraph.checkpoint.conformance import checkpointer_test, validate
+from langgraph.checkpoint.conformance.capabilities import BASE_CAPABILITIES
+
+import flowactor as fa
+from flowactor.ext.langgraph import Saver
+from flowactor.testing import step_attempt
+
+
+def with_saver(address, test):
+    async def main():
+        async with fa.connect(address) as client:
+            return await test(Saver(client))
+
+    return asyncio.run(main())
+
+
+def thread(name):
+    return {"configurable": {"thread_id": name, "checkpoint_ns": ""}}
+
+
+def put(saver, config, versions=(), **values):
+    new = dict.fromkeys(values, saver.get_next_version(None, None))
+    checkpoint = empty_checkpoint()
+    checkpoint |= {"channel_values": values, "channel_versions": dict(versions) | new}
+    return saver.aput(config, checkpoint, {}, new)
+
+
+def test_the_conformance_suite_passes(address):
+    """All of LangGraph's tests for the required capabilities run and pass."""
+
+    async def conform(saver):
+        @checkpointer_test(name="flowactor")
+        async def factory():
+            yield saver
+
+        return (await validate(factory)).results
+
+    results = with_saver(address, conform)
+    required = [results[capability.value] for capability in BASE_CAPABILITIES]
+    assert [failure for result in required for failure in result.failures] == []
+    assert all(result.tests_passed for result in required)
+
+
+def test_a_state_may_be_larger_than_one_write(address):
+    """Channels that together exceed 4 MiB can be read, and one write that large fails for good."""
+    large = b"x" * 2_200_000
+
+    async def test(saver):
+        config = await put(saver, thread("large"), first=large)
+        versions = (await saver.aget(config))["channel_versions"]
+        await put(saver, config, versions, second=large)
+        values = (await saver.aget(thread("large")))["channel_values"]
+        assert values == {"first": large, "second": large}
+        with pytest.raises(fa.NonRetryableError, match="state of thread 'large' cannot be stored"):
+            await put(saver, config, first=large * 2)
+
+    with_saver(address, test)
+
+
+def test_branches_keep_their_own_values(address):
+    """Two children of one checkpoint give the same channel different versions."""
+
+    async def test(saver):
+        root = await put(saver, thread("branches"))
+        branches = [await put(saver, root, side=side) for side in ("left", "right")]
+        return [(await saver.aget(branch))["channel_values"]["side"] for branch in branches]
+
+    assert with_saver(address, test) == ["left", "right"]
+
+
+def test_an_earlier_attempt_cannot_write_once_a_later_one_has_read(address):
+    """An attempt that has timed out but is still running does not change the thread."""
+
+    async def test(saver):
+        with step_attempt(attempt=1):
+            config = await put(saver, thread("fenced"), value=1)
+        with step_attempt(attempt=2):
+            await saver.aget(config)
+        with step_attempt(attempt=1):
+            with pytest.raises(fa.UpdateFailed, match="attempt 2 of this step has taken over"):
+                await put(saver, config, value=2)
+            with pytest.raises(fa.UpdateFailed):
+                await saver.aput_writes(config, [("value", 2)], "task")
+        return (await saver.aget(thread("fenced")))["channel_values"]
+
+    assert with_saver(address, test) == {"value": 1}
+
+
+def test_what_is_not_supported_says_so():
+    """Sync methods, a missing client and a missing thread id each get an explanation."""
+    with pytest.raises(fa.NonRetryableError, match="async only"):
+        Saver().get_tuple(thread("a"))
+    with pytest.raises(fa.WorkflowMisuse, match=r"use Saver\(client\)"):
+        asyncio.run(Saver().aget_tuple(thread("a")))
+    with pytest.raises(fa.InvalidInput, match="one thread at a time"):
+        asyncio.run(anext(Saver().alist(None)))
