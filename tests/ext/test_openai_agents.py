@@ -1,0 +1,84 @@
+"""The example for the OpenAI Agents SDK, with the SDK's real client and a mock server."""
+
+import asyncio
+import json
+import runpy
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+from agents import Agent, OpenAIResponsesModel, RunConfig, Runner, function_tool
+from openai import AsyncOpenAI, InternalServerError
+
+import flowactor as fa
+from flowactor.testing import step_attempt
+from tests.docs.blocks import DOCS, save_files
+
+CALLS = [
+    {"type": "function_call", "name": "refund", "call_id": f"c{n}", "arguments": f'{{"order":{n}}}'}
+    for n in (1, 2)
+]
+TEXT = {"type": "output_text", "text": "refunded", "annotations": []}
+ANSWER = {"type": "message", "id": "m", "role": "assistant", "status": "completed"}
+
+
+@pytest.fixture
+def recorded(tmp_path):
+    save_files(DOCS / "integrations/openai_agents.md", tmp_path)
+    return runpy.run_path(str(tmp_path / "recorded_agents.py"))["recorded"]
+
+
+@pytest.fixture
+def server():
+    """Asks for two refunds, fails once, and then answers."""
+    outputs = [CALLS, None, [ANSWER | {"content": [TEXT]}]]
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self):
+            mock.requests.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+            output = outputs.pop(0)
+            self.send_response(200 if output else 500)
+            self.send_header("Content-Type", "application/json")
+            self.end_headers()
+            self.wfile.write(json.dumps({"id": "r", "output": output}).encode())
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as mock:
+        mock.requests = []
+        threading.Thread(target=mock.serve_forever, args=(0.02,)).start()
+        yield mock
+        mock.shutdown()
+
+
+def test_a_retry_repeats_only_the_failed_request(recorded, server):
+    """Parallel tools run once with keys of their own, and the model gets the same input again."""
+    keys, second_is_done = [], asyncio.Event()
+
+    @function_tool
+    async def refund(order: int) -> str:
+        if order == 1:
+            await second_is_done.wait()
+        second_is_done.set()
+        keys.append(fa.step_info().idempotency_key)
+        return f"refund {order}"
+
+    async def run():
+        url = f"http://127.0.0.1:{server.server_port}"
+        async with AsyncOpenAI(base_url=url, api_key="test", max_retries=0) as client:
+            agent = Agent(name="support", model=OpenAIResponsesModel("m", client), tools=[refund])
+            config = RunConfig(tracing_disabled=True)
+            return (await Runner.run(recorded(agent), "refund", run_config=config)).final_output
+
+    with step_attempt() as first, pytest.raises(InternalServerError):
+        asyncio.run(run())
+    with step_attempt(attempt=2, checkpoints=first.checkpoints):
+        assert asyncio.run(run()) == "refunded"
+    _, failed, repeated = server.requests
+    assert failed == repeated
+    assert [item["output"] for item in repeated["input"][-2:]] == ["refund 1", "refund 2"]
+    assert len(set(keys)) == len(keys) == 2
+
+
+def test_what_is_not_recorded_is_refused(recorded):
+    """An agent with handoffs would repeat the other agent's calls."""
+    with pytest.raises(ValueError, match="handoffs and MCP servers are not recorded"):
+        recorded(Agent(name="triage", handoffs=[Agent(name="support")]))
