@@ -60,8 +60,9 @@ _DEQUE: Final = type_name(deque)
 # -- output ---------------------------------------------------------------------------------------
 
 
-def to_api_json(data: bytes) -> Any:
-    """Convert a payload to a JSON value. An empty payload is None.
+def to_api_json(data: bytes, *, keeps_nan: bool = False) -> Any:
+    """Convert a payload to a JSON value. An empty payload is None. With ``keeps_nan``, numbers that
+    are not finite stay as they are, for a caller that refuses them.
 
     Raises:
         InvalidInput: the bytes are not a payload.
@@ -70,7 +71,8 @@ def to_api_json(data: bytes) -> Any:
         return None
     try:
         plain = load_one(data, depth_max=DEPTH_MAX)
-        return _shown(expanded(plain) if may_have_short_models(data) else plain)
+        plain = expanded(plain) if may_have_short_models(data) else plain
+        return to_json_form(_simplified(plain)) if keeps_nan else _shown(plain)
     except Exception as error:  # cbor2 raises errors of many types
         raise InvalidInput(f"payload: it is malformed: {error}") from error
 

@@ -122,10 +122,8 @@ def bind_dashboard(
         if has_mock_clock():
             raise ConfigurationError("a node in virtual time cannot serve a dashboard: unset web")
         visitors = NodeVisitors(serve, home, observe, logins)
-        more = routes(node)
-        if config.api:
-            more = (*more, mounted(Api(visitors, app, webhooks=config.webhooks)))
-        build = partial(build_site, visitors, more, prefix)
+        more = [mounted(Api(visitors, app, webhooks=config.webhooks))] if config.api else []
+        build = partial(build_site, visitors, (*routes(node), *more), prefix)
         return in_own_thread(partial(serving, build, listener, tls), "flowactor web")
 
     return serve_pages

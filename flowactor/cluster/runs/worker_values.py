@@ -12,6 +12,7 @@ from attrs import evolve
 from flowactor.cluster.protocol.workers import Raised
 from flowactor.cluster.user_code.plain_types import has_plain_result
 from flowactor.codec import payloads, records
+from flowactor.codec.api_json import from_api_json, to_api_json
 from flowactor.codec.payload_context import COMPACT_VALUES
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.codec.truncation import shortened
@@ -50,9 +51,7 @@ def checked_result(call: StepCall, result: bytes | str, worker: str) -> Outcome:
             _check_size(result, PAYLOAD_BYTES_MAX, where)
             payloads.decode_payload(result, hint, where)
             return result
-        hints = {"result": hint}
-        listed = payloads.payload_from_json([payloads.parse_json(result, where)], hints, where)
-        [value] = payloads.decode_arguments(listed, hints, 1, where)
+        value = from_api_json(payloads.parse_json(result, where), hint, where, "$.result")
         return payloads.encode_payload(value, hint, where, compact=call.run_level >= COMPACT_VALUES)
     except Exception as error:  # noqa: BLE001  # users' classes may raise anything
         return encode_failure(error)
@@ -73,13 +72,13 @@ def arguments_as_json(call: StepCall) -> str | Failure:
 
 
 def as_json(payload: bytes, where: str) -> str:
-    """Convert a payload to JSON text.
+    """Convert a payload to JSON text, in the form of the HTTP API.
 
     Raises:
         InvalidInput: JSON cannot express the value, or the text is too large for a message.
     """
     try:
-        text = json.dumps(payloads.payload_to_json(payload), allow_nan=False, ensure_ascii=False)
+        text = json.dumps(to_api_json(payload, keeps_nan=True), allow_nan=False, ensure_ascii=False)
     except ValueError:
         raise InvalidInput(
             f"{where}: the worker reads JSON, which has no NaN and no infinite numbers"

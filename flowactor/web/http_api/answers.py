@@ -73,15 +73,14 @@ async def call_handler(
         run, handler = (view.workflow_id, view.run_id), versions.get(view.version, handler)
     arguments, calls = await exchange.arguments(handler.signature), exchange.calls
     key = exchange[parameters.IDEMPOTENCY_KEY]
-    match handler.kind:
-        case HandlerKind.SIGNAL:
-            await calls.signal(run, handler.name, arguments, key)
-            return json_response({"id": run[0]})
-        case HandlerKind.UPDATE:
-            seconds = exchange[parameters.UPDATE_WAIT]
-            value = await calls.update(run, handler.name, arguments, key, seconds)
-        case HandlerKind.QUERY:
-            value = await calls.query(run, handler.name, arguments)
+    if handler.kind is HandlerKind.SIGNAL:
+        await calls.signal(run, handler.name, arguments, key)
+        return json_response({"id": run[0]})
+    if handler.kind is HandlerKind.UPDATE:
+        seconds = exchange[parameters.UPDATE_WAIT]
+        value = await calls.update(run, handler.name, arguments, key, seconds)
+    else:
+        value = await calls.query(run, handler.name, arguments)
     return json_response({"result": to_api_json(value)})
 
 

@@ -25,7 +25,7 @@ from flowactor.web.http_api.operations import PROMISE_PATH, Operation, operation
 from flowactor.web.http_api.parameters import CONTEXT
 from flowactor.web.visitors import TrustedVisitors, Visitors, remote_of
 from flowactor.workflow import App
-from flowactor.workflow.contexts import NO_CONTEXT, context, current_context, in_context
+from flowactor.workflow.contexts import context, current_context, in_context
 
 _log: Final = logging.getLogger("flowactor.web")
 _DOCUMENT_PATH: Final = "/openapi.json"
@@ -125,7 +125,7 @@ class Api:
         if not isinstance(claimed, dict):
             raise InvalidInput(f"{where} must be a JSON object of strings, not {header!r:.80}")
         try:
-            with in_context(NO_CONTEXT), context(claimed), context(trusted):
+            with in_context({}), context(claimed), context(trusted):
                 return current_context()
         except InvalidInput as error:
             raise InvalidInput(f"{where}: {error}") from None
