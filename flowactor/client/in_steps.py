@@ -48,7 +48,7 @@ def client_of_step(caller: str) -> tuple[Any, bool]:
         raise outside_a_step(f"{caller} works only")
     if info.client is None:
         raise WorkflowMisuse(
-            f"{caller}: step {info.name} has process=True, so it runs outside its node and cannot"
+            f"{caller}: step {info.name} has process=True or runs on an executor, so it cannot"
             " use the node's client. Use fa.sync.connect(address) in the step, or return a value"
             " and let another step use the client"
         )

@@ -1,8 +1,10 @@
 """Chooses where a step body runs."""
 
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Executor
 from contextlib import ExitStack, contextmanager
 from functools import cache, partial
+from types import MappingProxyType
 from typing import Final
 
 import trio
@@ -12,6 +14,7 @@ from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.observability.events import Observer
 from flowactor.ports import Clock
 from flowactor.steps.block_watch import BlockWatch
+from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.host_loop import host_loop
 from flowactor.steps.inline import InlineSteps
 from flowactor.steps.jobs import BegunJob, Job, Place, attend
@@ -35,6 +38,7 @@ class IsolatedSteps:
         default_loop: for bodies that do not say which they need.
         threads: for plain functions.
         processes: for those that ask for one.
+        executors: for the bodies with these labels.
     """
 
     def __init__(
@@ -47,6 +51,7 @@ class IsolatedSteps:
         default_loop: LoopKind,
         threads: Place,
         processes: WorkerProcesses,
+        executors: Mapping[str, Place],
     ) -> None:
         self.slots = slots
         self._watch: Final = watch
@@ -55,6 +60,7 @@ class IsolatedSteps:
         self._default_loop: Final[LoopKind] = default_loop
         self._threads: Final = threads
         self._processes: Final = processes
+        self._executors: Final = executors
 
     async def open_resources(
         self, lifespan: Lifespan, resources: Resources, tasks: trio.Nursery
@@ -67,7 +73,7 @@ class IsolatedSteps:
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:
         """See ``StepExecutor``."""
-        if call.in_process:
+        if call.in_process and call.on not in self._executors:
             return await self._processes.run(call, info, seconds, ended)
         return await attend(Job(call, info, seconds, ended), self._place_for(call))
 
@@ -77,6 +83,8 @@ class IsolatedSteps:
 
     def _place_for(self, call: StepCall) -> Place:
         GIL_WATCH.stir()
+        if call.on in self._executors:
+            return self._executors[call.on]
         if call.is_plain:
             return self._threads
         self._watch.stir()
@@ -92,6 +100,7 @@ def open_steps(
     observer: Observer,
     host: EventLoop | None,
     processes: int | None = None,
+    executors: Mapping[str, Callable[[], Executor]] = MappingProxyType({}),
 ) -> Iterator[StepExecutor]:
     """Return the executor of a node in this event loop, until the block is left.
 
@@ -104,6 +113,7 @@ def open_steps(
         host: the event loop of the program that the node is embedded in. It runs the async bodies
             that are written for it. All others get event loops in threads of the node.
         processes: how many worker processes there are at most. None means one for each usable CPU.
+        executors: see ``App``.
     """
     if has_mock_clock():
         yield InlineSteps(tasks.start_soon, slots, default_loop)
@@ -132,6 +142,10 @@ def open_steps(
             closing.callback(shared.close)
             tasks.start_soon(shared.watch_end, name="event loop of the program")
             loops[host.kind] = lambda: others() if host.has_ended else shared
+        external = {}
+        for label, create in executors.items():
+            external[label] = ExternalExecutor(label, create, default_loop, back)
+            closing.callback(external[label].close)
         yield IsolatedSteps(
             own_slots,
             watch,
@@ -140,4 +154,5 @@ def open_steps(
             default_loop=default_loop,
             threads=WorkerThreads(back),
             processes=WorkerProcesses(tasks, processes),
+            executors=external,
         )

@@ -41,6 +41,11 @@ class Job:
         """True once the body begins, or the job is given up."""
         return bool(self._takers)
 
+    @property
+    def is_given_up(self) -> bool:
+        """True once the node no longer waits for the outcome."""
+        return None in self._takers
+
     def take(self, taker: object) -> bool:
         """Return True if ``taker`` must run the body. For any thread."""
         if self._takers:

@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Final
 
 import trio
-from attrs import evolve
 
 from flowactor.concurrency import Promise
 from flowactor.concurrency.cpu_limit import usable_cpus
@@ -26,9 +25,9 @@ from flowactor.errors import Overloaded, Refused, Unavailable
 from flowactor.fork_safety import hide_from_forks
 from flowactor.limits import EXIT_SECONDS, STEP_GRACE_SECONDS, WORKER_IDLE_SECONDS
 from flowactor.steps.outcomes import Outcome
-from flowactor.steps.process_logs import current_levels, handle_records
+from flowactor.steps.process_logs import handle_records
 from flowactor.steps.process_reports import Report, ReportReader
-from flowactor.steps.worker import WorkerJob, pickled_hooks, preparation
+from flowactor.steps.worker import WorkerJob, preparation
 from flowactor.workflow import Cancelled, Reporter, StepCall, StepInfo, encode_failure
 
 _GUARD: Final = Path(__file__).with_name("worker_guard.py")
@@ -164,17 +163,7 @@ class _Worker:
         return encode_failure(Unavailable(text if self._has_imported else text + _AT_START))
 
     async def _send(self, call: StepCall, info: StepInfo) -> None:
-        job = WorkerJob(
-            call.function.__module__,
-            call.function.__qualname__,
-            call.arguments,
-            evolve(info, reporter=None),
-            None if info.reporter is None else info.reporter.last_details,
-            current_levels(),
-            call.run_level,
-            dict(call.context),
-            pickled_hooks(call),
-        )
+        job = WorkerJob.of(call, info)
         await self._started.wait()
         data, self._unsent = memoryview(self._unsent + pickle.dumps(job)), b""
         with suppress(OSError, trio.ClosedResourceError):  # the worker has ended: ``live`` says how

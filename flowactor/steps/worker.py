@@ -14,17 +14,19 @@ from importlib import import_module
 from multiprocessing import resource_tracker, spawn
 from pathlib import Path
 from threading import Event
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, Self
 
+import trio
 from attrs import evolve, frozen
 
 from flowactor.errors import ConfigurationError
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.outcomes import Outcome, failure_of
-from flowactor.steps.process_logs import LogForwarder, LogLevels
+from flowactor.steps.process_logs import LogForwarder, LogLevels, current_levels
 from flowactor.steps.process_reports import PipeReporter, Report, ReportWriter
 from flowactor.workflow import (
     Hook,
+    LoopKind,
     Signature,
     Step,
     StepCall,
@@ -59,6 +61,26 @@ class WorkerJob:
     run_level: int
     context: dict[str, str]
     hooks: bytes
+
+    @classmethod
+    def of(cls, call: StepCall, info: StepInfo) -> Self:
+        """Describe an attempt with values that can be pickled."""
+        return cls(
+            call.function.__module__,
+            call.function.__qualname__,
+            call.arguments,
+            evolve(info, reporter=None, client=None),
+            None if info.reporter is None else info.reporter.last_details,
+            current_levels(),
+            call.run_level,
+            dict(call.context),
+            pickled_hooks(call),
+        )
+
+    def load(self) -> tuple[Callable[..., Any], tuple[Hook, ...]]:
+        """Import the function and the hooks. Raises whatever their modules raise."""
+        import_module(self.module)
+        return _found(self.module, self.name), pickle.loads(self.hooks)  # noqa: S301  # from the node
 
 
 def pickled_hooks(call: StepCall) -> bytes:
@@ -155,8 +177,7 @@ def _perform(job: WorkerJob, reports: ReportWriter, logs: LogForwarder) -> tuple
         if job.module not in sys.modules:
             with logs.importing():
                 import_module(job.module)
-        function = _found(job.module, job.name)
-        hooks = pickle.loads(job.hooks)  # noqa: S301  # from the node
+        function, hooks = job.load()
     except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
         return encode_failure(error, level=job.info.level), set()
     helpers = _children()
@@ -165,7 +186,7 @@ def _perform(job: WorkerJob, reports: ReportWriter, logs: LogForwarder) -> tuple
     reporter = PipeReporter(reports, job.last_details or b"")
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
     try:
-        return copy_context().run(_call, function, hooks, job, info), helpers
+        return copy_context().run(call_body, function, hooks, job, info), helpers
     finally:
         reporter.is_over = True
 
@@ -178,15 +199,21 @@ def _found(module: str, name: str) -> Callable[..., Any]:
     except AttributeError:
         raise AttributeError(
             f"a worker process cannot find the step {name} in the module {module}. Define a step"
-            " with process=True at the top level of a .py file, not in a notebook or the REPL"
+            " with process=True at the top level of a .py file, not in a notebook or the REPL. For"
+            " an executor, that file must be a module that the executor's processes can import"
         ) from None
     function: Callable[..., Any] = found.function if isinstance(found, Step) else found
     return function
 
 
-def _call(
-    function: Callable[..., Any], hooks: tuple[Hook, ...], job: WorkerJob, info: StepInfo
+def call_body(
+    function: Callable[..., Any],
+    hooks: tuple[Hook, ...],
+    job: WorkerJob,
+    info: StepInfo,
+    loop: LoopKind | None = None,
 ) -> Outcome:
+    """Run a body in this thread. An async body gets a new event loop of the kind ``loop``."""
     # Unlike other context variables, the context of decimal is changed in place.
     decimal.setcontext(decimal.getcontext().copy())
     step_name = info.step[1]
@@ -199,13 +226,16 @@ def _call(
             job.arguments,
             signature,
             where,
-            is_plain=True,
+            is_plain=loop is None,
             run_level=job.run_level,
             context=job.context,
             around=hooks,
         )
         with step_context(info):
-            result = call.invoke_plainly()
+            if loop is None:
+                result = call.invoke_plainly()
+            else:
+                result = trio.run(call.invoke) if loop == "trio" else asyncio.run(call.invoke())
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
         return failure_of(error, info, ())
     exit_if_forked(info)

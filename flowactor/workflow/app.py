@@ -1,8 +1,8 @@
 """The registry of workflow types and versions that a node can run."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from importlib import import_module
-from typing import Any, Final, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from flowactor.codec.declared_classes import declare
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
@@ -14,11 +14,15 @@ from flowactor.workflow.functions import WorkflowType
 from flowactor.workflow.guards.set_order import order_sets
 from flowactor.workflow.hooks import Hook, checked_hooks
 from flowactor.workflow.lifespans import Lifespan
+from flowactor.workflow.names import checked_label
 from flowactor.workflow.starting.declared import declarations_of, listed
 from flowactor.workflow.starting.queues import Queue
 from flowactor.workflow.starting.schedules import Schedule
 from flowactor.workflow.step_calls import LoopKind
 from flowactor.workflow.steps import Step, checked_loop
+
+if TYPE_CHECKING:
+    from concurrent.futures import Executor
 
 _BUILT_IN: Final[dict[tuple[str, int], WorkflowDefinition]] = {}
 
@@ -77,6 +81,22 @@ def _checked_backups(backups: object) -> ScheduledBackups:
     return backups
 
 
+def _checked_executors(executors: object) -> "dict[str, Callable[[], Executor]]":
+    example = 'executors={"pool": lambda: ThreadPoolExecutor(4)}'
+    if not isinstance(executors, Mapping):
+        raise ConfigurationError(
+            f"App: executors is {executors!r:.80}, it must be a dict, such as {example}"
+        )
+    for label, create in executors.items():
+        checked_label("App: a key of executors", label)
+        if not callable(create):
+            raise ConfigurationError(
+                f'App: executors["{label}"] is {create!r:.80}, it must be a function that creates'
+                f" an executor, so that a broken one can be replaced: write {example}"
+            )
+    return dict(executors)
+
+
 class App:
     """The workflows, queues and schedules that a service runs.
 
@@ -102,6 +122,10 @@ class App:
         around: hooks that surround every step attempt, run, signal handler and update handler. A
             hook takes an ``Invocation`` and returns a context manager. The first hook is the
             outermost.
+        executors: maps labels to functions that return a ``concurrent.futures.Executor``. Nodes and
+            workers with this app submit the steps with such a label (``@step(on=)``) to it. They
+            call the function on first use and after the executor has broken, and shut the executor
+            down when they stop.
 
     Raises:
         ConfigurationError: ``workflows`` is not a list, a class is not a workflow, a (type,
@@ -122,6 +146,7 @@ class App:
         values: Iterable[type] = (),
         backups: ScheduledBackups | None = None,
         around: Iterable[Hook] = (),
+        executors: "Mapping[str, Callable[[], Executor]] | None" = None,
     ) -> None:
         given: object = workflows
         if isinstance(given, type) or not isinstance(given, Iterable):
@@ -141,6 +166,7 @@ class App:
         self.lifespan = lifespan
         self.release = release
         self.around = checked_hooks(around)
+        self.executors = _checked_executors({} if executors is None else executors)
         try:
             self.keep = encode_retention(retention)
             self.queues, self.schedules = listed(queues, Queue), listed(schedules, Schedule)

@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from functools import partial
+from functools import partial, update_wrapper
 from types import CoroutineType, coroutine
 from typing import Any, Final, TypeVar, TypeVarTuple, cast
 
@@ -67,7 +67,10 @@ class TrackedCalls:
         if trial is not None:
             trial.entries.add(entry)
         if not call.is_plain:
-            call = call.calling(partial(_call_tracked, recorder.memory, entry, call.function))
+            tracked = partial(_call_tracked, recorder.memory, entry, call.function)
+            if call.on:  # an executor may have to import the function by its name
+                update_wrapper(tracked, call.function)
+            call = call.calling(tracked)
         return call, partial(self._end_step, entry, trial)
 
     def _end_step(self, entry: int, trial: Trial | None) -> None:

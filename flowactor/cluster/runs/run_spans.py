@@ -93,8 +93,8 @@ class RunSpans:
         seconds: float | None,
         ended: Callable[[], None],
     ) -> Outcome | None:
-        """``StepExecutor.run`` with a span. The body's thread creates it. A worker process may be
-        killed or have no provider, so this node records the span for it.
+        """``StepExecutor.run`` with a span. The body's thread creates it. Another process may be
+        killed or have no provider, so this node records the span for a body that may run in one.
         """
         attributes: dict[str, str | int] = {
             **_identity(run),
@@ -106,7 +106,7 @@ class RunSpans:
             attributes["flowactor.step.undo"] = True
         key = f"{info.idempotency_key}:{info.attempt}"
         plan = SpanPlan(f"step {call.name}", key, self._parent_of_steps(run, key), attributes)
-        if not call.in_process:
+        if not (call.in_process or call.on):
             around = partial(body_span, plan, info.stopped_at, partial(_totals, info))
             return await executor.run(call, evolve(info, around=around), seconds, ended)
         info = evolve(info, around=partial(below, plan))

@@ -1,0 +1,227 @@
+"""Runs step bodies on the executors of ``App(executors=)``, such as a pool or a Dask cluster.
+
+An executor's methods may block, so each executor has a thread that creates it and calls them. As
+with worker processes, the other side imports the step's function by name, and only bytes and
+failures come back.
+"""
+
+import pickle
+import threading
+from collections.abc import Callable
+from concurrent.futures import BrokenExecutor, Executor, Future
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from queue import SimpleQueue
+from typing import Any, Final
+
+from attrs import evolve, frozen
+
+from flowactor.concurrency.bridge.crossing import Crossing
+from flowactor.errors import ConfigurationError, WorkerLost, WorkflowMisuse
+from flowactor.limits import STEP_GRACE_SECONDS
+from flowactor.steps.jobs import Job
+from flowactor.steps.outcomes import Outcome
+from flowactor.steps.worker import WorkerJob, call_body
+from flowactor.workflow import Hook, LoopKind, encode_failure
+
+
+class ExternalExecutor:
+    """The ``Place`` for the bodies of one label. The executor is created when it is first needed,
+    and again after it has broken.
+
+    Args:
+        label: the label, for messages.
+        create: returns a new executor.
+        default_loop: the kind of event loop for async bodies that do not name one.
+        back: delivers outcomes to the node's event loop.
+    """
+
+    cancels = True
+
+    def __init__(
+        self, label: str, create: Callable[[], Executor], default_loop: LoopKind, back: Crossing
+    ) -> None:
+        self._label: Final = label
+        self._create: Final = create
+        self._default_loop: Final[LoopKind] = default_loop
+        self._back: Final = back
+        self._calls: Final[SimpleQueue[Callable[[], object] | None]] = SimpleQueue()
+        self._thread: threading.Thread | None = None
+        self._is_closed = False
+        self._received = 0
+        # Only the thread uses these:
+        self._executor: Executor | None = None
+        self._futures: Final[dict[Job, Future[Outcome]]] = {}
+        self._refused: tuple[int, Outcome] = (0, b"")
+        """The jobs up to this number waited for an executor that could not be created."""
+
+    def begin(self, job: Job) -> None:
+        """See ``Place``."""
+        if self._thread is None:
+            name = f"flowactor executor {self._label}"
+            thread = threading.Thread(target=Context().run, args=(self._serve,), name=name)
+            thread.daemon = True
+            thread.start()
+            self._thread = thread
+        self._received += 1
+        self._calls.put(partial(self._submit, job, self._received))
+
+    def cancel(self, job: Job, taker: object) -> None:  # noqa: ARG002
+        """See ``Place``. Most executors can only cancel a body that has not started."""
+        self._calls.put(partial(self._cancel, job))
+
+    def close(self) -> None:
+        """Cancel what can be cancelled and shut the executor down, without waiting for bodies."""
+        self._is_closed = True
+        self._calls.put(None)
+        if self._thread is not None:
+            self._thread.join(STEP_GRACE_SECONDS)
+
+    # -- in the executor's thread -----------------------------------------------------------------
+
+    def _serve(self) -> None:
+        for call in iter(self._calls.get, None):
+            call()
+        for job in list(self._futures):
+            self._cancel(job)
+        self._discard(self._executor)
+
+    def _submit(self, job: Job, number: int) -> None:
+        if job.is_taken or self._is_closed:
+            return
+        if job.call.heartbeat:
+            ready: Executor | Outcome = encode_failure(
+                _no_reports(job.call.name, self._label, "have a heartbeat timeout")
+            )
+        else:
+            ready = self._ready(number)
+        if not job.take(self):
+            return
+        if not isinstance(ready, Executor):
+            self._settle(job, ready)
+            return
+        try:
+            future = self._futures[job] = ready.submit(self._task_of(job))
+            future.add_done_callback(lambda _: self._calls.put(partial(self._done, job, ready)))
+        except Exception as error:  # noqa: BLE001  # an executor may raise anything
+            self._discard(ready)
+            self._settle(job, self._lost(f"did not accept step {job.info.name}", error))
+
+    def _ready(self, number: int) -> Executor | Outcome:
+        """Return the executor, or the failure of the job with this number if there is none."""
+        if number <= self._refused[0]:
+            return self._refused[1]
+        if self._executor is None:
+            try:
+                created: object = self._create()
+            except (Exception, SystemExit) as error:  # noqa: BLE001  # users' code
+                # Creating may take a long time, so the jobs that have waited share the failure.
+                self._refused = self._received, self._lost("could not be created", error)
+                return self._refused[1]
+            if not isinstance(created, Executor):
+                text = (
+                    f'App: the function in executors["{self._label}"] returned {created!r:.80},'
+                    " but it must return a concurrent.futures.Executor"
+                )
+                return encode_failure(ConfigurationError(text))
+            self._executor = created
+        return self._executor
+
+    def _task_of(self, job: Job) -> "_Task":
+        call = job.call
+        loop = None if call.is_plain else call.loop or self._default_loop
+        return _Task(WorkerJob.of(call, job.info), self._label, loop, (call.function, call.around))
+
+    def _cancel(self, job: Job) -> None:
+        if (future := self._futures.get(job)) is not None:
+            with suppress(Exception):  # the executor has failed, and the job is abandoned anyway
+                future.cancel()
+
+    def _done(self, job: Job, executor: Executor) -> None:
+        future = self._futures.pop(job)
+        if future.cancelled():
+            was_asked = job.is_given_up
+            self._settle(job, None if was_asked else self._lost(f"cancelled step {job.info.name}"))
+        elif (error := future.exception()) is None:
+            self._settle(job, future.result())
+        else:
+            if isinstance(error, BrokenExecutor):
+                self._discard(executor)
+            self._settle(job, self._lost(f"failed while it ran step {job.info.name}", error))
+
+    def _discard(self, executor: Executor | None) -> None:
+        if executor is not None and executor is self._executor:
+            self._executor = None
+            with suppress(Exception):  # it may be broken
+                executor.shutdown(wait=False)
+
+    def _lost(self, what: str, error: BaseException | None = None) -> Outcome:
+        why = "" if error is None else f": {type(error).__name__}: {error}"
+        lost = WorkerLost(f"the executor for the label {self._label!r} {what}{why}")
+        return encode_failure(lost)
+
+    def _settle(self, job: Job, outcome: Outcome | None) -> None:
+        self._back.put(job.settle, outcome)
+        self._back.flush()
+
+
+@frozen(eq=False, repr=False)
+class _Task:
+    """What an executor calls.
+
+    Attributes:
+        loop: the kind of event loop that the body needs; None for a plain function.
+        code: the body and its hooks. When the task is pickled, they are imported by name instead.
+    """
+
+    job: WorkerJob
+    label: str
+    loop: LoopKind | None
+    code: tuple[Callable[..., Any], tuple[Hook, ...]] | None = None
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # As bytes, so that engines that inspect or rewrite their tasks leave the job alone.
+        return _unpickled, (pickle.dumps(self.job), self.label, self.loop)
+
+    def __call__(self) -> Outcome:
+        job = self.job
+        try:
+            function, hooks = self.code or job.load()
+        except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
+            return encode_failure(error, level=job.info.level)
+        reporter = _NoReports(job.info.step[1], self.label, job.last_details or b"")
+        info = evolve(job.info, reporter=reporter)
+        return Context().run(call_body, function, hooks, job, info, self.loop)
+
+
+def _unpickled(job: bytes, label: str, loop: LoopKind | None) -> _Task:
+    return _Task(pickle.loads(job), label, loop)  # noqa: S301  # from our own node
+
+
+@frozen
+class _NoReports:
+    """The ``Reporter`` of a body on an executor, which has no channel back to the node."""
+
+    step: str
+    label: str
+    last_details: bytes
+
+    def begin(self) -> None:
+        """See ``Reporter``."""
+
+    def heartbeat(self, details: bytes) -> None:  # noqa: ARG002
+        """See ``Reporter``."""
+        raise _no_reports(self.step, self.label, "send heartbeats")
+
+    def send(self, stream: str, value: bytes) -> None:  # noqa: ARG002
+        """See ``Reporter``."""
+        raise _no_reports(self.step, self.label, f"send to the stream {stream}")
+
+
+def _no_reports(step: str, label: str, what: str) -> WorkflowMisuse:
+    return WorkflowMisuse(
+        f"step {step} cannot {what}, because it runs on the executor for the label {label!r}, and"
+        " an executor only returns the result. Run the step on a worker (flowactor worker), or"
+        " with process=True"
+    )
