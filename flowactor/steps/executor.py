@@ -83,7 +83,7 @@ class IsolatedSteps:
 
     def _place_for(self, call: StepCall) -> Place:
         GIL_WATCH.stir()
-        if call.on in self._executors:
+        if call.on in self._executors and not call.is_replaced:
             return self._executors[call.on]
         if call.is_plain:
             return self._threads

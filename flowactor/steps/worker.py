@@ -69,7 +69,7 @@ class WorkerJob:
             call.function.__module__,
             call.function.__qualname__,
             call.arguments,
-            evolve(info, reporter=None, client=None),
+            evolve(info, reporter=None, client=None, checkpoints=None),
             None if info.reporter is None else info.reporter.last_details,
             current_levels(),
             call.run_level,

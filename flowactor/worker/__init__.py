@@ -221,7 +221,14 @@ class Worker:
             observer = self._open_sink(host, closing)
             async with trio.open_nursery() as tasks:
                 opened = open_steps(
-                    tasks, self._slots, app.loop, self._clock, observer, host, self._processes
+                    tasks,
+                    self._slots,
+                    app.loop,
+                    self._clock,
+                    observer,
+                    host,
+                    self._processes,
+                    app.executors,
                 )
                 executor = closing.enter_context(opened)
                 if app.lifespan is not None and resources is None:

@@ -54,6 +54,7 @@ class StepCall:
         on: the label of the workers or the executor that must run it; empty for the run's owner.
         context: the ``fa.context`` of the code that called the step.
         around: the hooks of the app that executes the body.
+        is_replaced: the function is a test's fake, which other processes cannot import.
     """
 
     name: str
@@ -72,6 +73,7 @@ class StepCall:
     on: str = ""
     context: Context = NO_CONTEXT
     around: tuple[Hook, ...] = ()
+    is_replaced: bool = False
 
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
@@ -92,6 +94,7 @@ class StepCall:
             self.on,
             self.context,
             self.around,
+            self.is_replaced,
         )
 
     async def invoke(self) -> bytes:

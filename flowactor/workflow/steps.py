@@ -146,6 +146,7 @@ class _Plan:
     slots: int = 1
     heartbeat: float = 0.0
     on: str = ""
+    is_replaced: bool = False
     declared: "_Plan | None" = None
     where: str = field(init=False)
     retry_of_new_runs: RetryRule = field(init=False)
@@ -417,10 +418,12 @@ class Step(Generic[P, R]):
         plan = self._plan.declared or self._plan
         before = plan.function, plan.is_plain, plan.in_process
         plan.function, plan.is_plain, plan.in_process = function, not looks_async(function), False
+        was_replaced, plan.is_replaced = plan.is_replaced, True
         try:
             yield
         finally:
             plan.function, plan.is_plain, plan.in_process = before
+            plan.is_replaced = was_replaced
 
     async def _directly(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
         with StepBody(is_plain=True):
@@ -464,6 +467,7 @@ def call_of(
         on=plan.on,
         context=context,
         around=around,
+        is_replaced=plan.is_replaced,
     )
 
 
@@ -685,6 +689,7 @@ class AwaitedStep(Wait):
             plan.on,
             self.task.values,
             self._scheduler.around,
+            body.is_replaced,
         )
 
 
