@@ -3,6 +3,7 @@
 from typing import Any, TypeVar, overload
 
 from flowactor.codec import payloads
+from flowactor.codec.context_envelope import without_context
 from flowactor.errors import InvalidInput
 
 T = TypeVar("T")
@@ -22,11 +23,12 @@ def decode_value(data: bytes, type: type[T]) -> T: ...
 @overload
 def decode_value(data: bytes, type: object = Any) -> Any: ...
 def decode_value(data: object, type: object = Any) -> Any:  # noqa: A002
-    """Decode the result of ``encode_value``. Use it only for data that you trust.
+    """Decode the result of ``encode_value``, or the ``arguments`` of a ``Call`` as a tuple. Use it
+    only for data that you trust.
 
     Raises:
         InvalidInput: the data is not an encoded value, or does not match ``type``.
     """
     if not isinstance(data, bytes):
         raise InvalidInput(f"decode_value needs bytes, not {data!r:.80}")
-    return payloads.decode_payload(data, type, "value")
+    return payloads.decode_payload(without_context(data), type, "value")

@@ -8,6 +8,7 @@ import trio
 
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.concurrency.gil import Enrolled
+from flowactor.steps.django_connections import invoke_like_a_request
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of
@@ -43,7 +44,7 @@ def _perform(job: Job) -> Outcome:
     name = getattr(job.call.function, "__qualname__", "")
     try:
         with step_context(job.info), Enrolled(function=name):
-            result = job.call.invoke_plainly()
+            result = invoke_like_a_request(job.call)
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
         return failure_of(error, job.info, ())
     exit_if_forked(job.info)

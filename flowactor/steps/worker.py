@@ -7,7 +7,7 @@ import os
 import pickle
 import sys
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
 from importlib import import_module
@@ -20,6 +20,7 @@ import trio
 from attrs import evolve, frozen
 
 from flowactor.errors import ConfigurationError
+from flowactor.steps.django_connections import invoke_like_a_request
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.steps.process_logs import LogForwarder, LogLevels, current_levels
@@ -79,8 +80,10 @@ class WorkerJob:
 
     def load(self) -> tuple[Callable[..., Any], tuple[Hook, ...]]:
         """Import the function and the hooks. Raises whatever their modules raise."""
+        # The hooks come first: Django's hook sets up what the step's module needs for its imports.
+        hooks = pickle.loads(self.hooks)  # noqa: S301  # from the node
         import_module(self.module)
-        return _found(self.module, self.name), pickle.loads(self.hooks)  # noqa: S301  # from the node
+        return _found(self.module, self.name), hooks
 
 
 def pickled_hooks(call: StepCall) -> bytes:
@@ -174,10 +177,8 @@ def _has_children_beside(helpers: set[str]) -> bool:
 def _perform(job: WorkerJob, reports: ReportWriter, logs: LogForwarder) -> tuple[Outcome, set[str]]:
     """Return the outcome, and the child processes that imports had started before the body."""
     try:
-        if job.module not in sys.modules:
-            with logs.importing():
-                import_module(job.module)
-        function, hooks = job.load()
+        with nullcontext() if job.module in sys.modules else logs.importing():
+            function, hooks = job.load()
     except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
         return encode_failure(error, level=job.info.level), set()
     helpers = _children()
@@ -233,7 +234,7 @@ def call_body(
         )
         with step_context(info):
             if loop is None:
-                result = call.invoke_plainly()
+                result = invoke_like_a_request(call)
             else:
                 result = trio.run(call.invoke) if loop == "trio" else asyncio.run(call.invoke())
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome

@@ -116,10 +116,9 @@ class _Noting:
     def __enter__(self) -> None:
         pass
 
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if error is not None:
             self.errors.append(error)
-        return False
 
 
 def _plain_manager(hook: Hook, call: Invocation, manager: object) -> AbstractContextManager[object]:

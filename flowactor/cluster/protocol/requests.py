@@ -27,6 +27,7 @@ from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
 from flowactor.codec import payloads
+from flowactor.codec.context_envelope import without_context
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
 from flowactor.fast_frozen import fast_frozen
@@ -503,7 +504,7 @@ class EventView(_Decodable):
         event = f"the event {self.kind} {self.detail}".rstrip()
         if not self.payload:
             raise InvalidInput(f"{event} has no value")
-        value: T = payloads.decode_payload(self.payload, type, f"value of {event}")
+        value: T = payloads.decode_payload(without_context(self.payload), type, f"value of {event}")
         return value
 
 

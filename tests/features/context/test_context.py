@@ -158,6 +158,7 @@ def test_arguments_get_an_envelope_only_with_a_context():
     with fa.context(ACME):
         wrapped = fa.call(child, True).arguments
     assert plain == cbor2.dumps([True])
+    assert fa.decode_value(wrapped, tuple[bool]) == (True,)
     assert cbor2.loads(wrapped).value[0] == "fa.context"
     assert first_form(wrapped) == envelope.without_context(wrapped) == plain
     with pytest.raises(fa.InvalidInput, match="arguments and their context"):
@@ -215,6 +216,10 @@ async def test_handlers_see_the_run_and_their_caller_after_a_restart(nodes, auto
         assert await (await desk.fork(before=look)).result() == [ACME, ANN, ACME]
         inputs = [event.value for event in await desk.history() if event.kind == "input"]
         assert inputs == [[Item("tea")]]
+        typed = [
+            each.value_as(tuple[Item]) for each in await desk.history() if each.kind == "input"
+        ]
+        assert typed == [(Item("tea"),)]
 
 
 async def test_json_requests_carry_the_context(nodes, autojump_clock):

@@ -1,0 +1,26 @@
+"""Workflows and background tasks in a Django project. Add this package to ``INSTALLED_APPS``."""
+
+from flowactor.ext.extras import require
+
+require("django", "django")
+
+from typing import TYPE_CHECKING, Any
+
+from flowactor.ext.django.assembly import make_app
+from flowactor.ext.django.conf import get_client
+from flowactor.ext.django.transactions import astart, once, start
+
+if TYPE_CHECKING:
+    from flowactor.ext.django.backend import Backend as Backend  # a re-export
+else:
+
+    def __getattr__(name: str) -> Any:
+        """Import the backend on first use, because only Django 6 has ``django.tasks``."""
+        if name != "Backend":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from flowactor.ext.django.backend import Backend
+
+        return Backend
+
+
+__all__ = ["astart", "get_client", "make_app", "once", "start"]

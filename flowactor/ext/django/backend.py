@@ -1,0 +1,162 @@
+"""The backend for ``django.tasks``. The id of a task's result is the workflow id of its run."""
+
+import django
+
+if django.VERSION < (6,):
+    raise ImportError(
+        f"the backend for django.tasks needs Django 6, but {django.get_version()} is installed:"
+        " pip install 'django>=6'. Workflows, once and start also work with Django 5.2"
+    )
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any, Final, ParamSpec, TypeVar, cast
+
+import attrs
+from django.conf import settings
+from django.tasks import TaskResult, TaskResultStatus
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.base import Task, TaskError
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
+from django.tasks.signals import task_enqueued
+from django.utils import timezone
+from django.utils.json import normalize_json
+
+import flowactor as fa
+from flowactor.ext import outbox, system
+from flowactor.ext.django import conf
+from flowactor.ext.django.jobs import Job, Progress, find_task, result_of, run_task
+from flowactor.ext.django.tables import Tables
+from flowactor.ext.django.transactions import send
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_RESULT_ID: Final = re.compile(r"[0-9a-f]{32}")
+_ATTEMPTS: Final = ("step_scheduled", "attempt_started")
+"""The history events with which an attempt begins."""
+
+
+class Backend(BaseTaskBackend):
+    """Runs each task on a node. A task that is enqueued in a transaction runs if and only if that
+    transaction commits.
+    """
+
+    supports_async_task = True
+    supports_defer = True
+    supports_get_result = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        # To Django, an empty list allows any name. But nodes have to declare their queues.
+        self.queues = self.queues or {"default"}
+
+    def enqueue(
+        self, task: "Task[P, R]", args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> "TaskResult[P, R]":
+        """Start the task's run, as ``start`` does."""
+        self.validate_task(task)
+        try:
+            find_task(task.module_path)
+        except LookupError as error:
+            raise InvalidTask(f"a node could not find this task by its name: {error}") from None
+        job = Job(
+            task.module_path,
+            cast("list[Any]", normalize_json(args)),
+            cast("dict[str, Any]", normalize_json(kwargs)),
+            self.alias,
+            task.queue_name,
+            int(task.priority),
+            task.run_after,
+            timezone.now(),
+        )
+        call = fa.call(
+            run_task.run,
+            job,
+            queue=job.queue,
+            priority=job.priority,
+            attributes={"task": job.task},
+            retention=conf.load().retention,
+        )
+        result_id = system.unique_id()
+        not_before = 0.0 if job.run_after is None else job.run_after.timestamp()
+        send(attrs.evolve(outbox.Start.of(call, result_id), key=result_id, not_before=not_before))
+        result: Any = result_of(job, result_id, Progress())
+        task_enqueued.send(type(self), task_result=result)
+        return cast("TaskResult[P, R]", result)
+
+    def get_result(self, result_id: str) -> "TaskResult[..., Any]":
+        """Look up a task. Its row leaves the outbox only after its run exists, so the outbox has to
+        be searched first.
+
+        Raises:
+            TaskResultDoesNotExist: there is no such task, or its retention period is over.
+            WorldError: the cluster does not answer.
+        """
+        if not _RESULT_ID.fullmatch(result_id := str(result_id)):
+            raise TaskResultDoesNotExist(result_id)
+        try:
+            job, progress = _in_outbox(result_id) or _in_cluster(result_id)
+            return result_of(job, result_id, progress)
+        except (fa.NotFound, LookupError) as error:
+            raise TaskResultDoesNotExist(result_id) from error
+
+
+def _in_outbox(result_id: str) -> tuple[Job, Progress] | None:
+    for alias in conf.load().databases:
+        if (data := Tables(alias).call_of(result_id)) is not None:
+            call = fa.Call.from_bytes(data)
+            if call.name == run_task.name:
+                return fa.decode_value(call.arguments, tuple[Job])[0], Progress()
+    return None
+
+
+def _in_cluster(result_id: str) -> tuple[Job, Progress]:
+    view = conf.get_client().get_handle(result_id).describe()
+    if view.workflow_type != run_task.name:
+        raise fa.NotFound(f"{result_id} is a run of {view.workflow_type}")
+    # A run that waits in its queue answers no query, so the job is read from its history.
+    run = conf.get_client().get_handle(result_id, view.run_id)
+    events = run.history()
+    inputs = [event.value_as(tuple[Job])[0] for event in events if event.kind == "input"]
+    job, progress = inputs[0], Progress()
+    if attempts := [event for event in events if event.kind in _ATTEMPTS]:
+        progress.status = TaskResultStatus.RUNNING
+        progress.started_at = _time(attempts[0].stamp_ns, job)
+        progress.last_attempted_at = _time(attempts[-1].stamp_ns, job)
+        progress.worker_ids = [f"node {event.node}" for event in attempts]
+    if not view.status.is_open:
+        progress.finished_at = _time(view.closed_ns, job)
+        try:
+            progress.value, progress.status = run.result(), TaskResultStatus.SUCCESSFUL
+        except fa.RunError as error:
+            progress.status, progress.errors = TaskResultStatus.FAILED, [_error(run, error)]
+    return job, progress
+
+
+def _time(stamp_ns: int, job: Job) -> datetime:
+    """Convert a time of the cluster, whose clock may be behind the clock of the caller."""
+    time = datetime.fromtimestamp(max(stamp_ns / 1e9, job.enqueued_at.timestamp()), UTC)
+    return time if settings.USE_TZ else timezone.make_naive(time, timezone.get_default_timezone())
+
+
+def _error(run: "fa.sync.WorkflowHandle[Any]", error: fa.RunError) -> TaskError:
+    """Describe the task's exception, or the cancellation or termination by an operator."""
+    if (failure := run.wait().failure) is not None:
+        text = "".join(_traceback_lines(failure))
+        return TaskError(exception_class_path=failure.error_type, traceback=text)
+    name = type(error).__name__
+    return TaskError(exception_class_path=f"flowactor.{name}", traceback=f"{name}: {error}\n")
+
+
+def _traceback_lines(failure: Any) -> Iterator[str]:
+    if failure.cause is not None:
+        yield from _traceback_lines(failure.cause)
+        yield "\nThe above exception led to the following exception:\n\n"
+    yield "Traceback (most recent call last):\n"
+    for frame in failure.traceback:
+        yield f'  File "{frame.file}", line {frame.line}, in {frame.function}\n    {frame.text}\n'
+    yield f"{failure.error_type.removeprefix('builtins.')}: {failure.message}\n"
+    yield from (f"{note}\n" for note in failure.notes)

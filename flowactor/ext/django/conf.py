@@ -1,0 +1,173 @@
+"""Reads the setting ``FLOWACTOR``, and the ``OPTIONS`` of flowactor's backends in ``TASKS``."""
+
+import functools
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from datetime import timedelta
+from os import PathLike, fspath
+from typing import Any, Final
+
+import attrs
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.core.signals import setting_changed
+from django.db import DEFAULT_DB_ALIAS, router
+from django.dispatch import receiver
+from django.utils.module_loading import import_string
+
+import flowactor as fa
+from flowactor.ext import outbox
+
+PACKAGE: Final = "flowactor.ext.django"
+CONCURRENCY: Final = 10
+"""The default for each queue of tasks. Every running task may hold a database connection."""
+
+_KINDS: Final[dict[str, tuple[Any, str]]] = {
+    "connect": (str, 'a string such as "127.0.0.1:7400"'),
+    "tls": (str | PathLike | None, "the path of a directory"),
+    "token": (str, "a string"),
+    "app": (str, 'a string such as "shop.workflows:app"'),
+    "release": (int, "a whole number"),
+    "databases": (list | tuple, "a list of aliases from DATABASES"),
+    "keep": (int | float | timedelta, "seconds or a timedelta"),
+    "concurrency": (int | Mapping, "a whole number, or a dict with a number for each queue"),
+    "retention": (fa.Retention, "a fa.Retention"),
+}
+"""The type of each option, and its description for error messages."""
+
+
+@attrs.frozen
+class Config:
+    """The validated settings. The guide describes the options.
+
+    Attributes:
+        databases: the aliases that have the bookkeeping tables. Empty if the app is not installed.
+        queues: the queues of tasks. Empty if no backend in ``TASKS`` uses flowactor.
+    """
+
+    databases: tuple[str, ...]
+    queues: tuple[fa.Queue, ...]
+    connect: str = "127.0.0.1:7400"
+    tls: str | None = None
+    token: str = attrs.field(default="", repr=False)
+    app: str = ""
+    release: int = 0
+    keep: float | timedelta = outbox.KEEP
+    retention: fa.Retention = attrs.Factory(
+        lambda: fa.Retention(completed=timedelta(days=7), failed=timedelta(days=30))
+    )
+
+
+@functools.cache
+def load() -> Config:
+    """Return the project's configuration.
+
+    Raises:
+        ImproperlyConfigured: a setting is invalid.
+    """
+    options: dict[str, Any] = {}
+    for where, given in _sources():
+        for name, value in _checked(where, given).items():
+            if options.setdefault(name, value) != value:
+                raise ImproperlyConfigured(
+                    f"{where} has another value for {name!r} than FLOWACTOR or an earlier backend."
+                    " A project uses one cluster, so set each option only once"
+                )
+    if options.get("tls") is not None:
+        options["tls"] = fspath(options["tls"])
+    try:
+        queues = _queues(options.pop("concurrency", CONCURRENCY))
+        config = Config(_databases(options.pop("databases", None)), queues, **options)
+        outbox.seconds_of("keep", config.keep, may_be_infinite=True)
+    except fa.InvalidInput as error:
+        raise ImproperlyConfigured(f"the settings of flowactor: {error}") from None
+    return config
+
+
+@receiver(setting_changed)
+def _forget(**_: object) -> None:
+    load.cache_clear()
+
+
+def get_client() -> "fa.sync.Client":
+    """Return a blocking client for the cluster in the settings. All threads share it, and it
+    connects on its first request. Do not close it.
+    """
+    config = load()
+    return connect(config.connect, config.tls, config.token)
+
+
+@functools.cache
+def connect(addresses: str, tls: str | None, token: str, **timeouts: float) -> "fa.sync.Client":
+    """Return the process's client with these options."""
+    return fa.sync.connect(addresses, tls=tls, token=token, **timeouts)
+
+
+def _backends() -> dict[str, Mapping[str, Any]]:
+    backends: Mapping[str, Mapping[str, Any]] = getattr(settings, "TASKS", {})
+    return {alias: each for alias, each in backends.items() if _is_backend(each.get("BACKEND", ""))}
+
+
+def _is_backend(path: str) -> bool:
+    """True for our backend, even if this Django cannot import it, and for its subclasses."""
+    with suppress(ImportError):
+        return _is_ours(path) or any(_is_ours(cls.__module__) for cls in import_string(path).mro())
+    return False
+
+
+def _is_ours(path: str) -> bool:
+    return f"{path}.".startswith(f"{PACKAGE}.")
+
+
+def _sources() -> Iterator[tuple[str, object]]:
+    yield "FLOWACTOR", getattr(settings, "FLOWACTOR", {})
+    for alias, backend in _backends().items():
+        yield f"TASKS[{alias!r}]['OPTIONS']", backend.get("OPTIONS", {})
+
+
+def _checked(where: str, given: object) -> Mapping[str, Any]:
+    if not isinstance(given, Mapping):
+        raise ImproperlyConfigured(f"{where} must be a dict, not a {type(given).__name__}")
+    for name, value in given.items():
+        if name not in _KINDS:
+            raise ImproperlyConfigured(
+                f"{where} has the unknown option {name!r}. The options are: {', '.join(_KINDS)}"
+            )
+        kind, description = _KINDS[name]
+        if not isinstance(value, kind) or isinstance(value, bool):
+            raise ImproperlyConfigured(
+                f"{where}[{name!r}] must be {description}, but its type is {type(value).__name__}"
+            )
+    return given
+
+
+def _queues(concurrency: int | Mapping[str, int]) -> tuple[fa.Queue, ...]:
+    names = {name for each in _backends().values() for name in each.get("QUEUES") or ["default"]}
+    limits = dict.fromkeys(names, concurrency) if isinstance(concurrency, int) else concurrency
+    if unknown := sorted(set(limits) - names):
+        raise ImproperlyConfigured(
+            f"the option 'concurrency' names the queue {unknown[0]!r}: add it to QUEUES in TASKS"
+        )
+    return tuple(
+        fa.Queue(name, concurrency=limits.get(name, CONCURRENCY)) for name in sorted(names)
+    )
+
+
+def _databases(given: list[str] | None) -> tuple[str, ...]:
+    """By default, all databases in which ``migrate`` may create the tables, the default first."""
+    if not any(map(_is_ours, settings.INSTALLED_APPS)):
+        return ()
+    if given is not None:
+        if unknown := [alias for alias in given if alias not in settings.DATABASES]:
+            raise ImproperlyConfigured(
+                f"the option 'databases' names {unknown[0]!r}, which is not in DATABASES"
+            )
+        return tuple(dict.fromkeys(given))
+    usable = [
+        alias
+        for alias, database in settings.DATABASES.items()
+        if database.get("ENGINE", "") not in ("", "django.db.backends.dummy")
+        and not database.get("TEST", {}).get("MIRROR")  # a replica
+        and router.allow_migrate(alias, "flowactor", model_name="start")
+    ]
+    return tuple(sorted(usable, key=lambda alias: alias != DEFAULT_DB_ALIAS))

@@ -1,0 +1,70 @@
+"""``manage.py flowactor``: the ``flowactor`` command, with defaults from the settings."""
+
+import argparse
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+import click
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management.base import BaseCommand, CommandError, CommandParser
+
+from flowactor.cli import main
+from flowactor.ext.django import conf
+
+_APP: Final = f"{conf.PACKAGE}.project:app"
+_DJANGO_OPTIONS: Final = ("--settings", "--pythonpath")
+"""Django has applied these before it loads the command."""
+
+
+class Command(BaseCommand):
+    help = "Runs any flowactor command with the app and the cluster from the settings."
+    requires_system_checks = ()
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        parser.add_argument("args", nargs=argparse.REMAINDER, help="A command and its arguments.")
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        """Leave the whole command line to flowactor, including ``--help`` and the exit code."""
+        try:
+            _run(list(_without_django_options(argv[2:])))
+        except ImproperlyConfigured as error:
+            self.stderr.write(f"ImproperlyConfigured: {error}")
+            raise SystemExit(2) from None
+
+    def handle(self, *args: str, **_: object) -> None:
+        """Serve ``call_command``, whose caller expects an exception rather than an exit."""
+        try:
+            _run(args)
+        except SystemExit as end:
+            if end.code:
+                raise CommandError(f"flowactor ended with exit code {end.code}") from None
+
+
+def _run(words: Sequence[str]) -> None:
+    command = main.get_command(click.Context(main), words[0]) if words else None
+    defaults = {} if command is None else {words[0]: _defaults(command, conf.load())}
+    main(words, prog_name="manage.py flowactor", default_map=defaults)
+
+
+def _defaults(command: click.Command, config: conf.Config) -> dict[str, Any]:
+    """The defaults for a command and its subcommands. Options and variables take precedence."""
+    names = {flag: each.name for each in command.params for flag in each.opts if each.name}
+    values: dict[str, Any] = {"--app": _APP}
+    if "--connect" in names:  # the certificate of a node is not the client's
+        values |= {"--connect": config.connect, "--tls": config.tls, "--token": config.token}
+    elif config.connect.startswith(("127.", "localhost:")) and "," not in config.connect:
+        values["--listen"] = config.connect
+    subcommands = command.commands if isinstance(command, click.Group) else {}
+    return {
+        **{names[flag]: value for flag, value in values.items() if flag in names and value},
+        **{name: _defaults(each, config) for name, each in subcommands.items()},
+    }
+
+
+def _without_django_options(words: Sequence[str]) -> Iterator[str]:
+    remaining = iter(words)
+    for word in remaining:
+        if word in _DJANGO_OPTIONS:
+            next(remaining, None)
+        elif word.partition("=")[0] not in _DJANGO_OPTIONS:
+            yield word

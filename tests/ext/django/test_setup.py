@@ -1,0 +1,91 @@
+"""Settings, migrations, ``make_app`` and the management command."""
+
+import json
+import runpy
+import sys
+
+import django
+import pytest
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError, call_command
+from django.test import override_settings
+
+import flowactor as fa
+import flowactor.ext.django
+from flowactor.ext.django import conf, make_app
+from tests.ext.django.shop import workflows
+
+PLAIN_APP = fa.App([])
+
+
+def test_the_migrations_match_the_models(databases):
+    """Otherwise ``makemigrations`` would write into the installed package."""
+    call_command("makemigrations", "flowactor", check=True, dry_run=True, verbosity=0)
+    assert checks.run_checks(databases=["default", "postgres"]) == []
+
+
+def test_each_usable_database_gets_a_relay():
+    """A router can exclude a database, and the settings can list them."""
+    names = [schedule.name for schedule in make_app().schedules]
+    assert names == ["django_outbox", "django_outbox_legacy", "django_outbox_postgres"]
+    with override_settings(FLOWACTOR={"databases": ["postgres"], "release": 3}):
+        app = make_app()
+    assert ([each.name for each in app.schedules], app.release) == (names[2:], 3)
+
+
+@pytest.mark.parametrize(
+    ("setting", "message"),
+    [
+        ({"conect": "a:1"}, "unknown option 'conect'"),
+        ({"connect": 7400}, r"FLOWACTOR\['connect'\] must be a string"),
+        ({"databases": ["nowhere"]}, "'nowhere', which is not in DATABASES"),
+        ({"keep": -1}, "keep is -1"),
+        ({"concurrency": 5}, "another value for 'concurrency'"),
+        ("127.0.0.1:1", "must be a dict"),
+    ],
+    ids=["name", "type", "database", "keep", "conflict", "no dict"],
+)
+def test_invalid_settings_are_explained(setting, message):
+    """``manage.py check`` reports them too."""
+    with override_settings(FLOWACTOR=setting):
+        with pytest.raises(ImproperlyConfigured, match=message):
+            conf.load()
+        assert [error.id for error in checks.run_checks()] == ["flowactor.E001"]
+
+
+def test_the_settings_must_name_an_app_from_make_app():
+    """A plain app would silently leave tasks and outbox rows waiting."""
+
+    def load(path):
+        with override_settings(FLOWACTOR={"app": path}):
+            return runpy.run_module("flowactor.ext.django.project")["app"]
+
+    assert load(f"{workflows.__name__}:app") is workflows.app
+    with pytest.raises(ImproperlyConfigured, match="make_app instead of"):
+        load(f"{__name__}:PLAIN_APP")
+    with pytest.raises(ImproperlyConfigured, match="Write MODULE:NAME"):
+        load(workflows.__name__)
+
+
+def test_commands_reach_the_cluster_from_the_settings(client, capsys, monkeypatch):
+    """Subcommands do too, and a failure becomes a ``CommandError``."""
+    monkeypatch.delenv("FLOWACTOR_CONNECT", raising=False)
+    call_command("flowactor", "start", "echo", '"hi"', "--id", "by command")
+    assert client.get_handle("by command").result() == ["hi"]
+    capsys.readouterr()
+    call_command("flowactor", "schedules", "list", "--json")
+    assert "django_outbox" in json.dumps(capsys.readouterr().out)
+    with pytest.raises(CommandError, match="exit code 4"):
+        call_command("flowactor", "show", "nothing")
+
+
+def test_a_missing_library_says_what_to_install(monkeypatch):
+    """The backend also says which version of Django it needs."""
+    monkeypatch.setattr(django, "VERSION", (5, 2, 0, "final", 0))
+    monkeypatch.delitem(sys.modules, "flowactor.ext.django.backend", raising=False)
+    with pytest.raises(ImportError, match="needs Django 6"):
+        flowactor.ext.django.Backend  # noqa: B018
+    monkeypatch.setitem(sys.modules, "django", None)
+    with pytest.raises(ModuleNotFoundError, match=r"pip install 'flowactor\[django\]'"):
+        runpy.run_path(flowactor.ext.django.__file__)
