@@ -58,7 +58,7 @@ class Saver(BaseCheckpointSaver[str]):
         config = config or {}
         thread, _ = _place_of(config)
         wanted, only = config["configurable"].get("checkpoint_ns"), get_checkpoint_id(config)
-        end, count = before and get_checkpoint_id(before), 0
+        end, count = get_checkpoint_id(before) if before else None, 0
         ids = await self._actor(thread).query(GraphThread.ids)
         for namespace, each in sorted(ids, key=lambda key: key[1], reverse=True):
             if limit is not None and count >= limit:
