@@ -96,12 +96,20 @@ groups:
           summary: "The undo {{ $labels.step }} has failed again and again for 30 minutes"
           description: "A saga tries until it succeeds. The log has the runs and the errors."
       - alert: FlowactorStepsWait
-        expr: flowactor_steps_waiting > 0
+        expr: flowactor_steps_waiting{label=""} > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} steps on {{ $labels.instance }} wait for slots"
           description: "Add nodes or raise --slots. Steps that hang keep their slots."
+      - alert: FlowactorStepsWaitForWorkers
+        # Allow for the time that your autoscaler needs to start a worker.
+        expr: max by (job, label) (flowactor_steps_waited_seconds) > 600
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A step has waited {{ $value | humanizeDuration }} for a worker with the label {{ $labels.label }}"
+          description: "flowactor workers shows whether the workers are missing or busy. Start more of them."
       - alert: FlowactorTimersLate
         expr: max by (job) (flowactor_timer_delay_seconds) > 30
         for: 5m

@@ -1,4 +1,4 @@
-"""Tables of nodes and groups."""
+"""Tables of nodes, groups and workers."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -11,7 +11,9 @@ from flowactor.cluster.protocol.group_health import (
     undelivered,
     warnings,
 )
+from flowactor.cluster.protocol.problems import Problem, problems_of_workers
 from flowactor.cluster.protocol.views import ClusterView, GroupView, NodeView, PlacementView
+from flowactor.cluster.protocol.worker_views import LabelView, WorkersView, WorkerView
 
 MEMBER_COLUMNS: Final = ("node", "address", "state", "role", "pin", "groups", "runs", "workflows")
 GROUP_COLUMNS: Final = (
@@ -24,6 +26,17 @@ GROUP_COLUMNS: Final = (
     "voters",
     "lag",
 )
+WORKER_COLUMNS: Final = (
+    "worker",
+    "address",
+    "state",
+    "labels",
+    "running",
+    "slots",
+    "nodes",
+    "steps",
+)
+LABEL_COLUMNS: Final = ("label", "workers", "slots", "running", "waiting", "longest wait")
 NOTHING: Final = "-"
 UNKNOWN: Final = "?"
 """No node that knows the value has answered."""
@@ -46,6 +59,8 @@ def print_cluster(output: Output, view: ClusterView) -> None:
     for line in undelivered(view):
         output.text(line)
     print_moves(output, view)
+    if view.workers is not None and view.workers.labels:
+        output.table("workers by label", LABEL_COLUMNS, map(label_row, view.workers.labels))
     print_problems(output, view)
 
 
@@ -56,11 +71,46 @@ def print_problems(output: Output, view: ClusterView) -> None:
     for line in warnings(view):
         if line not in summaries:
             output.text(line)
+    _print_advice(output, problems)
+
+
+def _print_advice(output: Output, problems: Sequence[Problem]) -> None:
     if problems:
         output.text("problems")
     for problem in problems:
         output.text(" ".join(problem.summary.splitlines()))
         output.text(f"  {problem.advice}")
+
+
+def print_workers(output: Output, view: WorkersView) -> None:
+    """Print the workers, the totals for each label, and the steps that no worker can execute."""
+    if view.workers:
+        output.table("workers", WORKER_COLUMNS, map(worker_row, view.workers))
+    else:
+        output.text("no workers are connected")
+    if view.labels:
+        output.table("labels", LABEL_COLUMNS, map(label_row, view.labels))
+    for node in view.silent:
+        output.text(f"node {node} did not answer, so its steps are missing here")
+    _print_advice(output, list(problems_of_workers(view)))
+
+
+def worker_row(view: WorkerView) -> Sequence[object]:
+    return (
+        view.name,
+        view.address,
+        "draining" if view.is_draining else "active",
+        ", ".join(view.labels),
+        view.running,
+        f"{view.slots_taken} of {view.slots}",
+        ids(view.nodes),
+        ", ".join(view.steps),
+    )
+
+
+def label_row(view: LabelView) -> Sequence[object]:
+    waited = f"{view.waited_ms / 1000:,.1f} s" if view.waiting else NOTHING
+    return view.label, view.workers, view.slots, view.running, view.waiting, waited
 
 
 def print_members(output: Output, view: ClusterView) -> None:

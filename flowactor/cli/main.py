@@ -54,6 +54,7 @@ COMMAND_PATHS: Final = {
     "update": "commands.calls:update",
     "versions": "commands.search:versions",
     "worker": "commands.worker:worker",
+    "workers": "commands.cluster:workers",
 }
 """The module of each command. Commands that control a run are derived from their requests
 instead. Each command of either kind also has a line in ``SUMMARIES``.

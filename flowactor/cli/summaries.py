@@ -52,4 +52,5 @@ SUMMARIES: Final = {
     "update": "Call the update NAME of a run and print its result.",
     "versions": "Show which versions have open runs, and where.",
     "worker": "Execute steps with a label until Ctrl-C or SIGTERM.",
+    "workers": "Show the connected workers, and the steps that wait for them.",
 }

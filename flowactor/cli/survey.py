@@ -5,12 +5,14 @@ from math import inf
 from typing import Final
 
 import trio
+from attrs import evolve
 
 from flowactor.cli.options import CONNECT_SECONDS, Security
 from flowactor.client import connect
 from flowactor.cluster.protocol.group_health import GroupHealth, health_of_groups
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.errors import FlowactorError, Refused, Unavailable
+from flowactor.machine.level import WORKERS
 
 PATIENCE_SECONDS: Final = 3.0
 """How long to wait for a better answer after the first one."""
@@ -41,7 +43,10 @@ async def survey(addresses: Sequence[str], security: Security | None = None) -> 
             async with connect(
                 address, connect_timeout=CONNECT_SECONDS, **(security or {})
             ) as client:
-                answers[address] = await client.cluster.view(everywhere=True)
+                view = await client.cluster.view(everywhere=True)
+                if view.level >= WORKERS:
+                    view = evolve(view, workers=await client.workers())
+                answers[address] = view
         except FlowactorError as error:
             answers[address] = error
         arrived.unpark_all()

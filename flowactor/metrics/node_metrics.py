@@ -24,6 +24,8 @@ from flowactor.cluster.group.replicas import Replica, Replicas
 from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.protocol.findings import Cause, Finding
 from flowactor.cluster.protocol.group_health import GroupHealth
+from flowactor.cluster.protocol.worker_views import WorkersView
+from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.user_code import UserCode
 from flowactor.concurrency.bridge import Home
 from flowactor.concurrency.gil import GIL_WATCH
@@ -95,6 +97,7 @@ class NodeMetrics:
         is_stopping: the node waits for its last steps, so it is not ready.
         is_elsewhere: the node is shared, and this process does not run it.
         admission: counts the changes that wait or were refused.
+        workers: has the connected workers, and the steps that wait for them.
     """
 
     def __init__(self, clock: Clock, data: Path) -> None:
@@ -113,6 +116,7 @@ class NodeMetrics:
             self._snapshots.add(name, amount=0)
         self.is_stopping = self.is_elsewhere = False
         self.admission: Admission | None = None
+        self.workers: WorkerPool | None = None
         self._expiry: Sample = {}
         self._parts: _Parts | None = None
 
@@ -251,9 +255,22 @@ class NodeMetrics:
         for name, labels, value in (
             *_run_readings(identity.node, replicas),
             *_problem_readings(identity.node, replicas, parts.links),
+            *(() if self.workers is None else _label_readings(self.workers.view(identity.node))),
         ):
             readings.setdefault(name, {})[labels] = value
         return {**readings, **zero_series(replicas)}
+
+
+def _label_readings(view: WorkersView) -> Iterator[tuple[str, tuple[str, ...], float]]:
+    """Workers choose their labels, so their number is limited, and those with steps come first."""
+    for label in sorted(view.labels, key=lambda each: not each.slots_wanted)[:METRIC_SERIES_MAX]:
+        name = (label.label,)
+        yield "flowactor_steps_waiting", name, label.waiting
+        yield "flowactor_steps_waited_seconds", name, label.waited_ms / 1000
+        yield "flowactor_workers", name, label.workers
+        yield "flowactor_worker_slots", name, label.slots
+        yield "flowactor_worker_slots_taken", name, label.slots_taken
+        yield "flowactor_worker_slots_wanted", name, label.slots_wanted
 
 
 def _problem_readings(

@@ -297,7 +297,7 @@ class Assembly:
             tokens=self._tokens,
             audits_all=self._config.audit is not None,
         )
-        self.metrics.admission = router.admission
+        self.metrics.admission, self.metrics.workers = router.admission, self.workers
         self.metrics.attach(identity, replicas, links, acceptor, self.steps, self._code, home)
         nursery.start_soon(self.workers.run, name="workers")
         self._acceptor.set(acceptor)
@@ -408,6 +408,7 @@ class Assembly:
                 self._world,
                 self.checks,
                 logs=self._logs,
+                workers=self.workers,
                 closing=closing,
             ),
             backups=BackupService(membership.identity.cluster, self.node_id, replicas, links),

@@ -38,9 +38,11 @@ from flowactor.cluster.protocol.requests import Answer, EventPlace, ListRuns, St
 from flowactor.cluster.protocol.run_views import RunPage, SelectedRuns
 from flowactor.cluster.protocol.selection import Criteria, SelectRuns
 from flowactor.cluster.protocol.views import ClusterView
+from flowactor.cluster.protocol.worker_views import DescribeWorkers, WorkersView
 from flowactor.codec import payloads
 from flowactor.identity import DEBOUNCE_TYPE, NodeId, RunId
 from flowactor.machine.interaction.promises import parse_token
+from flowactor.machine.level import WORKERS
 from flowactor.machine.replies import Done, Received, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.machine.retention.attributes import Attribute, encode_attributes
@@ -484,15 +486,23 @@ class Client:
         """Return the cluster's status as the contacted node sees it.
 
         Its ``problems`` are a tuple of ``Problem``: what is wrong in the whole cluster, and what to
-        do about it. If some groups are not on the contacted node, that node asks the others about
-        them, which takes at most a second.
+        do about it. The contacted node asks the others about their workers, and about the groups
+        that it does not have. It waits at most a second for each of these answers.
         """
         view = self.cluster.view()
+        if view.level >= WORKERS:
+            view = evolve(view, workers=self.workers())
         local = {each.group for each in view.groups}
         if all(each.group in local for each in view.placements):
             return view
         groups = (self.cluster.view(everywhere=True)).groups
         return evolve(view, remote_groups=tuple(each for each in groups if each.group not in local))
+
+    def workers(self) -> WorkersView:
+        """Return the connected ``workers``, and for each of the ``labels`` how many steps are
+        running and waiting. The contacted node asks the others, and waits at most a second.
+        """
+        return expect(self._sender.read(DescribeWorkers()), WorkersView)
 
     def backup(
         self,

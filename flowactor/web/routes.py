@@ -7,7 +7,17 @@ from attrs import frozen
 from starlette.responses import Response
 
 from flowactor.security import Role
-from flowactor.web.pages import apply, cluster, login, queues, run, run_list, schedules, versions
+from flowactor.web.pages import (
+    apply,
+    cluster,
+    login,
+    queues,
+    run,
+    run_list,
+    schedules,
+    versions,
+    workers,
+)
 from flowactor.web.visit import Visit
 
 
@@ -47,5 +57,6 @@ PAGES: Final = (
     Page("/queues", queues.act, "POST"),
     Page("/schedules", schedules.show, title="Schedules"),
     Page("/schedules", schedules.act, "POST"),
+    Page("/workers", workers.show, title="Workers"),
     Page("/cluster", cluster.show, title="Cluster"),
 )

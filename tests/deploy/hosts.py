@@ -87,6 +87,9 @@ class Hosts:
             return self._http.get(f"http://127.0.0.1{host}:{self.probe_port}{path}").is_success
         return False
 
+    def metrics(self, host: int) -> str:
+        return self._http.get(f"http://127.0.0.1{host}:{self.probe_port}/metrics").text
+
     def wait_probe(self, path: str) -> None:
         self.until(lambda: all(self.passes(host, path) for host in self.processes))
 

@@ -31,6 +31,24 @@ SET, NODES, SERVICE, *_ = yaml.safe_load_all(read("deploy/kubernetes.yml"))
 POD = SET["spec"]["template"]["spec"]
 [CONTAINER] = POD["containers"]
 OPTIONS = dict(word.split("=") for word in CONTAINER["args"] if "=" in word)
+WORKERS, SCALER = yaml.safe_load_all(read("deploy/workers.yml"))
+WORKER_POD = WORKERS["spec"]["template"]["spec"]
+[WORKER] = WORKER_POD["containers"]
+WORKER_OPTIONS = dict(word.split("=") for word in WORKER["args"] if "=" in word)
+[TRIGGER] = SCALER["spec"]["triggers"]
+
+GPU_APP = """
+import pathlib, time
+import flowactor as fa
+
+@fa.step(on="gpu")
+def render() -> int:
+    while not pathlib.Path("released").exists():
+        time.sleep(0.02)
+    return fa.step_info().attempt
+
+app = fa.App([render])
+"""
 
 
 @pytest.fixture
@@ -155,6 +173,48 @@ def test_a_stateful_set_is_founded_restarted_and_scaled(hosts, admin):
         hosts.stop(3)
         members_are(2, 3, 6, 7)
         assert_confirmed(admin, orders)
+
+
+@pytest.mark.long
+def test_a_worker_pod_is_wanted_and_finishes_its_steps_when_stopped(hosts, admin):
+    """The autoscaler's gauge rises without any worker, and a scale-down interrupts no step."""
+    series = re.fullmatch(r"sum\((\w+)\{job=.*,(label=.*)\}\).*", TRIGGER["metadata"]["query"])
+
+    def wanted(slots):
+        hosts.until(lambda: f"{series[1]}{{{series[2]}}} {slots}\n" in hosts.metrics(1))
+
+    for host in (1, 2):
+        (hosts.path(host, "/app") / "gpu.py").write_text(GPU_APP)
+    node = [word.replace("orders:", "gpu:") for word in json.loads(IMAGE["ENTRYPOINT"])]
+    start_container(hosts, 1, [*node, "--bootstrap"])
+    hosts.wait_probe("/ready")
+    runs = [admin.get_handle(admin.start_json("render", "[]").workflow_id) for _ in range(2)]
+    wanted(2)
+
+    hosts.certify(hosts.path(2, "/certs"), Role(re.search(r"certs/worker --role (\w+)", PAGE)[1]))
+    variables = {each["name"]: each["value"] for each in WORKER["env"] if "value" in each}
+    arguments = [word.replace("$(POD_NAME)", "pod-x") for word in WORKER["args"]]
+    pod = hosts.processes[2] = hosts.spawn(2, WORKER["command"] + arguments, "/app", variables)
+    hosts.until(lambda: [(w.name, w.running) for w in admin.workers().workers] == [("pod-x", 2)])
+    wanted(2)
+    pod.terminate()
+    hosts.until(lambda: admin.workers().workers[0].is_draining)
+    (hosts.path(2, "/app") / "released").touch()
+    assert [run.result(PATIENCE_SECONDS) for run in runs] == [1, 1]
+    assert pod.wait(PATIENCE_SECONDS) == 0
+    wanted(0)
+
+
+def test_the_workers_agree_with_their_autoscaler_and_the_nodes():
+    """Names, labels, slots, and enough time to drain."""
+    assert SCALER["spec"]["scaleTargetRef"]["name"] == WORKERS["metadata"]["name"]
+    assert TRIGGER["metadata"]["threshold"] == WORKER_OPTIONS["--slots"]
+    assert f'label="{WORKER_OPTIONS["--label"]}"' in TRIGGER["metadata"]["query"]
+    assert WORKER_OPTIONS["--connect"] == OPTIONS["--service"]
+    assert WORKERS["spec"]["template"]["metadata"]["labels"] != SERVICE["spec"]["selector"]
+    stop = int(WORKER_OPTIONS["--drain"]) + STOP_SECONDS
+    assert WORKER_POD["terminationGracePeriodSeconds"] > stop
+    assert f"secret generic {WORKER_POD['volumes'][0]['secret']['secretName']} " in PAGE
 
 
 def test_the_files_agree_with_each_other():

@@ -20,6 +20,7 @@ from flowactor.client.views import cluster as cluster_views
 from flowactor.client.views import runs as run_views
 from flowactor.client.views.health import node_health
 from flowactor.cluster.protocol.requests import Ended
+from flowactor.cluster.protocol.worker_views import WorkerView, summed_up
 from flowactor.observability import events
 from flowactor.observability.event_log import EVENT_LEVELS
 from flowactor.workflow import encode_failure
@@ -47,6 +48,9 @@ class ProcessOrder:
             with fa.move_on_after(3600):
                 await fail()
         return "paid"
+
+
+WORKERS = summed_up([WorkerView("w", "", ("gpu",), ("render",), 1, 0, 0, False, 0, (1,))], [])
 
 
 def shape(value: object) -> object:
@@ -97,6 +101,7 @@ async def printed(data: Path) -> dict[str, object]:
             | {"history": [run_views.event(event) for event in await handle.history(5)]},
             "events": run_views.event(event),
             "status": cluster_views.cluster(await client.status()),
+            "workers": cluster_views.workers(WORKERS),
             "health": node_health(await client.cluster.check_ready()),
         }
 

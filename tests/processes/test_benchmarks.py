@@ -52,6 +52,27 @@ def test_the_main_benchmark_prints_its_tables(tmp_path):
 
 
 @pytest.mark.long
+def test_the_benchmark_of_workers_prints_its_tables():
+    """It measures a real node with real workers, and prints a row for each case."""
+    command = [sys.executable, ROOT / "benchmarks" / "bench_workers.py", "--values", "integer"]
+    command += [
+        "--loads",
+        "2",
+        "--workers",
+        "1",
+        "--idle",
+        "3",
+        "--rounds",
+        "1",
+        "--seconds",
+        "0.1",
+    ]
+    printed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    for row in ("\n| 3 | ", "\n| integer | 2 | ", "\n| 1 | "):
+        assert row in printed
+
+
+@pytest.mark.long
 async def test_a_long_answer_does_not_hold_up_the_node(member):
     """A member whose answer nobody reads yet goes on voting: what runs beside it is not stopped."""
     read_end, write_end = os.pipe()

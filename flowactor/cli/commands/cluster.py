@@ -1,4 +1,4 @@
-"""Commands about the whole cluster: ``events`` and ``status``."""
+"""Commands about the whole cluster: ``events``, ``status`` and ``workers``."""
 
 from collections.abc import AsyncIterator
 from typing import Final
@@ -94,8 +94,8 @@ def status(addresses: str, security: Security, as_json: bool) -> None:
 
     Also shows the leader of each group, and how many entries its followers are behind. Ends with
     the problems and what to do about them: parked runs, failing schedules, stalled queues, failed
-    actor messages, and groups that one more failure would stop. Exit code 6 if a group has lost its
-    majority.
+    actor messages, steps without a worker, and groups that one more failure would stop. Exit code 6
+    if a group has lost its majority.
 
     Works without a majority too. The node that is asked collects what the leaders of the other
     groups know, and waits up to a second for them, so every node gives the same answer. The command
@@ -112,3 +112,18 @@ def status(addresses: str, security: Security, as_json: bool) -> None:
         return Exit.NO_MAJORITY if stopped_groups(view) else Exit.OK
 
     run_to_exit(body, output)
+
+
+@click.command()
+@client_command
+async def workers(client: Client, output: Output) -> None:
+    """Show the connected workers, and the steps that wait for them.
+
+    The node that is asked adds up what all nodes report. A worker gets steps only from the nodes
+    to which it is connected, so its column NODES should list all of them.
+    """
+    view = await client.workers()
+    if output.as_json:
+        output.document(cluster_views.workers(view))
+    else:
+        cluster_tables.print_workers(output, view)

@@ -1,6 +1,6 @@
 """Nodes, groups and hash slot moves as JSON."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from flowactor.client.views.json_shapes import Json, shape
 from flowactor.cluster.protocol.group_health import GroupHealth, health_of_groups
@@ -11,6 +11,7 @@ from flowactor.cluster.protocol.views import (
     NodeView,
     PlacementView,
 )
+from flowactor.cluster.protocol.worker_views import WorkersView
 
 
 def cluster(view: ClusterView) -> Json:
@@ -26,8 +27,25 @@ def cluster(view: ClusterView) -> Json:
         "groups": list(all_groups(view)),
         **groups(view),
         "settings": dict(view.settings),
+        **workers(view.workers or WorkersView(), without=("silent",)),
         "problems": [shape(each) for each in view.problems],
     }
+
+
+def workers(view: WorkersView, without: Collection[str] = ()) -> Json:
+    document = {
+        "workers": [
+            shape(each, {"is_draining": "draining"}, ("connected_ms",))
+            | {"connected_seconds": each.connected_ms / 1000}
+            for each in view.workers
+        ],
+        "labels": [
+            shape(each, without=("waited_ms",)) | {"waited_seconds": each.waited_ms / 1000}
+            for each in view.labels
+        ],
+        "silent": list(view.silent),
+    }
+    return {key: value for key, value in document.items() if key not in without}
 
 
 def members(view: ClusterView) -> Json:

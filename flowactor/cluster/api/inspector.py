@@ -1,4 +1,4 @@
-"""Collects what each node knows by itself: its runs' log lines, its clock, disk and readiness."""
+"""Collects what each node knows by itself: its log lines, clock, disk, workers and readiness."""
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -19,7 +19,9 @@ from flowactor.cluster.protocol.inspection import (
 from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.cluster.protocol.peers import Peers
 from flowactor.cluster.protocol.requests import Answer, Request
+from flowactor.cluster.protocol.worker_views import DescribeWorkers, WorkersView, joined
 from flowactor.cluster.runs.recent_logs import RecentLogs
+from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.errors import FlowactorError
 from flowactor.identity import NodeId
 from flowactor.limits import LOG_LINES_MAX
@@ -46,6 +48,7 @@ class Inspector:
         logs: RecentLogs,
         disk: Callable[[], tuple[int, int, int]] | None,
         checks: NodeChecks,
+        workers: WorkerPool,
     ) -> None:
         self._node: Final = node
         self._version: Final = version
@@ -53,6 +56,7 @@ class Inspector:
         self._logs: Final = logs
         self._disk: Final = disk
         self._checks: Final = checks
+        self._workers: Final = workers
 
     async def answer(
         self, request: Request, body: Inspection, nodes: Iterable[NodeId], peers: Peers
@@ -65,6 +69,7 @@ class Inspector:
         answers: dict[NodeId, Answer] = {}
         asked = sorted({self._node, *(nodes if body.everywhere else ())})
         onward = evolve(request, body=evolve(body, everywhere=False))
+        is_routine = isinstance(body, DescribeWorkers)
 
         async def ask(node: NodeId) -> None:
             with suppress(FlowactorError):
@@ -77,13 +82,20 @@ class Inspector:
         with trio.move_on_after(_ANSWER_SECONDS):
             async with trio.open_nursery() as nursery:
                 for node in asked:
-                    nursery.start_soon(ask, node)
+                    # Every status asks for the workers, and must not wait for a dead node.
+                    if node == self._node or not is_routine or peers.is_alive(node):
+                        nursery.start_soon(ask, node)
         found = [(node, answers.get(node)) for node in asked]
         if isinstance(body, ReadLogs):
             return _joined_logs(found)
+        if isinstance(body, DescribeWorkers):
+            views = [each for _, each in found if isinstance(each, WorkersView)]
+            return joined(views, tuple(n for n, each in found if not isinstance(each, WorkersView)))
         return Hosts(tuple(h for _, each in found if isinstance(each, Hosts) for h in each.hosts))
 
-    async def _own(self, body: ReadLogs | DescribeHosts) -> Answer:
+    async def _own(self, body: ReadLogs | DescribeHosts | DescribeWorkers) -> Answer:
+        if isinstance(body, DescribeWorkers):
+            return self._workers.view(self._node)
         if isinstance(body, ReadLogs):
             return RunLogs(self._logs.of(body.run_id, body.workflow_type))
         sizes = (0, 0, 0)

@@ -36,6 +36,7 @@ from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.cluster.protocol.views import ClusterView
+from flowactor.cluster.protocol.worker_views import DescribeWorkers
 from flowactor.codec import payloads, records
 from flowactor.errors import AlreadyExists, Forbidden, NotFound
 from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE, RunId, SessionId, actor_of
@@ -47,7 +48,14 @@ from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import ForkRun, ImportRun, SignalRun, StartRun, UpdateRun
 from flowactor.security import Account, Role
 
-_OF_NO_TYPE: Final = (OpenSession, DescribeCluster, DescribeHosts, CheckReady, CheckSafeToStop)
+_OF_NO_TYPE: Final = (
+    OpenSession,
+    DescribeCluster,
+    DescribeHosts,
+    DescribeWorkers,
+    CheckReady,
+    CheckSafeToStop,
+)
 """Requests that concern no workflow type, and that every account may send."""
 _BY_TYPE: Final = (SelectRuns, ListRuns, CheckCall, FollowEvents)
 """Requests without a run's ids that ``TypeRights.request`` checks or filters by type."""

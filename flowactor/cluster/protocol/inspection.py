@@ -6,6 +6,7 @@ The node that gets one with ``everywhere`` asks all others, and joins the answer
 from attrs import frozen
 
 from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop
+from flowactor.cluster.protocol.worker_views import DescribeWorkers
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
 from flowactor.security import Role
@@ -96,4 +97,4 @@ class Hosts:
     hosts: tuple[HostView, ...]
 
 
-Inspection = ReadLogs | DescribeHosts | CheckReady | CheckSafeToStop
+Inspection = ReadLogs | DescribeHosts | DescribeWorkers | CheckReady | CheckSafeToStop

@@ -12,6 +12,7 @@ from attrs import evolve, frozen
 from flowactor.cluster.protocol.findings import Cause, Finding
 from flowactor.cluster.protocol.group_health import GroupHealth, health_of_groups, named
 from flowactor.cluster.protocol.views import ClusterView
+from flowactor.cluster.protocol.worker_views import WorkersView
 
 
 @frozen
@@ -20,9 +21,10 @@ class Problem:
 
     Attributes:
         kind: what is wrong.
-        name: the group's number, or the name of the schedule, queue or actor type. It is empty
-            for parked runs.
-        count: the number of parked runs, waiting runs or failed messages. Otherwise it is 1.
+        name: the group's number, or the name of the schedule, queue, actor type or label. It is
+            empty for parked runs.
+        count: the number of parked runs, waiting runs, waiting steps or failed messages. Otherwise
+            it is 1.
         summary: what is wrong, as a sentence.
         advice: what to do next.
     """
@@ -35,6 +37,7 @@ class Problem:
         "schedule_failing",
         "queue_stalled",
         "failed_messages",
+        "no_worker",
     ]
     name: str
     count: int
@@ -45,7 +48,26 @@ class Problem:
 def problems_of(view: ClusterView) -> tuple[Problem, ...]:
     """All problems in a view. Problems with the groups themselves come first."""
     view = evolve(view, groups=(*view.groups, *view.remote_groups))
-    return (*_of_groups(view), *_unchecked(view), *map(_problem, _combined(view)))
+    of_workers = () if view.workers is None else problems_of_workers(view.workers)
+    return (*_of_groups(view), *_unchecked(view), *map(_problem, _combined(view)), *of_workers)
+
+
+def problems_of_workers(view: WorkersView) -> Iterator[Problem]:
+    """Steps that no connected worker can execute. Waiting for a busy worker is not a problem."""
+    for label in view.labels:
+        if count := label.unserved:
+            summary = (
+                f"{'1 step is' if count == 1 else f'{count} steps are'} waiting for a worker with"
+                f" the label {label.label}, and no connected worker can execute"
+                f" {', '.join(label.unserved_steps)}"
+            )
+            advice = f"Start one with `flowactor worker --app MODULE:APP --label {label.label}`."
+            if label.workers:
+                advice = (
+                    "See `flowactor workers`. A worker needs the step in its app, a connection to"
+                    " every node, and the right to the run's workflow type."
+                )
+            yield Problem("no_worker", label.label, count, summary, advice)
 
 
 def _of_groups(view: ClusterView) -> Iterator[Problem]:

@@ -26,6 +26,7 @@ from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
+from flowactor.cluster.protocol.worker_views import WorkersView
 from flowactor.codec import payloads
 from flowactor.codec.context_envelope import without_context
 from flowactor.codec.record_layouts import record, since
@@ -598,6 +599,7 @@ Answer = (
     | SelectedRuns
     | RunLogs
     | Hosts
+    | WorkersView
     | EventPage
     | FollowedEvents
     | VariableView

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from flowactor.cluster.protocol.findings import Finding
+from flowactor.cluster.protocol.worker_views import WorkersView
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
 
@@ -144,6 +145,8 @@ class ClusterView:
         level_held: whether an operator holds the cluster at its level.
         remote_groups: the groups without a replica on this node, if ``client.status()`` has asked
             for them. Nodes leave it empty.
+        workers: the result of ``client.workers()``, which ``client.status()`` adds if the cluster's
+            level has workers. Nodes leave it None.
     """
 
     cluster: str
@@ -159,6 +162,7 @@ class ClusterView:
     level_supported: int = since(6, default=0)
     level_held: bool = since(6, default=False)
     remote_groups: tuple[GroupView, ...] = since(6, default=())
+    workers: WorkersView | None = since(6, default=None)  # noqa: RUF009  # a field
 
     @property
     def problems(self) -> tuple["Problem", ...]:

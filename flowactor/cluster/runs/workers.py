@@ -5,14 +5,15 @@ Nothing here is replicated. The log only sees the outcomes of attempts, as it do
 """
 
 import sys
+from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
 import trio
-from attrs import frozen
 
 from flowactor.cluster.protocol.inspection import LogLine
+from flowactor.cluster.protocol.worker_views import LabelView, WorkersView, WorkerView, summed_up
 from flowactor.cluster.protocol.workers import (
     JSON,
     PAYLOADS,
@@ -29,7 +30,7 @@ from flowactor.cluster.protocol.workers import (
 )
 from flowactor.cluster.runs.recent_logs import RecentLogs
 from flowactor.cluster.runs.worker_loans import CountAttempt, Loan
-from flowactor.cluster.runs.worker_offers import Offers, Taker
+from flowactor.cluster.runs.worker_offers import Offers, StepQueue, Taker
 from flowactor.cluster.user_code import UserCode
 from flowactor.codec import records
 from flowactor.codec.cbor import has_too_many_collections
@@ -60,34 +61,6 @@ from flowactor.workflow.names import has_label, is_label
 _LEVELS: Final = frozenset({"debug", "info", "warning", "error", "critical"})
 _TIME_US_MAX: Final = 2**53
 """In the year 2255. Dates can show it, and it fits into 64 bits as nanoseconds."""
-
-
-@frozen
-class ConnectedWorker:
-    """A worker as one node sees it.
-
-    Attributes:
-        remote: the address from which it has connected.
-        steps: the label and the name of each step that it executes.
-        running: how many attempts of this node it runs, and ``busy_slots`` how many slots they use.
-    """
-
-    name: str
-    remote: str
-    steps: tuple[tuple[str, str], ...]
-    slots: int
-    running: int
-    busy_slots: int
-    is_draining: bool
-    connected_seconds: float
-
-
-@frozen
-class WaitingSteps:
-    """The attempts with one label that wait for a worker, and the longest wait among them."""
-
-    count: int
-    oldest_seconds: float
 
 
 class _Link:
@@ -186,31 +159,54 @@ class WorkerPool:
 
     # -- for people -------------------------------------------------------------------------------
 
-    def workers(self) -> list[ConnectedWorker]:
-        """The connected workers, in the order in which they joined."""
+    def workers(self, nodes: tuple[NodeId, ...] = ()) -> list[WorkerView]:
+        """The connected workers, in the order in which they joined. Each view gets ``nodes``."""
         now = trio.current_time()
         return [
-            ConnectedWorker(
-                link.taker.join.name,
-                link.remote,
-                link.taker.join.steps,
-                link.taker.join.slots,
-                len(link.loans),
-                sum(link.taker.slots_for(loan.kind) for loan in link.loans.values()),
-                link.taker.is_draining and not self._is_draining,
-                now - link.joined_at,
+            WorkerView(
+                name=link.taker.join.name,
+                address=link.remote,
+                labels=tuple(sorted({label for label, _ in link.taker.join.steps})),
+                steps=tuple(sorted({step for _, step in link.taker.join.steps})),
+                slots=link.taker.join.slots,
+                slots_taken=sum(link.taker.slots_for(loan.kind) for loan in link.loans.values()),
+                running=len(link.loans),
+                is_draining=link.taker.is_draining and not self._is_draining,
+                connected_ms=round((now - link.joined_at) * 1000),
+                nodes=nodes,
             )
             for link in self._links
         ]
 
-    def waiting(self) -> dict[str, WaitingSteps]:
-        """What waits, for each label for which an attempt has ever waited in this process."""
-        now, found = trio.current_time(), dict[str, WaitingSteps]()
-        for kind, queue in self._offers.queues.items():
-            before = found.get(kind.label, WaitingSteps(0, 0.0))
-            oldest = max(before.oldest_seconds, now - queue.since if queue.waiting else 0.0)
-            found[kind.label] = WaitingSteps(before.count + len(queue.waiting), oldest)
-        return found
+    def view(self, node: NodeId) -> WorkersView:
+        """The workers and the attempts of this node, whose id is ``node``. A label stays in the
+        view once an attempt has waited for it, so that its gauges go back to 0.
+        """
+        now = trio.current_time()
+        demands = [self._waiting_in(queue, now) for queue in self._offers.queues.values()]
+        for kind, count in Counter(loan.kind for loan in self._postponed).items():
+            demands.append(LabelView(kind.label, waiting=count, slots_wanted=count * kind.slots))
+        for link in self._links:
+            for kind, count in Counter(loan.kind for loan in link.loans.values()).items():
+                slots = count * link.taker.slots_for(kind)
+                demands.append(
+                    LabelView(kind.label, running=count, slots_taken=slots, slots_wanted=slots)
+                )
+        return summed_up(self.workers((node,)), demands)
+
+    def _waiting_in(self, queue: StepQueue[Loan], now: float) -> LabelView:
+        kind, count = queue.kind, len(queue.waiting)
+        if not count:
+            return LabelView(kind.label)
+        is_served = self._is_draining or not all(taker.is_draining for taker in queue.takers)
+        return LabelView(
+            kind.label,
+            waiting=count,
+            waited_ms=round((now - queue.since) * 1000),
+            slots_wanted=count * kind.slots,
+            unserved=0 if is_served else count,
+            unserved_steps=() if is_served else (kind.step,),
+        )
 
     def loan_of(self, key: str) -> Loan | None:
         """The attempt of the step with this idempotency key, if it needs a worker or has one."""
