@@ -218,6 +218,25 @@ class _ApiReader(Reader):
 
         return decode
 
+    def first_fit(self, value: Any, members: list[Any], hint: Any) -> Any:
+        """For an object that fits no member of a union, name the wrong field of each class."""
+        classes = [member for member in members if is_model(member) or is_fielded(member)]
+        if (
+            not isinstance(value, dict)
+            or len(classes) < len(members)
+            or CONVERTERS.keys() & classes
+        ):
+            return super().first_fit(value, members, hint)
+        complaints = []
+        for member in members:
+            try:
+                return self.hook(member)(value, member)
+            except Exception as error:  # noqa: BLE001  # runs users' validators
+                found = first_mismatch(error)
+            place = origin_of(member).__name__ + found.path
+            complaints.append(f"{place}: {found.text:.200}")
+        raise TypeMismatch(f"it fits no member of the union: {'; '.join(complaints)}")
+
     def key(self, key: Any, hint: Any) -> Any:
         try:
             return super().key(key, hint)

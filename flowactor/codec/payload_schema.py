@@ -135,7 +135,7 @@ class Schemas:
     def __init__(self, prefix: str = "#/$defs/") -> None:
         self.definitions: Final[dict[str, Schema]] = {}
         self._prefix: Final = prefix
-        self._names: Final[dict[tuple[Any, bool], str]] = {}
+        self._names: Final[dict[tuple[Any, str, bool], str]] = {}
 
     def of_input(self, hint: Any) -> Schema:
         """The schema of the JSON that a caller may send for this type."""
@@ -156,9 +156,10 @@ class Schemas:
 
     def reference(self, hint: Any, define: Callable[[], Schema], *, is_output: bool) -> Schema:
         """Refer to the definition of a class. ``define`` is called the first time."""
-        key = (hint, is_output and bool({float, complex} & classes_in(hint)))
+        differs = is_output and bool({float, complex} & classes_in(hint))
+        key = (origin_of(hint), repr(hint), differs)  # its arguments need not be hashable
         if key not in self._names:
-            first = _name_of(hint) + "-Output" * key[1]
+            first = _name_of(hint) + "-Output" * differs
             names = (f"{first}-{n}" if n > 1 else first for n in range(1, len(self._names) + 2))
             name = self._names[key] = next(x for x in names if x not in self.definitions)
             self.definitions[name] = {}  # a recursive class refers to itself in the meantime
@@ -272,6 +273,10 @@ class _Walk:
         for name, default in _constant_defaults(cls).items():
             properties[name] = properties[name] | _default(default, hints.get(name, Any))
         required = [field.name for field in fields if field.is_parameter and not field.default]
+        for name, field in getattr(cls, "__pydantic_fields__", {}).items():  # its own dataclasses
+            if name in properties:
+                properties[name] = _constrained(properties[name], field.metadata)
+                required += [name] * (field.is_required() and name not in required)
         return about | _instance(cls, properties, required, is_open=False)
 
     def _model(self, cls: Any) -> Schema:

@@ -23,6 +23,8 @@ ORDER = "/workflows/Order"
 LAMP = {"name": "lamp", "cents": 100}
 _numbers = count()
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
@@ -151,6 +153,9 @@ def test_requests_of_the_wrong_form_are_problems_too(http, monkeypatch):
     problem(http.get(f"{ORDER}/start"), 405, "MethodNotAllowed")
     assert "/api/openapi.json" in problem(http.get("/workflows/No%0Ape"), 404, "NotFound")
     problem(http.get("/stream", params={"name": "news"}), 404, "NotFound")
+    upgrade = {"connection": "upgrade", "upgrade": "websocket", "sec-websocket-version": "13"}
+    upgrade["sec-websocket-key"] = "A" * 22 + "=="
+    assert http.get("/stream", headers=upgrade).status_code == 403
 
 
 def test_errors_of_the_workflow_s_code(http):
@@ -273,7 +278,6 @@ def test_the_document_has_the_app_s_types(http):
     assert document["paths"]["/promises/{token}"]["post"]["security"] == []
 
 
-@pytest.mark.long
 def test_a_service_mounts_the_api(tmp_path):
     """Under asyncio: the service's context wins, and a run's own version decides the types."""
 
@@ -314,7 +318,6 @@ def test_a_service_mounts_the_api(tmp_path):
     asyncio.run(call())
 
 
-@pytest.mark.long
 def test_the_api_and_webhooks_are_off_by_default(tmp_path):
     """Without webhooks, the token of a promise is not enough."""
     (tmp_path / "tokens").touch()

@@ -56,6 +56,8 @@ class Api:
         self._documents: Final = lru_cache(_DOCUMENTS_MAX)(self._document)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "websocket":
+            await send({"type": "websocket.close"})  # which becomes a 403
         if scope["type"] != "http":
             return
         request = Request(scope, receive)

@@ -21,6 +21,7 @@ from flowactor.codec.api_json import from_api_json, to_api_json
 from flowactor.codec.declared_classes import declare
 from flowactor.codec.payload_schema import Schemas
 from flowactor.codec.payloads import encode_exact, encode_payload
+from flowactor.errors import InvalidInput
 from tests.codec import random_classes
 from tests.codec.money import Money
 from tests.codec.samples import TYPED, Colour, Level
@@ -62,6 +63,11 @@ class Mail(BaseModel):
     by_level: dict[Level, float]
     by_place: dict[tuple[int, int], str]
     unset: int = None
+
+
+@pydantic.dataclasses.dataclass
+class Size:
+    width: int = Field(ge=1)
 
 
 class Lines(list[str]):
@@ -185,6 +191,12 @@ def test_converters_and_arrays_are_accepted_back():
     assert read_back(np.array([0.5, 1.0]), np.ndarray).tolist() == [0.5, 1.0]
 
 
+def test_an_object_that_fits_no_member_of_a_union_gets_its_field_named():
+    """The caller knows which of the classes it meant."""
+    with pytest.raises(InvalidInput, match=r"Cat\.kind: .*; Attachment\.content: .*base64"):
+        from_api_json({"kind": "file", "content": "?", "keep": "1s"}, Cat | Attachment, "value")
+
+
 def test_times_and_numbers_are_plain_json():
     """No zone name follows a time, and JSON has no infinity."""
     assert json_of(LOCAL, dt.datetime) == "2027-10-31T02:30:00+01:00"
@@ -212,3 +224,6 @@ def test_a_model_has_its_constraints_and_descriptions():
     assert mail["properties"]["kind"] == kind
     assert "kind" not in mail["required"]
     assert schemas.definitions["Strict"]["additionalProperties"] is False
+    schemas.of_input(Size)
+    size = schemas.definitions["Size"]
+    assert (size["required"], size["properties"]["width"]["minimum"]) == (["width"], 1)

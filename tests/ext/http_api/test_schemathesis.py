@@ -3,30 +3,18 @@
 import subprocess
 import sys
 
-import pytest
-
 import flowactor as fa
 from flowactor.security import Account, Role
 from flowactor.security.tokens import Tokens, add_token, new_token
-from tests.web.api_app import app
+from tests.web.api_app import Order, app
 
-SOAK = [pytest.mark.soak, pytest.mark.timeout(600)]
 CONFIG = """
 seed = 33
 color = false
+warnings = false
 
 [generation]
-max-examples = {examples}
 database = "none"
-
-[phases.stateful]
-enabled = false
-
-[phases.coverage]
-enabled = {coverage}
-
-[phases.examples]
-enabled = {coverage}
 
 [checks]
 # A schema cannot say that a priority needs a queue, or which strings are searches.
@@ -36,30 +24,44 @@ positive_data_acceptance.expected-statuses = ["2xx", "400", "404", "409", "422"]
 # Requests must not wait for runs that stay open.
 "query.wait" = 0.01
 "query.follow" = "false"
+
+# Handlers need a run that exists.
+[[operations]]
+include-path-regex = "/Order/(updates|signals|queries|result)|^/(run|stream)$"
+parameters = { "query.id" = "open", "query.run" = "RUN_ID" }
 """
 
 
-@pytest.mark.parametrize(
-    ("examples", "coverage"),
-    [pytest.param(3, "false", id="short"), pytest.param(20, "true", id="long", marks=SOAK)],
-)
-def test_the_api_keeps_to_its_document(tmp_path, examples, coverage):
-    """No request gets a 500 or an undocumented answer, and each invalid one is refused."""
+def check_with_schemathesis(folder, *options):
+    """No request may get a 500 or an undocumented answer, and each invalid one must be refused."""
     token = new_token("1" * 64)
-    add_token(tmp_path / "tokens", Tokens.line_of(token, Account("tester", Role.OPERATOR)))
-    (tmp_path / "schemathesis.toml").write_text(CONFIG.format(examples=examples, coverage=coverage))
+    add_token(folder / "tokens", Tokens.line_of(token, Account("tester", Role.OPERATOR)))
     config = fa.NodeConfig(
-        data=tmp_path / "data",
+        data=folder / "data",
         listen="127.0.0.1:0",
         bootstrap=True,
         web="127.0.0.1:0",
-        tokens=tmp_path / "tokens",
+        tokens=folder / "tokens",
         api=True,
     )
     with fa.sync.Node(app, config) as node:
+        run = node.client.start(Order.run, [], id="open")
+        (folder / "schemathesis.toml").write_text(CONFIG.replace("RUN_ID", run.run_id))
         url = f"http://{node.web_address}/api/openapi.json"
         command = [sys.executable, "-m", "schemathesis.cli", "run", url, "--checks", "all"]
-        command += ["--header", f"Authorization: Bearer {token}"]
-        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+        command += ["--header", f"Authorization: Bearer {token}", *options]
+        done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
-        assert node.client.select(type="Order").count(), done.stdout
+        assert len(run.history()) > 3, f"no valid request reached the run\n{done.stdout}"
+
+
+def test_each_kind_of_route_keeps_to_the_document(tmp_path):
+    """A few random requests go to one route of each kind."""
+    routes = "register|Order/(updates|signals/gift|queries/share)|^/(runs?|stream|run/pause)$|prom"
+    options = ["--phases", "fuzzing", "--max-examples", "6", "--include-path-regex", routes]
+    check_with_schemathesis(tmp_path, *options)
+
+
+def test_the_whole_api_keeps_to_the_document(tmp_path):
+    """Every route gets the boundary values of its schemas, and random requests."""
+    check_with_schemathesis(tmp_path, "--phases", "examples,coverage,fuzzing", "-n", "20")
