@@ -238,7 +238,14 @@ class Assembly:
         if not config.gil_watch:
             closing.enter_context(GIL_WATCH.switched_off())
         steps = open_steps(
-            nursery, config.slots, self._app.loop, clock, observe, host, config.processes
+            nursery,
+            config.slots,
+            self._app.loop,
+            clock,
+            observe,
+            host,
+            config.processes,
+            self._app.executors,
         )
         self.steps = self.metrics.measured(closing.enter_context(steps))
         code = self._world.code(nursery, clock, config.code_limits, observe)

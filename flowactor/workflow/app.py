@@ -178,6 +178,8 @@ class App:
             raise ConfigurationError(f"App: {error}") from None
         _declare_values(values)
         definitions: dict[tuple[str, int], WorkflowDefinition] = {}
+        workflows = list(workflows)
+        self.steps = tuple(each for each in workflows if isinstance(each, Step))
         for cls in workflows:
             try:
                 definition = definition_of(cls.run if isinstance(cls, Step) else cls)
