@@ -61,7 +61,7 @@ from flowactor.ports import Clock, Connection, Entropy, Transport
 from flowactor.steps import open_steps
 from flowactor.transport import Hello, WebSocketTransport, dial_and_greet, level_of, with_facts
 from flowactor.transport.addresses import is_loopback
-from flowactor.worker.bodies import Bodies
+from flowactor.worker.bodies import Bodies, BodyProbe
 from flowactor.worker.links import Links
 from flowactor.worker.system import default_name, forwarding_logs
 from flowactor.workflow import App, Resources, Step, StepCall
@@ -140,6 +140,7 @@ class Worker:
         self._transport: Final = transport or WebSocketTransport(tls=self._options.tls)
         self._clock: Final = clock or SystemClock()
         self._entropy: Final = entropy or SystemEntropy()
+        self._probe = BodyProbe()
         self._links: Links | None = None
         self._home: Home | None = None
 
@@ -237,6 +238,7 @@ class Worker:
                 client = self._step_client(tasks, home)
                 calls = {step.name: partial(_call_of, app, step) for step in self._steps}
                 bodies = Bodies(tasks, executor, calls, self._lease, lambda: client, observer)
+                bodies.probe = self._probe
                 if not has_mock_clock():  # a record has the real time
                     closing.enter_context(forwarding_logs(bodies))
                 random, seeds = Random(self._entropy.seed()), self._options.addresses

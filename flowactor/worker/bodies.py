@@ -103,6 +103,19 @@ def lease_end(claimant: Claimant, lease: float) -> float:
     return claimant.confirmed_at + lease
 
 
+class BodyProbe:
+    """Lets the simulator's checkers watch the bodies of a worker. These methods do nothing."""
+
+    def began(self, body: Body, begin: Begin, taken: TakenSlots) -> None:
+        """An attempt starts a body in these slots."""
+
+    def adopted(self, body: Body, begin: Begin) -> None:
+        """An attempt takes over a body or its result."""
+
+    def finished(self, body: Body, begin: Begin) -> None:
+        """A body has its outcome. ``begin`` is the attempt that started it."""
+
+
 class Bodies:
     """All bodies of one worker. Everything is called in the worker's event loop.
 
@@ -116,6 +129,7 @@ class Bodies:
 
     Attributes:
         on_unclaimed: called when a body has lost its last claim and waits to be adopted.
+        probe: replaced in simulations.
     """
 
     def __init__(
@@ -129,6 +143,7 @@ class Bodies:
     ) -> None:
         self.slots: Final = executor.slots
         self.on_unclaimed: Callable[[], None] = lambda: None
+        self.probe = BodyProbe()
         self._tasks: Final = tasks
         self._executor: Final = executor
         self._calls: Final = calls
@@ -173,12 +188,14 @@ class Bodies:
         if body is not None and may_hold(body):
             if taken is not None:
                 taken.release()
+            self.probe.adopted(body, begin)
             self._claim(body, claimant, begin)
         elif taken is None:
             claimant.send(Unknown(begin.number))
         else:
             body = self._bodies[begin.key] = Body(begin.key, partial(self._reports, begin))
             self._running[body] = None
+            self.probe.began(body, begin, taken)
             self._claim(body, claimant, begin)
             self._tasks.start_soon(self._run, body, begin, taken, name=f"step {begin.step}")
 
@@ -246,6 +263,7 @@ class Bodies:
         if outcome is None:
             outcome = encode_failure(WorkerLost(f"another owner has cancelled step {info.name}"))
         self._finish(body, outcome)
+        self.probe.finished(body, begin)
 
     def _info(self, begin: Begin, call: StepCall, reports: BodyReports) -> StepInfo:
         trace = TraceContext.parse(begin.trace) if begin.trace else None
