@@ -12,6 +12,7 @@ from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol.requests import Request
+from flowactor.cluster.runs.worker_loans import Loan
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
 from flowactor.machine.commands import ContinueAsNew, MarkPatch
 from flowactor.machine.failures import Failure
@@ -86,7 +87,7 @@ class RunSpans:
 
     async def run_step(
         self,
-        executor: StepExecutor,
+        executor: StepExecutor | Loan,
         run: RunState,
         call: StepCall,
         info: StepInfo,
@@ -117,6 +118,13 @@ class RunSpans:
             error = CANCELLED if outcome is None else _error_of(outcome)
             self._record(EndedSpan(plan, start_ns, self._clock.now_ns(), _totals(info), error))
         return outcome
+
+    def trace_of_step(self, run: RunState, key: str, attempt: int) -> str:
+        """The context of the span that ``run_step`` records, for a worker. ``key`` is the step's
+        idempotency key.
+        """
+        key = f"{key}:{attempt}"
+        return str(_context_of(self._parent_of_steps(run, key)).child(key))
 
     def notify(self, applied: Sequence[Notice]) -> None:
         """Record the spans of a log entry: ends of runs, messages, patches and new histories."""
@@ -193,6 +201,10 @@ class RunSpans:
     def _record(self, span: EndedSpan) -> None:
         assert self._recorder is not None
         self._recorder.put(span)
+
+
+def _context_of(span: SpanPlan | TraceContext) -> TraceContext:
+    return span if isinstance(span, TraceContext) else _context_of(span.parent).child(span.key)
 
 
 def _identity(run: RunState | RunSummary) -> Attributes:
