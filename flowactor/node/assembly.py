@@ -252,7 +252,7 @@ class Assembly:
         self._code = closing.enter_context(code)
         self._logs = RecentLogs(self.node_id)
         self.workers = WorkerPool(
-            config.labels,
+            (*config.labels, *self._app.executors),
             self._code,
             observe,
             lambda: self.membership.identity.addresses,
