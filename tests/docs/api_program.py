@@ -29,6 +29,11 @@ def make_label(order: str) -> bytes:
 assert isinstance(make_label, fa.PlainStep)
 
 
+@fa.step(on="gpu")  # a worker executes it
+def render(scene: str) -> str:
+    return scene
+
+
 @fa.step(loop="asyncio")  # for libraries that need it
 async def look_up(customer: int) -> str:
     await asyncio.sleep(0.01)
@@ -287,6 +292,8 @@ async def run_nodes() -> None:
     config = fa.NodeConfig(data=Path("data"), listen="127.0.0.1:0", bootstrap=True, on_event=print)
     async with fa.Node(app, config, fa.World()) as node:
         await use_client(node.client)
+        async with fa.Worker(fa.App([render]), node.address, slots=2) as worker:
+            assert worker.labels == ("gpu",)
         async with fa.connect(node.address) as client:
             await use_cluster(client.cluster)
     async with fa.local_cluster(app, data=Path("three"), size=3) as nodes:
@@ -341,7 +348,8 @@ def run_script() -> None:
     config = fa.NodeConfig(data=Path("script"), listen="127.0.0.1:0", bootstrap=True)
     with fa.sync.Node(app, config) as node:
         assert "2 more" in node.client.execute(Tour.run)
-        use_threads(node.address)
+        with fa.sync.Worker(fa.App([render]), node.address):
+            use_threads(node.address)
 
 
 @fa.step(retry=fa.RetryPolicy(maximum_attempts=1), start_to_close=0.01)
