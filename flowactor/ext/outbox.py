@@ -132,19 +132,26 @@ def relay_of(
     keep_seconds = seconds_of("keep", keep, may_be_infinite=True)
 
     async def relay() -> None:
-        """Start the runs in the outbox, and prune old rows of steps."""
+        """Start the runs in the outbox, and prune old rows of steps. Unless the schedule has
+        started this run, it ends as soon as nothing is left to do.
+        """
+        is_scheduled = fa.step_info().workflow_id.startswith(f"{name}@")
         client, until = fa.step_client(), anyio.current_time() + ROUND_SECONDS
         is_pruning = keep_seconds < math.inf
         while anyio.current_time() < until:
             has_more = await send_batch(client, use_tables)
             is_pruning = is_pruning and await prune_batch(client, use_tables, keep_seconds)
-            if not (has_more or is_pruning):
-                await anyio.sleep(min(POLL_SECONDS, max(until - anyio.current_time(), 0)))
+            if has_more or is_pruning:
+                continue
+            if not is_scheduled:
+                return
+            await anyio.sleep(min(POLL_SECONDS, max(until - anyio.current_time(), 0)))
 
     options: dict[str, Any] = {} if loop is None else {"loop": loop}
     once_only = fa.RetryPolicy(maximum_attempts=1)  # the next round is the retry
     step = fa.step(name=name, start_to_close=60, retry=once_only, **options)(relay)
-    call = fa.call(step.run, retention=fa.Retention(completed=60, failed=3600))
+    retention = fa.Retention(completed=60, failed=3600)
+    call = fa.call(step.run, retention=retention, attributes={"polling": True})
     schedule = fa.Schedule(name, call, every=ROUND_SECONDS, overlap="buffer_one")
     return step, schedule
 

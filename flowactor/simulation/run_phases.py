@@ -1,7 +1,8 @@
 """The phases of a run, common to both depths: faults, recovery, final checks, outcome."""
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Protocol
 
@@ -17,6 +18,8 @@ from flowactor.simulation.run_context import FaultTarget, RunContext
 from flowactor.simulation.runtime import Runtime, collected_at_its_end, simulate
 from flowactor.simulation.scenario import Act, Scenario
 from flowactor.simulation.trace import Kind, Trace
+from flowactor.workflow import App
+from flowactor.workflow.starting.declared import declarations_of
 
 
 class SimulatedNodes(FaultTarget, healing.RecoveringCluster, Protocol):
@@ -113,8 +116,21 @@ def perform(scenario: Scenario, make: Make, *, keep: bool) -> Outcome:
     Raises:
         Exception: the run could not be set up.
     """
-    with collected_at_its_end():
+    with collected_at_its_end(), _without_polling(scenario.app):
         return _perform(scenario, make, Trace(keep=keep))
+
+
+@contextmanager
+def _without_polling(app: App) -> Iterator[None]:
+    """Leave out the schedules that poll an outside system, such as the relay of an outbox."""
+    declared = app.declarations
+    if any(schedule.is_polling for schedule in app.schedules):
+        kept = [schedule for schedule in app.schedules if not schedule.is_polling]
+        app.declarations = tuple(declarations_of(app.queues, kept, app.release))
+    try:
+        yield
+    finally:
+        app.declarations = declared
 
 
 def _perform(scenario: Scenario, make: Make, trace: Trace) -> Outcome:

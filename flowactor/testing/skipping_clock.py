@@ -70,6 +70,7 @@ class _TestNodes:
     def __init__(self, folder: Path, ending: ExitStack) -> None:
         self.clock: Final = _AheadClock()
         self.running: Final[list[Node]] = []
+        self.polls: list[Call] = []
         self.has_started = False
         self._folder: Final = folder
         self._ending: Final = ending
@@ -78,7 +79,8 @@ class _TestNodes:
     def settings(self, app: App, config: NodeConfig) -> tuple[App, NodeConfig]:
         """Log time never goes back, so a skip would spoil the real data directory permanently."""
         unused = self._folder / str(len(self._directories) + 1)
-        return _without_backups(app), evolve(
+        self.polls = [schedule.call for schedule in app.schedules if schedule.is_polling]
+        return _for_tests(app), evolve(
             config,
             data=self._directories.setdefault(config.data.resolve(), unused),
             listen=_FREE_PORT,
@@ -114,9 +116,11 @@ class _TestNodes:
         self._ending.callback(callback)
 
 
-def _without_backups(app: App) -> App:
-    """Scheduled backups would add the test's data to the real backups, and prune those."""
-    kept = [each for each in app.schedules if Call.from_bytes(each.start).name != BACKUP_TYPE]
+def _for_tests(app: App) -> App:
+    """Scheduled backups would add the test's data to the real backups, and prune those. A polling
+    schedule would interrupt a skip every few seconds.
+    """
+    kept = [each for each in app.schedules if each.call.name != BACKUP_TYPE and not each.is_polling]
     if len(kept) == len(app.schedules):
         return app
     app = copy(app)
@@ -148,6 +152,8 @@ class SkippingClock:
         """Move the clock forward, from each timer, retry or schedule to the next. At each of them,
         and at the end, wait until no step is running and all runs are waiting. Without arguments,
         it only waits. If the node has stopped, the time passes as if the app were down.
+
+        A polling schedule, such as the relay of an outbox, runs once at the start of each skip.
 
         Raises:
             DeadlineExceeded: a step did not end within ``busy_seconds``. The message names it.
@@ -221,6 +227,9 @@ class SkippingClock:
     async def _skip(self, node: Assembly, left_ns: int) -> None:
         """Runs in the event loop of the node."""
         await self._until_idle(node)
+        for poll in self._nodes.polls:
+            await node.client.start(poll)
+            await self._until_idle(node)
         while left_ns > 0:
             leap_ns = min(left_ns, *map(_until_due_ns, node.replicas.groups.values()))
             left_ns -= leap_ns

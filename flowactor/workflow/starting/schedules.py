@@ -10,6 +10,7 @@ from attrs import field, frozen
 
 from flowactor.errors import InvalidInput
 from flowactor.machine.level import ONE_CRON
+from flowactor.machine.retention.attributes import decode_attributes
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.scopes import Span
 from flowactor.workflow.starting.calls import Call
@@ -66,6 +67,9 @@ class Schedule:
     minute 0, and fires every hour rather than every 90 minutes. Such an expression triggers a
     warning. Use ``every`` for an interval.
 
+    If the runs only poll an outside system, give the call ``attributes={"polling": True}``.
+    Simulations then leave the schedule out, and time skipping runs the call once for each skip.
+
     Attributes:
         start: the workflow to start, given as ``fa.call(Report.run, "eu")``. The ``call`` property
             returns it in that form.
@@ -110,6 +114,12 @@ class Schedule:
     def call(self) -> Call:
         """The workflow call that the schedule starts."""
         return Call.from_bytes(self.start)
+
+    @property
+    def is_polling(self) -> bool:
+        """True if the call has the attribute ``polling``, so that tests do not follow its times."""
+        filing = self.call.filing
+        return filing is not None and decode_attributes(filing.attributes).get("polling") is True
 
     @property
     def when(self) -> str:

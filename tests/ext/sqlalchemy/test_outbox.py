@@ -10,7 +10,8 @@ from sqlalchemy.orm import Session
 
 import flowactor as fa
 from flowactor.ext import outbox
-from tests.ext.sqlalchemy.shop import ONE_ATTEMPT, wait_until, write
+from flowactor.testing import check_every_crash, skipping_time
+from tests.ext.sqlalchemy.shop import ONE_ATTEMPT, Base, wait_until, write
 
 pytestmark = pytest.mark.processes
 
@@ -34,16 +35,10 @@ def start(shop, call, workflow_id, *, commit=True, **options):
         return session.commit() if commit else session.rollback()
 
 
-def relay_until(client, shop, condition):
-    """Run the relay now, instead of waiting for its schedule."""
-
-    def is_done():
-        if not client.select(type=shop.db.relay.run, status="running").count():
-            client.start(shop.db.relay.run)
-        return condition()
-
-    wait_until(is_done)
-    client.select(type=shop.db.relay.run).cancel()
+def relay(client, shop):
+    """Run the relay now, and return the ids that are left in the outbox."""
+    client.execute(shop.db.relay.run)
+    return shop.column(shop.db.starts.c.id)
 
 
 def test_only_committed_starts_run(shop):
@@ -54,11 +49,11 @@ def test_only_committed_starts_run(shop):
         start(shop, call, "committed")
     start(shop, fa.call(ship, 2), "rolled-back", commit=False)
     client = shop.client(ship)
-    relay_until(client, shop, lambda: not shop.column(shop.db.starts.c.id))
+    assert relay(client, shop) == []
     run = client.get_handle("committed")
     assert (run.result(), run.describe().attributes) == ("1 for acme", {"express": True})
     start(shop, call, "committed")  # as if the relay had died before it deleted the row
-    relay_until(client, shop, lambda: not shop.column(shop.db.starts.c.id))
+    assert relay(client, shop) == []
     assert client.select(type=ship).count() == 1
 
 
@@ -74,11 +69,11 @@ def test_refused_starts_stay_and_block_nothing(small_shop, monkeypatch):
     start(shop, fa.call(ship, 4), "good")
     with shop.engine.begin() as connection:
         connection.execute(starts.update().where(starts.c.id == "broken").values(call=b"\xff"))
-    relay_until(client, shop, lambda: shop.column(starts.c.id) == ["broken", "taken", "unknown"])
+    assert relay(client, shop) == ["broken", "taken", "unknown"]
     errors = [error.partition(":")[0] for error in shop.column(starts.c.error)]
     assert errors == ["AlreadyExists", "MalformedDataError", "UnknownWorkflowType"]
     client.get_handle("taken").delete()
-    relay_until(client, shop, lambda: "taken" not in shop.column(starts.c.id))
+    wait_until(lambda: "taken" not in relay(client, shop))
     assert client.get_handle("taken").result() == "2 for None"
 
 
@@ -86,7 +81,7 @@ def test_a_delay_reaches_the_run(small_shop):
     """The run exists at once, and begins only when its delay is ended."""
     start(small_shop, fa.call(ship, 1), "later", delay=3600)
     client = small_shop.client(ship)
-    relay_until(client, small_shop, lambda: not small_shop.column(small_shop.db.starts.c.id))
+    assert relay(client, small_shop) == []
     run = client.get_handle("later")
     assert run.retry_now()
     assert run.result() == "1 for None"
@@ -141,5 +136,45 @@ def test_old_rows_are_pruned_unless_their_step_may_run_again(shop, monkeypatch):
     wait_until(lambda: sleeping.is_set() and len(shop.entries()) == 6)
     with shop.engine.begin() as connection:
         connection.execute(steps.update().where(steps.c.workflow_id != "young").values(at=0))
-    relay_until(client, shop, lambda: 0 not in shop.column(steps.c.at))
+    relay(client, shop)
     assert shop.column(steps.c.workflow_id) == ["failed", "retried", "young"]
+
+
+def test_the_scheduled_relay_keeps_polling(small_shop):
+    """A round that has found the outbox empty still starts a row that is committed later."""
+    shop = small_shop
+    client = shop.client(ship, schedules=[shop.db.schedule])
+    wait_until(client.schedules.list)
+    client.schedules.trigger(shop.db.schedule)
+    for order in range(3):
+        start(shop, fa.call(ship, order), f"order-{order}")
+        wait_until(lambda: not shop.column(shop.db.starts.c.id))
+    assert client.select(type=ship).count() == 3
+
+
+def test_time_skipping_relays_once_for_each_skip(small_shop):
+    """Three days pass without a round of the relay for every five seconds."""
+    shop = small_shop
+    start(shop, fa.call(ship, 1), "later", delay=2 * 86_400)
+    with skipping_time() as clock:
+        client = shop.client(ship, schedules=[shop.db.schedule])
+        clock.skip_blocking(days=3)
+        assert client.get_handle("later").describe().status is fa.RunStatus.COMPLETED
+
+
+def test_an_app_with_a_relay_can_be_crash_tested(small_shop):
+    """The simulator leaves the relay out, and the step writes once at every crash point."""
+    shop = small_shop
+    book = fa.step(shop.once(write))
+
+    def reset():
+        with shop.engine.begin() as connection:
+            for table in Base.metadata.sorted_tables:
+                connection.execute(table.delete())
+
+    app = fa.App([book, ship, shop.db.relay], schedules=[shop.db.schedule])
+    declared = app.declarations
+    assert check_every_crash(app, ship, (1,)) > 0
+    options = {"real_steps": True, "setup": reset, "state": shop.entries}
+    assert check_every_crash(app, book.run, ("a",), **options) > 0
+    assert app.declarations == declared
