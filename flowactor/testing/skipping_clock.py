@@ -240,7 +240,7 @@ class SkippingClock:
             await self._until_idle(node)
 
     async def _until_idle(self, node: Assembly) -> None:
-        quiet, seen = 0, None
+        quiet, seen = 0, list[int]()
         groups = node.replicas.groups
         with trio.move_on_after(self._busy_seconds):
             while quiet < IDLE_POLLS:

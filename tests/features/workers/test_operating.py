@@ -11,6 +11,7 @@ import flowactor as fa
 from flowactor.cluster.protocol.problems import problems_of_workers
 from flowactor.cluster.protocol.worker_views import LabelView, WorkerView, joined, summed_up
 from tests.cli.conftest import Commands
+from tests.features.workers.remote import job
 from tests.web.conftest import Visitor
 
 RELEASED = threading.Event()
@@ -103,14 +104,16 @@ def test_every_surface_shows_the_workers_and_what_waits(tmp_path):
             assert "no connected worker can execute upscale" in command("status").stdout
 
 
-@pytest.mark.long
-async def test_any_node_reports_the_steps_of_all(tmp_path, autojump_clock):
+async def test_any_node_reports_the_workers_and_steps_of_all(sites, autojump_clock):
     """Runs with different owners wait on different nodes, and each node gives the total."""
-    async with fa.local_cluster(fa.App([upscale]), data=tmp_path) as nodes:
+    async with sites(3) as site:
+        await site.start("w", labels=["gpu"], slots=2)
         await trio.sleep(5)  # until every node has announced its code
-        runs = [await node.client.start(upscale.run) for node in nodes * 2]
+        clients = [site.nodes.client(number) for number in (1, 2, 3)]
+        runs = [await client.start(job, "a") for client in clients * 2]
         await trio.sleep(1)
         assert len({(await run.describe()).owner for run in runs}) > 1
-        for node in nodes:
-            view = await node.client.workers()
-            assert ([each.unserved for each in view.labels], view.silent) == ([6], ())
+        for client in clients:
+            view = await client.workers()
+            assert [(each.nodes, each.running) for each in view.workers] == [((1, 2, 3), 2)]
+            assert [(each.workers, each.slots, each.waiting) for each in view.labels] == [(1, 2, 4)]
