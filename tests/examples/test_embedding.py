@@ -209,7 +209,12 @@ def test_a_step_submits_to_dask(tmp_path, addresses):
         ),
         program(tmp_path, "distributed.cli.dask_worker", address, "--no-nanny", *local),
     ):
-        printed = run(tmp_path, "dask_step", DASK=address)
+        printed = subprocess.check_output(
+            [sys.executable, "-c", "import dask_step; dask_step.main()"],
+            cwd=tmp_path,
+            env=environment(DASK=address),
+            timeout=READY_SECONDS,
+        )
     assert int(printed) == sum(number * number for number in range(4000))
 
 
