@@ -38,6 +38,13 @@ EXPECTED: Final = {
 }
 """Mark -> meaning, for every run."""
 
+WITH_WORKERS: Final = {
+    "worker killed in a step": "a worker died while it executed a step",
+    "body adopted": "a later attempt took over a body that was still running on a worker",
+    "result adopted": "a later attempt got the result that a worker had kept",
+}
+"""Mark -> meaning, for apps with workers."""
+
 CHANGING: Final = {
     "members changed": "a membership change was committed",
     "node left": "a removed node had handed over everything before it stopped",

@@ -30,13 +30,14 @@ def to_pairs(fakes: Fakes) -> FakePairs:
 
 
 @contextmanager
-def faked(app: App, fakes: FakePairs) -> Iterator[None]:
-    """Use the fakes in this block.
+def faked(app: App, fakes: FakePairs, worker_app: App | None = None) -> Iterator[None]:
+    """Use the fakes in this block. The fake of a step also replaces its body in ``worker_app``.
 
     Raises:
         ConfigurationError: something is neither a step nor the lifespan, or its fake does not fit.
     """
-    lifespan = app.lifespan
+    apps = (app,) if worker_app is None else (app, worker_app)
+    lifespans = [(each, each.lifespan) for each in apps]
     with ExitStack() as restoring:
         for real, fake in fakes:
             name = getattr(real, "__name__", repr(real))
@@ -46,10 +47,14 @@ def faked(app: App, fakes: FakePairs) -> Iterator[None]:
                 )
             if isinstance(real, Step):
                 restoring.enter_context(real.replaced(fake))
-            elif lifespan is not None and real == lifespan:
+                for step in () if worker_app is None else worker_app.steps:
+                    if step.name == real.name:
+                        restoring.enter_context(step.replaced(fake))
+            elif owners := [each for each, lifespan in lifespans if lifespan and real == lifespan]:
                 _check_lifespan(fake)
-                restoring.callback(setattr, app, "lifespan", lifespan)
-                app.lifespan = fake
+                for owner in owners:
+                    restoring.callback(setattr, owner, "lifespan", real)
+                    owner.lifespan = fake
             else:
                 raise ConfigurationError(
                     f"{name} cannot be replaced with a fake: it is neither a step nor the lifespan"

@@ -7,8 +7,8 @@ reported as a list of these records, written as Python.
 as the fault left it.
 """
 
-from collections.abc import Iterable, Iterator
-from itertools import pairwise
+from collections.abc import Collection, Iterable, Iterator
+from itertools import combinations, pairwise
 from math import isfinite
 from typing import Final
 
@@ -20,6 +20,7 @@ from flowactor.errors import ConfigurationError
 __all__ = [
     "DOWN",
     "KINDS",
+    "WORKER_KINDS",
     "BitFlip",
     "Block",
     "ClockDrift",
@@ -43,13 +44,19 @@ __all__ = [
     "SlowLink",
     "SyncError",
     "Wipe",
+    "WorkerCrash",
+    "WorkerFault",
+    "WorkerPartition",
+    "WorkerPause",
     "check_faults",
     "end_of",
     "kind_of",
     "misfit",
     "nodes_of",
+    "overlap_on_a_worker",
     "parse_kinds",
     "source_of",
+    "unknown_worker",
 ]
 
 # -- processes --------------------------------------------------------------------------------
@@ -296,6 +303,41 @@ class MisdirectedWrite:
     at: float = field(converter=to_seconds)
 
 
+# -- workers ----------------------------------------------------------------------------------
+
+
+@frozen
+class WorkerCrash:
+    """The process of a worker is killed, and restarted at ``until``. A simulation has two workers
+    for each label. For the label ``gpu``, they are named ``"gpu-1"`` and ``"gpu-2"``.
+    """
+
+    worker: str
+    at: float = field(converter=to_seconds)
+    until: float | None = field(default=None, converter=to_optional_seconds)
+
+
+@frozen
+class WorkerPause:
+    """The process of a worker is stopped as by SIGSTOP, and continues at ``until``."""
+
+    worker: str
+    at: float = field(converter=to_seconds)
+    until: float | None = field(default=None, converter=to_optional_seconds)
+
+
+@frozen
+class WorkerPartition:
+    """A worker cannot communicate with ``nodes``, by default with any node. It keeps running."""
+
+    worker: str
+    at: float = field(converter=to_seconds)
+    until: float | None = field(default=None, converter=to_optional_seconds)
+    nodes: tuple[int, ...] = ()
+
+
+WorkerFault = WorkerCrash | WorkerPause | WorkerPartition
+
 Fault = (
     Crash
     | PowerCut
@@ -319,6 +361,7 @@ Fault = (
     | DiskFull
     | BitFlip
     | MisdirectedWrite
+    | WorkerFault
 )
 
 KINDS: Final[dict[str, type[Fault]]] = {
@@ -345,11 +388,18 @@ KINDS: Final[dict[str, type[Fault]]] = {
 }
 """Name on the command line -> fault. Only kinds that seeds may draw."""
 
+WORKER_KINDS: Final[dict[str, type[WorkerFault]]] = {
+    "crash": WorkerCrash,
+    "pause": WorkerPause,
+    "partition": WorkerPartition,
+}
+"""The kinds that also strike workers, if the app has any."""
+
 DOWN: Final = (Crash, PowerCut, Wipe)
 """Faults that end a process."""
 
 _KIND_OF: Final = {OldCopy: "old-copy", Disaster: "disaster"} | {
-    cls: word for word, cls in KINDS.items()
+    cls: word for word, cls in (*KINDS.items(), *WORKER_KINDS.items())
 }
 
 
@@ -371,8 +421,10 @@ def end_of(fault: Fault, last: float) -> float:
 def nodes_of(fault: Fault) -> tuple[int, ...]:
     """Every node the fault names, without duplicates, in order of appearance."""
     match fault:
-        case PowerCut(nodes=nodes):
+        case PowerCut(nodes=nodes) | WorkerPartition(nodes=nodes):
             named = list(nodes)
+        case WorkerCrash() | WorkerPause():
+            named = []
         case Partition(sides=sides):
             named = [node for side in sides for node in side]
         case Block() | SlowLink() | Loss() | Duplicate() | Reorder() | Reset():
@@ -404,15 +456,19 @@ def parse_kinds(words: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys(given))
 
 
-def check_faults(faults: Iterable[Fault], nodes: int) -> None:
-    """Reject a schedule that is impossible on a cluster of ``nodes`` nodes.
+def check_faults(faults: Iterable[Fault], nodes: int, workers: Collection[str] = ()) -> None:
+    """Reject a schedule that is impossible with ``nodes`` nodes and the workers of these names.
 
     Raises:
         ConfigurationError: names the fault and the problem.
     """
     down: dict[int, list[tuple[float, float, Fault]]] = {}
+    of_workers: list[WorkerFault] = []
     for fault in faults:
         wrong = _complaint(fault, nodes)
+        if isinstance(fault, WorkerFault):
+            wrong = wrong or unknown_worker(fault.worker, workers)
+            of_workers.append(fault)
         if wrong:
             raise ConfigurationError(f"{source_of(fault)}: {wrong}")
         if isinstance(fault, (*DOWN, Pause)):
@@ -425,6 +481,32 @@ def check_faults(faults: Iterable[Fault], nodes: int) -> None:
                     f"{source_of(other)} strikes node {node} while {source_of(one)} has it down:"
                     " begin it after the other ends, or drop one"
                 )
+    for earlier, later in combinations(sorted(of_workers, key=lambda fault: fault.at), 2):
+        if overlap_on_a_worker(earlier, later):
+            raise ConfigurationError(
+                f"{source_of(later)} strikes while {source_of(earlier)} has the worker down:"
+                " begin it after the other ends, or drop one"
+            )
+
+
+def unknown_worker(name: object, workers: Collection[str]) -> str:
+    """Explain that no simulated worker has this name; empty if one has."""
+    if isinstance(name, str) and name in workers:
+        return ""
+    known = f"the workers are {', '.join(workers)}" if workers else "no step of the app needs one"
+    return f"there is no worker {name!r}: {known}"
+
+
+def overlap_on_a_worker(one: Fault, other: Fault) -> bool:
+    """True if both faults stop the same worker at overlapping times."""
+    forever = float("inf")
+    return (
+        isinstance(one, WorkerCrash | WorkerPause)
+        and isinstance(other, WorkerCrash | WorkerPause)
+        and one.worker == other.worker
+        and one.at < end_of(other, forever)
+        and other.at < end_of(one, forever)
+    )
 
 
 def misfit(thing: AttrsInstance) -> str:

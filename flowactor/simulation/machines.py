@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping
-from typing import Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.snapshot_sender import TransferRate as SendingPace
@@ -34,8 +34,12 @@ from flowactor.simulation.faults import (
     SlowLink,
     SyncError,
     Wipe,
+    WorkerFault,
 )
 from flowactor.simulation.runtime import NodeClock
+
+if TYPE_CHECKING:
+    from flowactor.simulation.workers.fleet import Fleet
 
 ALWAYS: Final = -1
 """Value of ``failing_syncs`` that makes every sync fail."""
@@ -130,6 +134,7 @@ class Machines(ABC, Generic[M]):
         machines: machines by number.
         pace: current snapshot transfer rate.
         healed: the nodes that must work once the faults are over.
+        fleet: the workers, if the app needs any.
     """
 
     def __init__(
@@ -138,6 +143,7 @@ class Machines(ABC, Generic[M]):
         self.machines: Final = machines
         self.pace = pace
         self.healed: tuple[int, ...] = tuple(machines)
+        self.fleet: Fleet | None = None
         self._links: Final = links
         self._checkers: Final = checkers
         self._broken: Final[dict[int, list[DiskFault]]] = {number: [] for number in machines}
@@ -227,11 +233,15 @@ class Machines(ABC, Generic[M]):
         """See ``SimulatedNodes``."""
         for node in self.machines:
             self.start(node)
+        if self.fleet is not None:
+            self.fleet.open()
 
     def close(self) -> None:
         """See ``SimulatedNodes``."""
         for node in self.machines:
             self.kill(node, "the run is over")
+        if self.fleet is not None:
+            self.fleet.close()
 
     def heal(self, nodes: Collection[int]) -> None:
         """See ``FaultTarget``. Machines outside ``nodes`` stay frozen until the end."""
@@ -256,8 +266,14 @@ class Machines(ABC, Generic[M]):
 
     def begin(self, one: Fault | Change) -> None:
         """See ``FaultTarget``."""
+        if self.fleet is not None:
+            self.fleet.disturbed()
         if isinstance(one, Change):
             self.change(one)
+            return
+        if isinstance(one, WorkerFault):
+            assert self.fleet is not None, "faults are checked before they begin"
+            self.fleet.begin(one)
             return
         match one:
             case Crash(node=node):
@@ -286,8 +302,14 @@ class Machines(ABC, Generic[M]):
 
     def end(self, one: Fault | Change) -> None:
         """See ``FaultTarget``."""
+        if self.fleet is not None:
+            self.fleet.disturbed()
         if isinstance(one, Change):
             self.change_over(one)
+            return
+        if isinstance(one, WorkerFault):
+            assert self.fleet is not None, "faults are checked before they begin"
+            self.fleet.end(one)
             return
         match one:
             case Crash(node=node) | Wipe(node=node):

@@ -40,7 +40,7 @@ def simulate(
         RuntimeError: called from inside another simulation.
     """
     run = partial(_simulate, depth=depth, keep=keep, strike=strike)
-    with faked(scenario.app, scenario.fakes):
+    with faked(scenario.app, scenario.fakes, scenario.worker_app):
         if not scenario.real_steps:
             return run(scenario)
         run_plainly = partial(_simulate, depth=depth, keep=False, strike=None)

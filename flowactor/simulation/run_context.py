@@ -23,6 +23,7 @@ from flowactor.simulation.faults import (
     Crash,
     Fault,
     Partition,
+    WorkerFault,
     end_of,
     kind_of,
     nodes_of,
@@ -108,7 +109,7 @@ class RunContext:
         self.marks["only a core healed"] += bool(self.scenario.core)
         healed = self.scenario.core or tuple(range(1, self.scenario.machines + 1))
         for number, one in list(self._active.items()):
-            if any(node in healed for node in _concerned(one)):
+            if isinstance(one, WorkerFault) or any(node in healed for node in _concerned(one)):
                 self._end(number)
         self._active.clear()  # faults of frozen nodes stay
         self._target.heal(healed)

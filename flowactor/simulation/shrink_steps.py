@@ -19,6 +19,7 @@ from flowactor.simulation.faults import (
     PowerCut,
     SyncError,
     Wipe,
+    WorkerPartition,
     nodes_of,
 )
 from flowactor.simulation.scenario import Act, Scenario
@@ -85,6 +86,8 @@ def _plainer(fault: Fault) -> Iterator[Fault]:
                 yield evolve(fault, nodes=tuple(other for other in nodes if other != node))
         case Wipe(node=node):
             yield Crash(node, fault.at, fault.until)
+        case WorkerPartition(nodes=nodes) if nodes:
+            yield evolve(fault, nodes=())
         case SyncError(lasting=True):
             yield SyncError(fault.node, fault.at)
         case Partition(sides=sides):
@@ -181,6 +184,9 @@ def _renumbered(fault: Fault, numbers: dict[int, int]) -> Fault | None:
             cut = (tuple(numbers[node] for node in side if node in numbers) for side in sides)
             still = tuple(dict.fromkeys(side for side in cut if side))
             return evolve(fault, sides=still) if _cut_links(still) else None
+        case WorkerPartition(nodes=nodes):
+            left = tuple(numbers[node] for node in nodes if node in numbers)
+            return evolve(fault, nodes=left) if left or not nodes else None
         case Disaster(through=through):
             return evolve(fault, through=tuple(numbers[n] for n in through if n in numbers))
     if any(node not in numbers for node in nodes_of(fault)):

@@ -24,6 +24,8 @@ class Kind:
     """node 0: (kind of fault, its source, 1 at its beginning or 0 at its end)"""
     STARTED = "started"
     """a node's process started: (applied index, last index of its log)"""
+    WORKER = "worker"
+    """a worker's process started: (name,). Its later lines are STEP, EFFECT and STOPPED"""
     STOPPED = "stopped"
     """a node's process ended: (reason,)"""
     SENT = "sent"

@@ -16,6 +16,7 @@ from flowactor.limits import NANOSECONDS
 from flowactor.machine import Machine
 from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.fakes import faked
 from flowactor.simulation.faults import (
     DOWN,
     Crash,
@@ -23,10 +24,14 @@ from flowactor.simulation.faults import (
     Partition,
     Pause,
     PowerCut,
+    WorkerCrash,
+    WorkerPartition,
+    WorkerPause,
     check_faults,
     kind_of,
     nodes_of,
     source_of,
+    unknown_worker,
 )
 from flowactor.simulation.network import Network
 from flowactor.simulation.nodes import NodeCluster
@@ -58,11 +63,15 @@ class SimulatedCluster:
     1. Faults take effect immediately: a crashed node, for example, executes nothing further.
     Methods wait only if their documentation says so.
 
+    If steps have labels, there are two workers for each label, such as ``"gpu-1"`` and ``"gpu-2"``.
+    ``crash``, ``restart``, ``pause``, ``resume`` and ``isolate`` also take the name of a worker.
+
     Attributes:
         client: a client that uses any node and fails over to another when needed.
         world: the steps' effects on the outside world. Inside a step, ``current_world()`` returns
             the same object.
         nodes: the numbers of the nodes.
+        workers: the names of the workers.
         befell: all faults injected so far, in order.
         fakes: restores the steps that were replaced.
     """
@@ -82,6 +91,7 @@ class SimulatedCluster:
     ) -> None:
         self.world: Final = world
         self.nodes: Final = tuple(cluster.machines)
+        self.workers: Final = () if cluster.fleet is None else tuple(cluster.fleet.machines)
         self.befell: Final[list[Fault]] = []
         self._runtime: Final = runtime
         self._nursery: Final = nursery
@@ -133,6 +143,10 @@ class SimulatedCluster:
             raise NotFound(f"there is no run {handle[0]}")
         return found.owner
 
+    def busy_workers(self) -> dict[str, list[str]]:
+        """The names of the steps that each worker is executing now. Idle workers are left out."""
+        return {} if self._cluster.fleet is None else self._cluster.fleet.running()
+
     def _newest(self) -> Machine | None:
         groups = [node.group for node in self._cluster.serving().values()]
         newest = max(groups, key=lambda group: group.applied, default=None)
@@ -151,7 +165,10 @@ class SimulatedCluster:
         Raises:
             ConfigurationError: ``fake`` does not take the arguments of the step.
         """
-        self.fakes.enter_context(step.replaced(fake))
+        if (fleet := self._cluster.fleet) is None:
+            self.fakes.enter_context(step.replaced(fake))
+        else:
+            self.fakes.enter_context(faked(fleet.plan.app, ((step, fake),), fleet.plan.worker_app))
 
     # -- time -------------------------------------------------------------------------------------
 
@@ -227,14 +244,15 @@ class SimulatedCluster:
 
     # -- processes --------------------------------------------------------------------------------
 
-    def crash(self, node: int) -> None:
-        """Kill the process of a node, like ``kill -9``. It stays down until ``restart``.
+    def crash(self, node: int | str) -> None:
+        """Kill the process of a node or worker, like ``kill -9``. It stays down until ``restart``.
 
         Raises:
             ConfigurationError: the node is down already, or does not exist.
         """
         self._check_nodes((node,), down=False)
-        self._begin(Crash(node, self._moment))
+        at = self._moment
+        self._begin(WorkerCrash(node, at) if isinstance(node, str) else Crash(node, at))
 
     def power_cut(self, *nodes: int) -> None:
         """Cut the power of these machines, or of all. Each sector that was not synced may be lost.
@@ -248,34 +266,39 @@ class SimulatedCluster:
         for node in struck:  # separate faults, so that the nodes can be restarted one by one
             self._begin(PowerCut((node,), self._moment))
 
-    async def restart(self, *nodes: int) -> None:
-        """Restart the given nodes, or all nodes that are down. Returns once they are serving
-        requests.
+    async def restart(self, *nodes: int | str) -> None:
+        """Restart the given nodes and workers, or all that are down. Returns once the nodes are
+        serving requests.
 
         Raises:
             ConfigurationError: a node is not down, or does not exist.
             CheckFailed: a node is still not serving after a minute.
         """
-        started = nodes or tuple(node for node in self.nodes if self._holding(node))
+        everyone: tuple[int | str, ...] = (*self.nodes, *self.workers)
+        started = nodes or tuple(node for node in everyone if self._holding(node))
         self._check_nodes(started, down=True)
         for node in started:
             for fault in self._holding(node):
                 self._end(fault)
         for node in started:
-            await self._until(partial(self._serves, node), f"node {node} does not serve")
+            if not isinstance(node, str):
+                await self._until(partial(self._serves, node), f"node {node} does not serve")
+        await trio.lowlevel.checkpoint_if_cancelled()
 
-    def pause(self, node: int) -> None:
-        """Stop the process of a node, like SIGSTOP, before any more time passes."""
+    def pause(self, node: int | str) -> None:
+        """Stop the process of a node or worker, like SIGSTOP, before any more time passes."""
         self._check_nodes((node,))
-        self._calendar.at(self._calendar.now_ns, lambda: self._begin(Pause(node, self._moment)))
+        at = self._moment
+        fault = WorkerPause(node, at) if isinstance(node, str) else Pause(node, at)
+        self._calendar.at(self._calendar.now_ns, partial(self._begin, fault))
 
-    def resume(self, node: int) -> None:
+    def resume(self, node: int | str) -> None:
         """Continue a paused process."""
         self._check_nodes((node,))
 
         def go_on() -> None:
-            for fault in [one for one in self._faults if isinstance(one, Pause)]:
-                if fault.node == node:
+            for fault in [one for one in self._faults if isinstance(one, Pause | WorkerPause)]:
+                if node == (fault.node if isinstance(fault, Pause) else fault.worker):
                     self._end(fault)
 
         self._calendar.at(self._calendar.now_ns, go_on)
@@ -283,16 +306,18 @@ class SimulatedCluster:
     def _serves(self, node: int) -> bool:
         return node in self._cluster.serving()
 
-    def _holding(self, node: int) -> list[Fault]:
-        """The faults that keep this node down."""
+    def _holding(self, node: int | str) -> list[Fault]:
+        """The faults that keep this node or worker down."""
+        if isinstance(node, str):
+            return [f for f in self._faults if isinstance(f, WorkerCrash) and f.worker == node]
         return [one for one in self._faults if isinstance(one, DOWN) and node in nodes_of(one)]
 
     # -- network ----------------------------------------------------------------------------------
 
     def partition(self, *sides: Iterable[int]) -> None:
         """Partition the network into the given sides. Two nodes can communicate if they share a
-        side. A node can be on several sides, and a node on no side is isolated. Clients can still
-        reach all nodes. Multiple partitions apply together.
+        side. A node can be on several sides, and a node on no side is isolated. Clients and workers
+        can still reach all nodes. Multiple partitions apply together.
 
         Raises:
             ConfigurationError: a node does not exist.
@@ -301,10 +326,13 @@ class SimulatedCluster:
         self._check_nodes({node for side in told for node in side})
         self._begin(Partition(told, self._moment))
 
-    def isolate(self, node: int) -> None:
-        """Disconnect a node from all others."""
+    def isolate(self, node: int | str) -> None:
+        """Disconnect a node from all other nodes, or a worker from all nodes."""
         self._check_nodes((node,))
-        self.partition((node,), (other for other in self.nodes if other != node))
+        if isinstance(node, str):
+            self._begin(WorkerPartition(node, self._moment))
+        else:
+            self.partition((node,), (other for other in self.nodes if other != node))
 
     def heal(self) -> None:
         """End all network faults. Nodes that are down or paused remain down or paused."""
@@ -320,7 +348,7 @@ class SimulatedCluster:
         Raises:
             ConfigurationError: a fault is not possible on this cluster.
         """
-        check_faults(faults, len(self.nodes))
+        check_faults(faults, len(self.nodes), self.workers)
         begun = self._calendar.now_ns
         for fault in faults:
             moved = _moved(fault, begun / NANOSECONDS)
@@ -349,28 +377,32 @@ class SimulatedCluster:
             self._checkers.write(0, Kind.FAULT, kind_of(fault), source_of(fault), 0)
             self._cluster.end(fault)
 
-    def _check_nodes(self, nodes: Iterable[int], *, down: bool | None = None) -> None:
+    def _check_nodes(self, nodes: Iterable[int | str], *, down: bool | None = None) -> None:
         for node in nodes:
-            if node not in self.nodes:
+            what = "worker" if isinstance(node, str) else "node"
+            if isinstance(node, str) and (wrong := unknown_worker(node, self.workers)):
+                raise ConfigurationError(wrong)
+            if node not in (*self.nodes, *self.workers):
                 raise ConfigurationError(
                     f"there is no node {node}, nodes are 1 to {len(self.nodes)}"
                 )
             if down is not None and bool(self._holding(node)) is not down:
                 raise ConfigurationError(
-                    f"node {node} is down already: restart it first"
+                    f"{what} {node} is down already: restart it first"
                     if not down
-                    else f"node {node} is not down: only what was taken down can be restarted"
+                    else f"{what} {node} is not down: only what was taken down can be restarted"
                 )
 
     # -- start and end ----------------------------------------------------------------------------
 
     async def begin(self) -> None:
         """Start all nodes and a client. Called once by the creator."""
-        for node in self.nodes:
-            self._cluster.start(node)
+        self._cluster.open()
         for node in self.nodes:
             await self._until(partial(self._serves, node), f"node {node} does not serve")
         await self.wait_for_leader()
+        if (fleet := self._cluster.fleet) is not None:
+            await self._until(fleet.is_connected, "the workers have not connected")
         self.client = await self._connect(FIRST_CLIENT, self.nodes)
 
     def end_all_faults(self) -> None:
@@ -382,8 +414,7 @@ class SimulatedCluster:
     def close(self) -> None:
         """End all processes."""
         self._over = True
-        for node in self.nodes:
-            self._cluster.kill(node, "the run is over")
+        self._cluster.close()
 
 
 def _moved(fault: Fault, seconds: float) -> Fault:

@@ -40,6 +40,7 @@ from flowactor.simulation.scenario import (
     Update,
     check_real_steps,
 )
+from flowactor.simulation.workers.labels import worker_names
 from flowactor.workflow import App, WorkflowDefinition
 from flowactor.workflow.functions import WorkflowType
 
@@ -132,6 +133,7 @@ def fault_schedules(
     seconds: float | timedelta = 10.0,
     kinds: Iterable[str] = EVERY_KIND,
     max_size: int = FAULTS_MAX,
+    workers: Iterable[str] = (),
 ) -> st.SearchStrategy[tuple[Fault, ...]]:
     """Schedules of faults for ``nodes`` nodes, in order of time.
 
@@ -142,17 +144,15 @@ def fault_schedules(
         seconds: the time within which all faults begin.
         kinds: names from ``flowactor.simulation.faults.KINDS``.
         max_size: the maximum number of faults.
+        workers: the names of workers, such as ``"gpu-1"``, that are also crashed, paused and
+            partitioned.
 
     Raises:
         ConfigurationError: a kind or the number of nodes is invalid.
     """
     _check_size(nodes)
     wanted = _wanted(kinds)
-    if nodes < 2:
-        wanted = tuple(kind for kind in wanted if kind not in NETWORK_KINDS)
-    if not wanted:
-        return st.just(())
-    return _schedules(nodes, to_seconds(seconds), wanted, max_size)
+    return _schedules(nodes, to_seconds(seconds), wanted, max_size, tuple(workers))
 
 
 def _wanted(kinds: Iterable[str]) -> tuple[str, ...]:
@@ -167,11 +167,16 @@ def _check_size(nodes: int) -> None:
 
 @lru_cache(maxsize=STRATEGIES_MAX)
 def _schedules(
-    nodes: int, seconds: float, kinds: tuple[str, ...], max_size: int
+    nodes: int, seconds: float, kinds: tuple[str, ...], max_size: int, workers: tuple[str, ...]
 ) -> st.SearchStrategy[tuple[Fault, ...]]:
     """Cached, because creating a strategy takes longer than drawing from it."""
-    each = st.one_of([_fault(kind, nodes, seconds) for kind in kinds])
-    return st.lists(each, max_size=max_size).map(lambda drawn: playable(drawn, nodes))
+    each = [_fault(k, nodes, seconds) for k in kinds if nodes > 1 or k not in NETWORK_KINDS]
+    if workers:
+        worker, span = _one(st.sampled_from(workers)), _spans(seconds)
+        each += [_made(f.WORKER_KINDS[k], worker, span) for k in kinds if k in f.WORKER_KINDS]
+    if not each:
+        return st.just(())
+    return st.lists(st.one_of(each), max_size=max_size).map(lambda drawn: playable(drawn, nodes))
 
 
 def playable(drawn: Iterable[Fault], nodes: int) -> tuple[Fault, ...]:
@@ -188,7 +193,9 @@ def playable(drawn: Iterable[Fault], nodes: int) -> tuple[Fault, ...]:
 
 
 def _contradict(one: Fault, other: Fault) -> bool:
-    """True if both bring the same node down at overlapping times."""
+    """True if both bring the same node or worker down at overlapping times."""
+    if f.overlap_on_a_worker(one, other):
+        return True
     if not isinstance(one, (*DOWN, f.Pause)) or not isinstance(other, (*DOWN, f.Pause)):
         return False
     forever = float("inf")
@@ -304,6 +311,7 @@ def scenarios(
     healing_seconds: float | timedelta = 60.0,
     depth: Depth = Depth.CORE,
     invariants: Iterable[Invariant] = (),
+    worker_app: App | None = None,
     fakes: Fakes = (),
     real_steps: bool = False,
     setup: Setup | None = None,
@@ -325,6 +333,7 @@ def scenarios(
         depth: the depth at which the scenario will run. The order of tasks is only drawn for node
             depth.
         invariants: the user's own checks.
+        worker_app: the app of the workers, if ``app`` only declares their steps.
         fakes: a dict from steps, or from the app's lifespan, to the functions that replace them.
         real_steps: run the steps and the lifespan unchanged, against real test systems.
         setup: resets those systems before each example. Real steps require it.
@@ -341,13 +350,15 @@ def scenarios(
     given = given.map(lambda chosen: _fitting(definition, chosen))
     each = clusters(sizes=(3,)) if shapes is None else shapes
     wanted = _wanted(kinds)
-    checks = tuple(invariants)
+    checks, workers = tuple(invariants), tuple(worker_names(app, worker_app))
     check_real_steps(real_steps, setup, state)
 
     @st.composite
     def scenario(draw: st.DrawFn) -> Scenario:
         shape = draw(each)
-        schedule = draw(fault_schedules(nodes=shape.nodes, seconds=seconds, kinds=wanted))
+        schedule = draw(
+            fault_schedules(nodes=shape.nodes, seconds=seconds, kinds=wanted, workers=workers)
+        )
         count = draw(st.integers(1, runs))
         acts = [
             act
@@ -356,6 +367,7 @@ def scenarios(
         ]
         return Scenario(
             app=app,
+            worker_app=worker_app,
             nodes=shape.nodes,
             seed=shape.seed,
             acts=tuple(sorted(acts, key=lambda act: act.at)),

@@ -23,6 +23,7 @@ from flowactor.cluster.protocol.workers import (
 )
 from flowactor.codec import records
 from flowactor.concurrency import Promise
+from flowactor.concurrency.bridge import has_mock_clock
 from flowactor.errors import (
     ConfigurationError,
     FlowactorError,
@@ -310,7 +311,7 @@ class Links:
 
     async def _use(self, address: str, connection: Connection, hello: Hello) -> None:
         def on_nodes() -> None:
-            if self._errors.pop(address, None):
+            if self._errors.pop(address, None) and not has_mock_clock():
                 _LOGGER.info("worker %s is connected to %s", self._join.name, address)
             self._on_nodes()
 
@@ -342,7 +343,7 @@ class Links:
                 self._tried.fail(refusal)
                 return
             self._tried.set(None)
-        if type(before) is not type(error):
+        if type(before) is not type(error) and not has_mock_clock():  # simulations have a trace
             name = self._join.name
             _LOGGER.warning("worker %s has no connection and keeps trying: %s", name, error)
 

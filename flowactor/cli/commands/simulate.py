@@ -212,6 +212,13 @@ positive = Seconds(finite=True, positive=True)
     " run, it must be the same as after a run without faults.",
 )
 @click.option(
+    "--worker-app",
+    default="",
+    metavar="MODULE:APP",
+    help="The App of the workers, if MODULE:APP only declares their steps. Two workers are"
+    " simulated for each label, and the faults crash, pause and partition also strike them.",
+)
+@click.option(
     "--exhaustive",
     type=click.Choice(list(STRIKES)),
     help="Instead of seeds: repeat one run with a fault at every position of its history."

@@ -52,6 +52,7 @@ class SimulationPlan:
         invariants: the user's checks, each as ``MODULE:FUNCTION``.
         fakes: each as ``MODULE:STEP=MODULE:FUNCTION``.
         real_steps, setup, state: see ``Scenario``. The functions are ``MODULE:FUNCTION``, or empty.
+        worker_app: ``MODULE:ATTR`` of the workers' app; empty if the steps' bodies are in the app.
     """
 
     app_path: str
@@ -69,6 +70,7 @@ class SimulationPlan:
     real_steps: bool = False
     setup: str = ""
     state: str = ""
+    worker_app: str = ""
 
     def check(self) -> None:
         """Reject invalid options before anything is simulated.
@@ -78,7 +80,7 @@ class SimulationPlan:
             UnknownWorkflowType: the app does not have the workflow.
             InvalidInput: the workflow does not accept the input; contains the path of the field.
         """
-        with faked(self.app, self.draw(0).fakes):
+        with faked(self.app, self.draw(0).fakes, self._worker_app):
             pass
         self.app.get(self._type()).run.encode_json(self.input)
 
@@ -86,6 +88,10 @@ class SimulationPlan:
     def app(self) -> App:
         """The app. Its module is imported once per process."""
         return load_app(self.app_path, "MODULE:APP")
+
+    @property
+    def _worker_app(self) -> App | None:
+        return load_app(self.worker_app, "--worker-app") if self.worker_app else None
 
     # -- scenarios --------------------------------------------------------------------------------
 
@@ -101,6 +107,7 @@ class SimulationPlan:
             seconds=self.seconds,
             healing_seconds=self.healing_seconds,
             cancels=self.cancels,
+            worker_app=self._worker_app,
         )
         return evolve(scenario, acts=self._answered(scenario.acts, seed), **self._test_code())
 
@@ -115,6 +122,7 @@ class SimulationPlan:
         acts = draw_run(Random(f"quiet {seed}"), definition, self._arguments(), self.seconds)
         return Scenario(
             app=self.app,
+            worker_app=self._worker_app,
             nodes=self.nodes,
             seed=seed,
             acts=self._answered(acts, seed),
@@ -186,7 +194,12 @@ class SimulationPlan:
     ) -> str:
         """The scenario as Python code that repeats it."""
         return script_of(
-            scenario, app=self.app_path, depth=self.depth, failure=failure, strike=strike
+            scenario,
+            app=self.app_path,
+            depth=self.depth,
+            failure=failure,
+            strike=strike,
+            worker_app=self.worker_app,
         )
 
     @contextmanager
@@ -232,7 +245,7 @@ class SimulationPlan:
                 case _, float():
                     words += [f"--{name.replace('_', '-')}", repr(value)]
                 case _:
-                    words += [f"--{name}", str(value)]
+                    words += [f"--{name.replace('_', '-')}", str(value)]
         return shlex.join([*words, *more])
 
 

@@ -10,6 +10,7 @@ from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.events import StepCompleted, StepEnded
 from flowactor.machine.failures import Failure
 from flowactor.machine.state import RunState, StepState
+from flowactor.simulation.checks.workers import WorkersChecker
 from flowactor.simulation.failure import CheckFailed
 
 FAILED: Final = ("failed", "timed out")
@@ -26,12 +27,14 @@ class _StepBook:
         attempts: attempt -> outcome of its body; empty while it runs.
         retries: number of attempts made after a back-off.
         ended: True once the log records its outcome.
+        is_remote: workers execute it.
     """
 
     rule: RetryRule | None = None
     attempts: dict[int, str] = Factory(dict)
     retries: int = 0
     ended: bool = False
+    is_remote: bool = False
 
     @property
     def failures(self) -> int:
@@ -40,9 +43,14 @@ class _StepBook:
 
 
 class StepsChecker:
-    """Checks the steps of all runs on all nodes (I22, I23)."""
+    """Checks the steps of all runs on all nodes (I22, I23).
+
+    Attributes:
+        workers: checks the bodies on workers.
+    """
 
     def __init__(self) -> None:
+        self.workers: Final = WorkersChecker()
         self._books: Final[dict[tuple[RunId, str], _StepBook]] = {}
 
     def _book(self, run_id: RunId, step: str) -> _StepBook:
@@ -59,7 +67,9 @@ class StepsChecker:
             raise CheckFailed("I23", f"the body of step {step} began before it was requested")
         if book.rule.at_most_once and book.attempts:
             raise CheckFailed("I22", f"at-most-once step {step} of run {run_id} began twice")
-        if attempt in book.attempts:
+        # If a worker has no body to adopt, the node lends the same attempt again.
+        is_lent_again = book.is_remote and book.attempts.get(attempt) == "cancelled"
+        if attempt in book.attempts and not is_lent_again:
             raise CheckFailed("I22", f"attempt {attempt} of step {step} of run {run_id} ran twice")
         book.attempts[attempt] = ""
 
@@ -93,7 +103,7 @@ class StepsChecker:
         book = self._book(run_id, name)
         if book.rule is not None:
             raise CheckFailed("I22", f"step {name} is requested twice")
-        book.rule = command.retry
+        book.rule, book.is_remote = command.retry, command.name in self.workers.steps
 
     def due(self, run_id: RunId, key: StepKey, last_failure: Failure | None) -> None:
         """A back-off has ended. Each retry must follow a failed attempt and respect the retry
@@ -126,6 +136,9 @@ class StepsChecker:
             case StepCompleted(attempt=attempt):
                 if book.attempts.get(attempt) != "completed":
                     raise CheckFailed("I22", f"{where}: attempt {attempt} did not complete")
+                self.workers.recorded(run_id, name, event.result)
+            case StepEnded() if book.is_remote and event.failure.error_type == OUT_OF_TIME:
+                pass  # its time may have run out while it waited for a worker
             case StepEnded() if book.rule.at_most_once and event.failure.error_type == UNKNOWN:
                 pass  # the body may have begun, ended, or neither
             case StepEnded(attempts=attempts, failure=failure):

@@ -23,6 +23,7 @@ from flowactor.simulation.core.node_process import (
 )
 from flowactor.simulation.core.snapshots import SnapshotStore
 from flowactor.simulation.core.step_tasks import StepTasks
+from flowactor.simulation.core.workers import CorePools
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.generate.limits import draw_compaction, draw_pace
 from flowactor.simulation.machines import Machines
@@ -52,6 +53,7 @@ class CoreCluster(Machines[CoreHost]):
         windows: flow-control limits of all Raft cores.
         level_of: (node, number of the process) -> highest level that its version supports.
         idle_runs, late_code, warm_seconds, direct_messages: see ``Scenario``.
+        pools: connects the nodes with the workers, if the app needs any.
     """
 
     def __init__(
@@ -69,6 +71,7 @@ class CoreCluster(Machines[CoreHost]):
         late_code: bool,
         warm_seconds: float,
         direct_messages: int,
+        pools: CorePools | None = None,
     ) -> None:
         numbers, vault = range(1, nodes + 1), SnapshotStore()
         compaction = draw_compaction(stream(seed, "compaction"))
@@ -103,6 +106,7 @@ class CoreCluster(Machines[CoreHost]):
             late_code=late_code,
             warm_seconds=warm_seconds,
             direct_messages=direct_messages,
+            pools=pools,
         )
 
     def _common_level(self) -> int:
@@ -210,6 +214,8 @@ class CoreCluster(Machines[CoreHost]):
         chance = stream(self._seed, "starts")
         for node in self.machines:
             self._heap.post(int(chance.random() * START_NS), self.start, node)
+        if self.fleet is not None:
+            self.fleet.open()
 
     def start(self, node: int) -> None:
         """See ``Machines``."""
@@ -238,6 +244,8 @@ class CoreCluster(Machines[CoreHost]):
         # What the dying process does with its memory has no effect.
         machine.memory = bytearray(MEMORY_BYTES) if power_cut else machine.memory[:]
         life.die()
+        if self._habitat.pools is not None:
+            self._habitat.pools.kill(node, power_cut=power_cut)
         self._network.drop(node)
         machine.disk.crash()
         machine.states.crash()
@@ -258,6 +266,8 @@ class CoreCluster(Machines[CoreHost]):
         life = self.machines[node].life
         if life is not None and not life.paused:
             life.pause()
+            if self._habitat.pools is not None:
+                self._habitat.pools.pause(node)
             self._checkers.quiet.paused(node)
 
     def resume(self, node: int) -> None:
@@ -265,6 +275,8 @@ class CoreCluster(Machines[CoreHost]):
         life = self.machines[node].life
         if life is not None and life.paused:
             life.resume()
+            if self._habitat.pools is not None:
+                self._habitat.pools.resume(node)
             self._checkers.quiet.resumed(node)
 
     def replace_disk(self, node: int) -> None:

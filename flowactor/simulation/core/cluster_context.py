@@ -11,6 +11,7 @@ from flowactor.identity import NodeId
 from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.core.step_tasks import StepTasks
+from flowactor.simulation.core.workers import CorePools
 from flowactor.simulation.world import World
 from flowactor.workflow import App
 
@@ -35,6 +36,7 @@ class ClusterContext:
         idle_runs: how many idle runs each node keeps in memory; None means as in production.
         late_code: see ``Scenario``.
         warm_seconds, direct_messages: see ``Scenario``.
+        pools: connects the nodes with the workers, if the app needs any.
     """
 
     app: App
@@ -53,3 +55,4 @@ class ClusterContext:
     late_code: bool
     warm_seconds: float
     direct_messages: int
+    pools: CorePools | None

@@ -138,7 +138,10 @@ class NodeProcess:
         self.step_tasks: Final = ProcessStepTasks(self, context.bodies)
         steps = InlineSteps(self.step_tasks.start_soon, default_loop=context.app.loop)
         cls = StepRunner if context.bodies.has_fast_path else SlowPathRunner
-        self.steps: Final = cls(self.group, self._observe, steps, self._calls, client=self._client)
+        pool = context.pools and context.pools.start(node, self.code)
+        self.steps: Final = cls(
+            self.group, self._observe, steps, self._calls, client=self._client, workers=pool
+        )
         self.variables: Final = VariableActors(self.step_tasks, self.group)
         self.instances: Final = self._run_actors()
         self._courier: Final = Courier(self.group, self._incarnation, self.watch)
@@ -302,7 +305,8 @@ class NodeProcess:
     # -- queries and promises ---------------------------------------------------------------------
 
     def _on_mail(self) -> None:
-        if current_step() is not None:  # a body reports while it runs
+        # A body reports while it runs, either here or through the pool's task.
+        if current_step() is not None or (self._context.pools and not self.look_at_runs):
             self.poke()
 
     def poke(self) -> None:

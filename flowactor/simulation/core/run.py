@@ -10,6 +10,7 @@ from flowactor.simulation.core.all_clients import CoreClients
 from flowactor.simulation.core.cluster import CoreCluster
 from flowactor.simulation.core.heap import SLOTS_NS, Heap
 from flowactor.simulation.core.step_tasks import StepTasks
+from flowactor.simulation.core.workers import CorePools
 from flowactor.simulation.generate.limits import draw_windows
 from flowactor.simulation.outcome import Outcome
 from flowactor.simulation.run_context import RunContext
@@ -18,6 +19,7 @@ from flowactor.simulation.runtime import Runtime, stream
 from flowactor.simulation.scenario import Scenario
 from flowactor.simulation.strike import Strike
 from flowactor.simulation.trace import Trace
+from flowactor.simulation.workers.fleet import Fleet, FleetPlan
 
 
 def simulate_core(
@@ -60,6 +62,9 @@ def _make(
     bodies = StepTasks(nursery, runtime.random("bodies"))
     if not scenario.real_steps:
         bodies.open_lifespan(scenario.app)
+    plan, pools = FleetPlan.of(scenario), None
+    if plan.has_workers:
+        pools = CorePools(runtime, nursery, scenario.nodes, tuple(scenario.app.executors))
     cluster = CoreCluster(
         scenario.app,
         scenario.nodes,
@@ -74,7 +79,10 @@ def _make(
         scenario.late_code,
         scenario.warm_seconds,
         scenario.direct_messages,
+        pools,
     )
+    if pools is not None:
+        cluster.fleet = Fleet(plan, pools.site, runtime, nursery, context.checkers, context.world)
     clients = CoreClients(cluster, scenario.app, heap, runtime.random, trace)
     # Counts messages, requests, writes and timers, plus everything that actors handled.
     return SimulationRun(context, cluster, clients, heap, lambda: heap.happened + cluster.handled)

@@ -53,7 +53,9 @@ from flowactor.simulation.generate.leader_churn import (
     draw_traffic,
 )
 from flowactor.simulation.generate.limits import draw_idle_runs, draw_late_code, draw_warm_seconds
+from flowactor.simulation.generate.worker_faults import draw_worker_faults
 from flowactor.simulation.scenario import Act, Invariant, Scenario
+from flowactor.simulation.workers.labels import worker_names
 from flowactor.workflow import App
 
 SCHEDULES: Final = ("mixed", "mixed", "mixed", "churn", "churn", "handovers")
@@ -82,6 +84,7 @@ def draw_scenario(
     invariants: tuple[Invariant, ...] = (),
     sockets: bool = True,
     upgrades: bool = False,
+    worker_app: App | None = None,
 ) -> Scenario:
     """Draw the scenario of a seed. Equal arguments give the same scenario in every process.
 
@@ -101,6 +104,7 @@ def draw_scenario(
         invariants: the user's own checks.
         sockets: see ``Scenario``.
         upgrades: in some runs nodes begin with the previous version, which lacks newer features.
+        worker_app: see ``Scenario``.
 
     Raises:
         UnknownWorkflowType: the app has no such workflow.
@@ -110,12 +114,15 @@ def draw_scenario(
     acts = draw_acts(
         Random(f"acts {seed}"), app.get(workflow), arguments, seconds=seconds, cancels=cancels
     )
+    workers = list(worker_names(app, worker_app))
+    of_workers = draw_worker_faults(seed, workers, nodes=nodes, kinds=kinds, seconds=seconds)
     return Scenario(
         app=app,
+        worker_app=worker_app,
         nodes=nodes,
         seed=seed,
         acts=day.beside(acts),
-        faults=day.faults,
+        faults=tuple(sorted((*day.faults, *of_workers), key=lambda fault: fault.at)),
         seconds=seconds,
         healing_seconds=healing_seconds,
         core=day.core,

@@ -12,7 +12,7 @@ the clients. Simulated are the ports: clocks, randomness, disks and the network.
 
 from flowactor.simulation.nodes.clients import NodeClients
 from flowactor.simulation.nodes.cluster import NodeCluster, NodeHost
-from flowactor.simulation.nodes.node_process import ProcessDied
 from flowactor.simulation.nodes.run import simulate_nodes
+from flowactor.simulation.places import ProcessDied
 
 __all__ = ["NodeClients", "NodeCluster", "NodeHost", "ProcessDied", "simulate_nodes"]

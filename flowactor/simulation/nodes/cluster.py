@@ -15,6 +15,7 @@ import trio
 from attrs import asdict, evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.user_code import OpenCode, open_code
 from flowactor.errors import StorageCorrupt, StorageError, StoragePoisoned, WorldError
 from flowactor.identity import GroupId, NodeId, RunId
@@ -44,13 +45,14 @@ from flowactor.simulation.nodes.convergence import unsettled
 from flowactor.simulation.nodes.node_process import (
     MessageLog,
     ProcessObserver,
-    ProcessPlace,
     SimulatedProcess,
 )
 from flowactor.simulation.orders import Order
+from flowactor.simulation.places import ProcessPlace
 from flowactor.simulation.runtime import NodeClock, Runtime, SeededEntropy
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.simulation.trace import Kind
+from flowactor.simulation.workers.fleet import Fleet, FleetPlan, FleetSite
 from flowactor.simulation.world import World, at_place
 from flowactor.transport import WebSocketTransport
 from flowactor.workflow import App
@@ -163,6 +165,22 @@ class NodeCluster(Machines[NodeHost]):
         self.removed: Final[list[NodeId]] = []
         self.remove: Callable[[NodeId], None] = lambda _: None
         self.order: Callable[[Order], None] = lambda _: None
+
+    def add_workers(self, plan: FleetPlan) -> None:
+        """Add the workers that the app needs, if any. Call this before ``open``."""
+        if plan.has_workers:
+            transport = partial(transport_of, sockets=self._sockets)
+            site = FleetSite(self.network, len(self.machines), self._pools, transport)
+            self.fleet = Fleet(
+                plan, site, self._runtime, self._nursery, self._checkers, self._world
+            )
+
+    def _pools(self) -> dict[int, WorkerPool]:
+        return {
+            number: machine.life.node._assembly.workers  # noqa: SLF001  # for the checker
+            for number, machine in self.machines.items()
+            if machine.life is not None and machine.life.node is not None
+        }
 
     # -- queries ----------------------------------------------------------------------------------
 
@@ -353,7 +371,7 @@ class NodeCluster(Machines[NodeHost]):
             peers=() if machine.seeds else self._founders,
             join=tuple(map(address_of, machine.seeds)),
             insecure=True,
-            labels=(ALL_LABELS,),
+            labels=(ALL_LABELS,) if self.fleet is None else (),
             on_event=observer.observed,
             idle_runs=IDLE_RUNS_MAX if self._idle_runs is None else self._idle_runs,
         )

@@ -29,7 +29,8 @@ from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import Disaster, end_of
 from flowactor.simulation.network import address_of
 from flowactor.simulation.nodes.cluster import NodeCluster, transport_of
-from flowactor.simulation.nodes.node_process import ProcessPlace, SimulatedProcess
+from flowactor.simulation.nodes.node_process import SimulatedProcess
+from flowactor.simulation.places import ProcessPlace
 from flowactor.simulation.run_context import RunContext
 from flowactor.simulation.runtime import NodeClock, Runtime, SeededEntropy
 from flowactor.simulation.trace import Kind

@@ -18,6 +18,7 @@ from flowactor.simulation.runtime import Runtime
 from flowactor.simulation.scenario import Scenario
 from flowactor.simulation.strike import Strike
 from flowactor.simulation.trace import Trace
+from flowactor.simulation.workers.fleet import FleetPlan
 
 
 def simulate_nodes(
@@ -67,6 +68,7 @@ def _make(
         late_code=scenario.late_code,
         warm_seconds=scenario.warm_seconds,
     )
+    cluster.add_workers(FleetPlan.of(scenario))
     clients = NodeClients(
         runtime,
         nursery,

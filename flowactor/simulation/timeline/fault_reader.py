@@ -6,7 +6,7 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.simulation.faults import Fault, end_of, kind_of, nodes_of, source_of
+from flowactor.simulation.faults import Fault, WorkerFault, end_of, kind_of, nodes_of, source_of
 from flowactor.simulation.outcome import Failure
 from flowactor.simulation.timeline.elements import Band, PhaseBand, Value
 from flowactor.simulation.timeline.rows import Rows
@@ -36,6 +36,9 @@ class WorldReader:
     Args:
         nodes: number of nodes.
         faults: faults of the scenario.
+
+    Attributes:
+        workers: name of a worker -> number of its lane.
     """
 
     def __init__(self, nodes: int, faults: Sequence[Fault]) -> None:
@@ -45,6 +48,7 @@ class WorldReader:
         self._open: Final[defaultdict[str, deque[int]]] = defaultdict(deque)
         self._bands: Final[list[tuple[int, int | None, str, str]]] = []
         self._phases: Final[list[tuple[int, str]]] = []
+        self.workers: Final[dict[str, int]] = {}
         self.failure: Failure | None = None
 
     def take(self, at_ns: int, kind: str, details: tuple[Value, ...]) -> None:
@@ -103,5 +107,7 @@ class WorldReader:
             lasts = last_ns if fault is None else round(end_of(fault, last_ns / 1e9) * 1e9)
             until_ns = max(begin_ns, lasts)
         nodes = nodes_of(fault) if fault else self._all_nodes
+        if isinstance(fault, WorkerFault):
+            nodes = (self.workers[fault.worker],) if fault.worker in self.workers else ()
         family = FAMILIES.get(word, "process")
         return Band(begin_ns, until_ns, word, family, source or word, tuple(sorted(nodes)), 0)

@@ -16,13 +16,16 @@ StepKey = tuple[Value, Value, Value]
 
 
 class NodeReader:
-    """Reads the trace lines of one node.
+    """Reads the trace lines of one node or worker.
 
     Args:
-        node: its number.
+        node: the number of its lane. Workers are numbered after the nodes.
+        worker: the name of a worker; empty for a node.
     """
 
-    def __init__(self, node: int) -> None:
+    def __init__(self, node: int, worker: str = "") -> None:
+        self._title: Final = f"worker {worker}" if worker else f"node {node}"
+        self._what: Final = "worker" if worker else "node"
         self._node: Final = node
         self._key: Final = (NODE, node)
         self._rows: Final = Rows(STEP_ROWS_MAX)
@@ -38,6 +41,8 @@ class NodeReader:
         match kind:
             case Kind.STARTED:
                 self._started(at_ns, details)
+            case Kind.WORKER:
+                self._started(at_ns, ())
             case Kind.STOPPED:
                 self._stopped(at_ns, details)
             case Kind.ROLE:
@@ -56,7 +61,7 @@ class NodeReader:
             self._absence(end_ns)
         for key in list(self._steps):
             self._end_step(key, end_ns, "running", "not over at the end")
-        return Lane(self._key, f"node {self._node}", "", len(self._rows))
+        return Lane(self._key, self._title, "", len(self._rows))
 
     def _point(self, at_ns: int, kind: str, details: tuple[Value, ...]) -> None:
         self.points.append(Point(self._key, at_ns, kind, "", self._node, details))
@@ -77,7 +82,7 @@ class NodeReader:
     def _stopped(self, at_ns: int, details: tuple[Value, ...]) -> None:
         self._end_role(at_ns)
         for key in list(self._steps):
-            self._end_step(key, at_ns, "cut short", "the node stopped")
+            self._end_step(key, at_ns, "cut short", f"the {self._what} stopped")
         if self._down is None:
             self._down = (at_ns, str(details[0]) if details else "")
         self._lived = True

@@ -407,8 +407,8 @@ function buildControls() {
   for (const [name, mark] of KINDS)
     chip(element("kinds"), `<svg aria-hidden="true">${mark}</svg>`, name, true,
       (on) => { shown[name] = on; });
-  for (const node of [...shown.nodes])
-    chip(element("nodes"), `<span class="dot c${node}"></span>`, `node ${node}`, true, (on) => {
+  for (const { number: node, title } of data.lanes.filter((lane) => lane.kind === "node"))
+    chip(element("nodes"), `<span class="dot c${node}"></span>`, title, true, (on) => {
       if (on) shown.nodes.add(node);
       else shown.nodes.delete(node);
     });

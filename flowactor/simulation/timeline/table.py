@@ -184,6 +184,8 @@ class _TableBuilder:
             self._taken += 1
 
     def _take(self, moment: Moment) -> None:
+        if moment.node not in self._states:
+            return  # workers have no column
         if moment.state in {DOWN, PAUSED, UP}:
             self._states[moment.node] = moment.state
             if moment.state == DOWN:

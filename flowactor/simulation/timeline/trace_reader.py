@@ -20,7 +20,7 @@ WORLD_KINDS: Final = frozenset({Kind.FAULT, Kind.PHASE, Kind.FAILED})
 
 
 class Reading:
-    """Distributes the lines of a trace to the readers for nodes, runs, clients and faults.
+    """Distributes the lines of a trace to the readers for nodes, workers, runs and the rest.
 
     Args:
         nodes: number of nodes.
@@ -31,6 +31,7 @@ class Reading:
         self.world: Final = WorldReader(nodes, faults)
         self.messages: Final = MessageReader()
         self._nodes: Final = {node: NodeReader(node) for node in range(1, nodes + 1)}
+        self._lanes = nodes
         self._runs: Final[dict[str, RunReader]] = {}
         self._clients: Final[dict[str, ClientReader]] = {}
         self.lines = 0
@@ -53,6 +54,11 @@ class Reading:
         elif kind in CLIENT_KINDS and details:
             self._client(str(details[0])).take(at_ns, kind, details[1:])
         elif node in self._nodes:
+            self._nodes[node].take(at_ns, kind, details)
+        elif kind == Kind.WORKER and details:
+            self._lanes += 1
+            self.world.workers[str(details[0])] = self._lanes
+            self._nodes[node] = NodeReader(self._lanes, str(details[0]))
             self._nodes[node].take(at_ns, kind, details)
 
     def lanes(self, bands: Sequence[Band]) -> tuple[Lane, ...]:
