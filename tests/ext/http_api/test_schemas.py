@@ -171,7 +171,7 @@ def _declared_classes():
 
 
 @pytest.mark.usefixtures("_declared_classes")
-@settings(max_examples=100, derandomize=True, deadline=None, phases=[Phase.generate])
+@settings(phases=[Phase.generate])  # shrinking would create thousands of classes
 @given(random_classes.typed)
 def test_values_of_random_types_fit_their_schema_and_are_accepted_back(pair):
     """Only infinity and NaN cannot come back, because they have become null."""

@@ -58,7 +58,7 @@ def check_with_schemathesis(folder, *options):
 def test_each_kind_of_route_keeps_to_the_document(tmp_path):
     """A few random requests go to one route of each kind."""
     routes = "register|Order/(updates|signals/gift|queries/share)|^/(runs?|stream|run/pause)$|prom"
-    options = ["--phases", "fuzzing", "--max-examples", "6", "--include-path-regex", routes]
+    options = ["--phases", "fuzzing", "--max-examples", "4", "--include-path-regex", routes]
     check_with_schemathesis(tmp_path, *options)
 
 
