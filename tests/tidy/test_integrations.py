@@ -71,3 +71,12 @@ def test_a_missing_library_names_its_extra(monkeypatch):
         "flowactor.ext.pydantic_ai needs the package pydantic_ai:"
         " pip install 'flowactor[pydantic-ai]'"
     )
+
+
+@pytest.mark.parametrize("name", ["sqlalchemy", "langgraph"])
+def test_importing_an_integration_checks_its_extra(name, monkeypatch):
+    """The check comes before the first import of the library."""
+    monkeypatch.setitem(sys.modules, name, None)
+    monkeypatch.delitem(sys.modules, f"flowactor.ext.{name}", raising=False)
+    with pytest.raises(ModuleNotFoundError, match=rf"pip install 'flowactor\[{name}\]'"):
+        import_module(f"flowactor.ext.{name}")
