@@ -15,7 +15,7 @@ scenarios and keeps those that still violate the same checker::
 Before the first round there is one guess. A violated user invariant seldom needs more than one node
 that dies just after an effect on the outside world. So a crash after each effect is tried first.
 Without it, much of a large scenario would have to stay, because removing any part shifts all later
-events.
+events. Real steps are slower, so they get an even smaller guess first: one run with one fault.
 
 Rounds continue until one changes nothing. The result is then *minimal*: no single fault, request or
 detail can be removed. Each new candidate costs one run. When the budget is spent, the best scenario
@@ -32,9 +32,9 @@ from typing import Any, Final, TypeVar
 from attrs import evolve, frozen
 
 from flowactor.errors import ConfigurationError
-from flowactor.simulation.faults import Crash, PowerCut
+from flowactor.simulation.faults import Crash, Partition, PowerCut
 from flowactor.simulation.outcome import Failure, Outcome
-from flowactor.simulation.scenario import CompareAndSet, Invariant, Read, Scenario, Write
+from flowactor.simulation.scenario import CompareAndSet, Invariant, Read, Scenario, Start, Write
 from flowactor.simulation.shrink_steps import (
     rounder,
     simpler_acts,
@@ -54,6 +54,8 @@ INVARIANT: Final = re.compile(r"I\d+")
 OF_VARIABLES: Final = (Write, CompareAndSet, Read)
 JUST_AFTER_SECONDS: Final = 0.001
 """Delay of the crash after an effect; less than it takes to make a step's outcome durable."""
+GUESSED_EFFECTS_MAX: Final = 10
+"""The guess for real steps tries a fault after this many effects."""
 BATCHES_MAX: Final = 4096
 """If all batches were shuffled, the search for single ones covers only the batches up to this
 number.
@@ -112,7 +114,8 @@ def shrink(
     """
     search = _Search(scenario, failure, runner, budget, progress)
     try:
-        _alone(search)
+        if not (scenario.real_steps and _one_run(search)):
+            _alone(search)
         while _round(search):
             pass
     except _BudgetUsedUp:
@@ -243,6 +246,39 @@ def _key(scenario: Scenario) -> tuple[str, tuple[Invariant, ...]]:
 
 
 # -- first guess --------------------------------------------------------------------------------
+
+
+def _one_run(search: _Search) -> bool:
+    """Try the first run alone. Just after one of its effects, a node crashes or is cut off."""
+    best = search.best
+    start = next((act for act in best.acts if isinstance(act, Start)), None)
+    if start is None or search.is_invariant or len(best.faults) + len(best.acts) <= 2:
+        return False
+    small = {
+        "acts": (evolve(start, at=0.0, client=1),),
+        "changes": (),
+        "core": (),
+        "old": (),
+        "idle_runs": None,
+        "late_code": False,
+        "warm_seconds": 0.0,
+        "deviations": frozenset[int](),
+    }
+
+    def moments(nodes: int) -> list[float]:
+        effects = search.effects(**small, nodes=nodes, faults=())[:GUESSED_EFFECTS_MAX]
+        return [round(at + JUST_AFTER_SECONDS, 3) for at in effects]
+
+    if any(isinstance(fault, Crash | PowerCut) for fault in best.faults) and any(
+        search.keeps(**small, nodes=1, faults=(Crash(node=1, at=at),)) for at in moments(1)
+    ):
+        return True
+    cuts = (((1,), (2, 3)), ((2,), (1, 3)), ((3,), (1, 2)))
+    return any(isinstance(fault, Partition) for fault in best.faults) and any(
+        search.keeps(**small, nodes=3, faults=(Partition(sides, at),))
+        for at in moments(3)
+        for sides in cuts
+    )
 
 
 def _alone(search: _Search) -> None:

@@ -86,6 +86,9 @@ class Outside:
                 outcome = await body.run()
                 self._count_failure(info, outcome)
                 return outcome
+        except Exception as error:  # noqa: BLE001  # the body's own errors are in its outcome
+            self.fail(error)
+            return failure_of(error, info, stops)
         except BaseException as error:  # noqa: BLE001  # the node has died or stops
             return failure_of(error, info, stops)
         finally:

@@ -35,6 +35,12 @@ from flowactor.simulation.world import World
 NOT_COMPARED: Final = "state not compared"
 """The mark of a run whose workflows took another path than without faults, for a valid reason."""
 
+START_GAP_SECONDS: Final = 10.0
+"""Virtual time between two starts in a run without faults."""
+
+_Unrelated = AskQuery | CompareAndSet | Read | Write
+"""Requests that have no influence on steps."""
+
 Simulate = Callable[[Scenario], Outcome]
 
 
@@ -140,12 +146,10 @@ def _reference(scenario: Scenario, run: Simulate, references: References) -> Ref
     """Run the scenario without faults twice. The second run has another seed, and so other run ids
     and idempotency keys, as a run with faults has.
     """
-    unrelated = AskQuery | CompareAndSet | Read | Write
-    acts = tuple(act for act in scenario.acts if not isinstance(act, unrelated))
-    key = repr((acts, scenario.seconds))
+    calm = _without_faults(scenario)
+    key = repr((calm.acts, calm.seconds))
     if key in references:
         return references[key]
-    calm = evolve(scenario, acts=acts, faults=(), changes=(), core=(), old=(), invariants=())
     first = _play(calm, run)
     second = first if first.state is None else _play(evolve(calm, seed=calm.seed + 1), run)
     if first.state is None:
@@ -161,6 +165,20 @@ def _reference(scenario: Scenario, run: Simulate, references: References) -> Ref
     return reference
 
 
+def _without_faults(scenario: Scenario) -> Scenario:
+    """If the scenario only starts runs, they start one after the other on a single node. That is
+    faster, they do not race each other, and many scenarios share the result.
+    """
+    acts = tuple(act for act in scenario.acts if not isinstance(act, _Unrelated))
+    calm = evolve(scenario, acts=acts, faults=(), changes=(), core=(), old=(), invariants=())
+    if len({act.id for act in acts if isinstance(act, Start)}) < len(acts):
+        return calm
+    ordered = enumerate(sorted(acts, key=lambda act: act.at))
+    spaced = tuple(evolve(act, at=place * START_GAP_SECONDS, client=1) for place, act in ordered)
+    seconds = 1.0 + max((act.at for act in spaced), default=0.0)
+    return evolve(calm, nodes=1, acts=spaced, seconds=seconds)
+
+
 def not_reset(how: str) -> ConfigurationError:
     """The error for a second run without faults that differs from the first."""
     return ConfigurationError(
@@ -171,8 +189,7 @@ def not_reset(how: str) -> ConfigurationError:
 
 def _may_race(scenario: Scenario) -> bool:
     """True if clients send signals, cancellations or the like, whose effect depends on timing."""
-    harmless = Start | AskQuery | CompareAndSet | Read | Write
-    return not all(isinstance(act, harmless) for act in scenario.acts)
+    return not all(isinstance(act, Start | _Unrelated) for act in scenario.acts)
 
 
 def _cause(outside: Outside) -> str:
