@@ -54,6 +54,7 @@ def charged_once(world) -> None:
 '''
 
 BUY = ("simulated_shop:app", "--workflow", "Buy", "--input", "5")
+REAL = ("--real-steps", "--setup", "simulated_shop:blind")
 
 
 @pytest.fixture(autouse=True)
@@ -139,6 +140,11 @@ def simulator(monkeypatch):
         ((*BUY, "--invariant", "simulated_shop:number"), Exit.REFUSED, "is not a function"),
         ((*BUY, "--invariant", "simulated_shop:later"), Exit.REFUSED, "later is async"),
         ((*BUY, "--invariant", "simulated_shop:blind"), Exit.REFUSED, "must take the world"),
+        ((*BUY, "--real-steps"), Exit.REFUSED, "need each other"),
+        ((*BUY, "--setup", "simulated_shop:blind"), Exit.REFUSED, "need each other"),
+        ((*BUY, "--state", "simulated_shop:blind"), Exit.REFUSED, "needs real_steps"),
+        ((*BUY, *REAL, "--state", "simulated_shop:later"), Exit.REFUSED, "must take no arguments"),
+        ((*BUY, *REAL, "--jobs", "2"), Exit.USAGE, "--real-steps needs --jobs 1"),
     ],
 )
 def test_bad_input_is_refused_before_anything_runs(command, simulator, arguments, code, text):
@@ -154,6 +160,15 @@ def test_bad_input_is_json_for_machines(command):
     """With ``--json`` the error is an object on stderr."""
     told = command.json("simulate", *BUY, "--input", "[]", code=Exit.REFUSED)
     assert told["error"] == "InvalidInput"
+
+
+def test_real_steps_are_announced_and_repeated(command, simulator):
+    """The first line warns of real effects, and the script and the command keep the options."""
+    state = ("--state", "simulated_shop:blind")
+    lines = command("simulate", *BUY, *REAL, *state, "--faults", "crash").stdout.splitlines()
+    assert lines[0].startswith("real steps: your steps run many times")
+    assert {"    real_steps=True,", "    setup=blind,", "    state=blind,"} <= {*lines}
+    assert " ".join((*REAL, *state)) in next(line for line in lines if line.startswith("repeat:"))
 
 
 # -- campaigns ----------------------------------------------------------------------------------
