@@ -62,20 +62,10 @@ def test_the_service_of_the_readme_charges_an_approved_order(tmp_path):
         assert client.post("/orders/order-1/approve").json() == "receipt for order-1"
 
 
-def test_the_simulation_of_the_readme_prints_what_it_shows(tmp_path):
-    """The order survives every crash of its owner."""
-    save_files(README, tmp_path)
-    [(command, output)] = re.findall(r"(?ms)^```console\n\$ (.*?)\n(.*?)^```$", README.read_text())
-    assert output_of(tmp_path, command) == output
-
-
-@pytest.mark.parametrize(
-    ("page", "count"), [(README, 1), (TUTORIAL, 2)], ids=["readme", "tutorial"]
-)
-def test_the_tests_of_the_page_pass(page, count, tmp_path):
+def test_the_tests_of_the_tutorial_pass(tmp_path):
     """The pytest plugin runs them without any configuration."""
-    save_files(page, tmp_path)
-    assert f"{count} passed" in output_of(tmp_path, "pytest -q")
+    save_files(TUTORIAL, tmp_path)
+    assert "2 passed" in output_of(tmp_path, "pytest -q")
 
 
 def test_the_countdown_continues_after_ctrl_c(tmp_path):

@@ -19,6 +19,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs.blocks import PROGRAM, files_of
+
 DOCS = Path(__file__).parents[2] / "docs"
 PAGE = (DOCS / "guides/testing.md").read_text()
 EXAMPLES = DOCS / "examples/shop"
@@ -26,7 +28,8 @@ CONSOLE = re.compile(r"^```console\n\$ (.*?)\n(.*?)^```$", re.DOTALL | re.MULTIL
 FILE = re.compile(r'^```py\n(""".*?)^```$', re.DOTALL | re.MULTILINE)
 NUMBER = re.compile(r"\b[0-9a-f]{16,32}\b|\d+(?:[.,]\d+)*")
 
-REPAIRED, BROKEN_AGAIN = "## Fix the bug", "Remove the key again"
+DIFF = re.compile(r"^-(.*)\n\+(.*)$", re.MULTILINE)
+FILES = ("shop", "checks", "test_step", "api", "test_api", "test_shop")
 
 
 def as_pattern(output, number=re.escape):
@@ -65,8 +68,8 @@ def compare(page, output, printed, rewrite):
 
 @pytest.fixture
 def folder(tmp_path):
-    shutil.copy(EXAMPLES / "shop.py", tmp_path)
-    shutil.copy(EXAMPLES / "test_shop.py", tmp_path)
+    for name in FILES:
+        shutil.copy(EXAMPLES / f"{name}.py", tmp_path)
     return tmp_path
 
 
@@ -76,6 +79,8 @@ def run(command, folder):
     installed = any(found.name == "flowactor" for found in entry_points(group="pytest11"))
     plugins = {} if installed else {"PYTEST_PLUGINS": "flowactor.testing.pytest_entry"}
     environment = os.environ | plugins | {"PYTHONPATH": str(DOCS.parent), "COLUMNS": "100"}
+    # pytest-asyncio warns about its defaults on stderr, and the guide does not need it.
+    environment["PYTEST_ADDOPTS"] = f"{environment.get('PYTEST_ADDOPTS', '')} -pno:asyncio"
     done = subprocess.run(
         [sys.executable, "-m", *words],
         cwd=folder,
@@ -96,25 +101,35 @@ COMMANDS = range(len(CONSOLE.findall(PAGE)))
 def test_commands_of_the_tutorial_print_what_it_shows(place, folder, rewrite_tutorial):
     """Each command, on the shop as it is at that point of the page, to the last digit."""
     told = list(CONSOLE.finditer(PAGE))[place]
-    if PAGE.index(REPAIRED) < told.start() < PAGE.index(BROKEN_AGAIN):
-        shutil.copy(EXAMPLES / "repaired.py", folder / "shop.py")
+    if (fix := DIFF.search(PAGE)).start() < told.start():
+        (folder / "shop.py").write_text((folder / "shop.py").read_text().replace(*fix.groups()))
     command, output = told.groups()
     compare(DOCS / "guides/testing.md", output, run(command, folder), rewrite_tutorial)
+    assert not (folder / "data").exists()
 
 
 def test_files_of_the_tutorial_are_the_examples():
     """What a reader saves is what is type-checked and run here."""
-    shop, tests = FILE.findall(PAGE)
-    assert shop == (EXAMPLES / "shop.py").read_text()
-    assert tests == (EXAMPLES / "test_shop.py").read_text()
+    assert FILE.findall(PAGE) == [(EXAMPLES / f"{name}.py").read_text() for name in FILES]
 
 
-def test_the_repaired_shop_differs_in_what_the_tutorial_says():
-    """Applying the page's diff to the shop gives the repaired shop."""
-    wrong = (EXAMPLES / "shop.py").read_text()
-    [(old, new)] = re.findall(r"```diff\n-(.*)\n\+(.*)\n```", PAGE)
-    changed = wrong.replace(old, new)
-    assert changed == (EXAMPLES / "repaired.py").read_text() != wrong
+def test_the_readme_shows_the_same_example():
+    """Its command, output and fix are those of the guide, and its step is that of the shop."""
+    readme = (DOCS.parent / "README.md").read_text()
+    [console] = CONSOLE.findall(readme)
+    assert console in CONSOLE.findall(PAGE)
+    [diff] = re.findall(r"(?s)```diff\n(.*?)```", readme)
+    assert DIFF.findall(diff) == DIFF.findall(PAGE)
+    before = "".join(line[1:] for line in diff.splitlines(keepends=True) if line[0] != "+")
+    assert before in (EXAMPLES / "shop.py").read_text()
+
+
+@pytest.mark.long
+def test_the_tests_of_the_page_on_simulated_clusters_pass(tmp_path):
+    """Its blocks, saved as one file, are two tests that pytest can run."""
+    program = files_of(DOCS / "guides/simulated_clusters.md")[PROGRAM]
+    (tmp_path / "test_page.py").write_text(program.partition("from hypothesis.stateful")[0])
+    assert "2 passed" in run("pytest -q", tmp_path)
 
 
 def test_what_is_shown_is_compared():

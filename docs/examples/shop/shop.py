@@ -1,44 +1,45 @@
-"""A shop that charges a card, ships the order, and asks for a review two weeks later."""
+"""A shop that charges a card, and asks for a review two weeks later."""
 
-import asyncio
+import os
+import uuid
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from datetime import timedelta
 
+from sqlalchemy import Engine, create_engine, text
+from sqlalchemy.orm import Session
+
 import flowactor as fa
-from flowactor.testing import World, current_world
+
+PAY = text("insert into payments values (:key, :item, :cents) on conflict do nothing")
+MAIL = text("insert into emails values (:key, :subject) on conflict do nothing")
+
+
+@asynccontextmanager
+async def lifespan() -> AsyncIterator[Engine]:
+    engine = create_engine(os.environ["DATABASE_URL"])
+    yield engine
+    engine.dispose()
 
 
 @fa.step
-async def charge(order: str, cents: int) -> int:
-    payments = current_world().ledger("payments")  # stands in for the payment provider
-    number = await payments.record((order, cents))
-    await asyncio.sleep(0.5)  # the card is charged, but the response is slow
-    return number
+def charge(item: str, cents: int) -> None:
+    key = str(uuid.uuid4())
+    with Session(fa.resources(Engine)) as db, db.begin():
+        db.execute(PAY, {"key": key, "item": item, "cents": cents})
 
 
 @fa.step
-async def send(ledger: str, item: str) -> None:
-    await current_world().ledger(ledger).record(item, key=fa.step_info().idempotency_key)
+def send_email(subject: str) -> None:
+    with Session(fa.resources(Engine)) as db, db.begin():
+        db.execute(MAIL, {"key": fa.step_info().idempotency_key, "subject": subject})
 
 
 @fa.workflow
-class Order:
-    def __init__(self) -> None:
-        self.stars = 0
-
-    async def run(self, order: str, cents: int) -> str:
-        payment = await charge(order, cents)
-        await send("parcels", order)
-        if not await fa.wait_condition(lambda: self.stars > 0, timeout=timedelta(days=14)):
-            await send("emails", f"How is your {order}?")
-        return f"payment {payment}"
-
-    @fa.signal
-    def review(self, stars: int) -> None:
-        self.stars = stars
+async def order(item: str, cents: int) -> None:
+    await charge(item, cents)
+    await fa.sleep(timedelta(days=14))
+    await send_email(f"How is your {item}?")
 
 
-app = fa.App([Order], loop="asyncio")
-
-
-def charged_once(world: World) -> None:
-    world.ledger("payments").check_each_step_once()
+app = fa.App([order], lifespan=lifespan, loop="asyncio")
