@@ -453,7 +453,7 @@ def call_of(
     around: tuple[Hook, ...],
 ) -> StepCall:
     """How a worker executes a step. The slots and the time limits come from the node."""
-    plan = step._plan  # noqa: SLF001  # one module, one owner
+    plan = step._plan.declared or step._plan  # noqa: SLF001  # one module, one owner
     return StepCall(
         plan.name,
         plan.function,

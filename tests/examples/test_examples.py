@@ -15,6 +15,7 @@ FIGURES = {
     ],
     "orders": ["tea is processing", "order-1: confirmed", "order-2: out_of_stock"],
     "ping_pong": ["ping: pong", "UnexpectedInputError: Expected 'ping', got 'x'", "status failed"],
+    "two_workers": ["run on: worker-1, worker-2", "killed worker-1", "counter: 27"],
     "variables": ["42 then 100", "50 then 60", "100 and 200", "stale write refused: True"],
 }
 """What must come out, whatever else an example shows: a script and its promise may err together."""

@@ -6,6 +6,7 @@ import random
 from typing import Annotated, Any, TypedDict
 
 import pytest
+import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ from flowactor.flows import (
     Next,
     cron,
     daily,
+    edge,
     every,
     exponential,
     fallback,
@@ -61,6 +63,45 @@ def test_two_branches_and_a_counter(nodes):
     assert outcome.context["counter"] == 27
     assert outcome.context["logs"] == LOGS
     assert outcome.outputs == ["branch_a_success", "branch_b_success"]
+
+
+@fa.step(on="branches", name="branch_a")
+async def remote_a(context: floxide.Counted, value: str) -> Next[str]:
+    await trio.sleep(2)
+    return await floxide.branch_a.function(context, value)
+
+
+@fa.step(on="branches", name="branch_b")
+async def remote_b(context: floxide.Counted, value: str) -> Next[str]:
+    await trio.sleep(2)
+    return await floxide.branch_b.function(context, value)
+
+
+Distributed = flow(
+    "Distributed",
+    floxide.initial,
+    edge(floxide.initial, floxide.two_branches),
+    edge(floxide.two_branches, remote_a, when=floxide.is_a),
+    edge(floxide.two_branches, remote_b, when=floxide.is_b),
+    context=floxide.COUNTED,
+)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("killed", ["", "branches-1", "branches-2"])
+def test_two_branches_on_two_workers(killed):
+    """The counter is 27, also if a worker dies and the other one repeats its branch."""
+
+    async def body(cluster):
+        run = await cluster.client.start(Distributed.run, 0)
+        await cluster.sleep(1)
+        assert sorted(cluster.busy_workers().values()) == [["branch_a"], ["branch_b"]]
+        if killed:
+            cluster.crash(killed)
+        return await run.result()
+
+    outcome = simulate_test(body, app=fa.App([Distributed]))
+    assert (outcome.context["counter"], outcome.context["logs"]) == (27, LOGS)
 
 
 @pytest.mark.long

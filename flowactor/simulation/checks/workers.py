@@ -132,7 +132,7 @@ class WorkersChecker:
     def finished(self, body: Body, begin: Begin) -> None:
         """A body has its outcome."""
         if isinstance(body.outcome, bytes):
-            self._results[_step_of(begin)].append(body.outcome)
+            self._results.setdefault(_step_of(begin), []).append(body.outcome)
 
     def recorded(self, run_id: str, step: str, result: bytes) -> None:
         """I101: the log records a result that an execution of that step has returned. The node may
