@@ -89,6 +89,14 @@ def test_a_redefined_workflow_does_not_silently_run_its_old_code(notebook):
     assert run.result() == "hello."
 
 
+def test_hooks_do_not_make_a_workflow_look_redefined(notebook):
+    """An app with hooks has its own copies of the definitions."""
+    hooked = "fa.App([Greet], around=[lambda _: __import__('contextlib').nullcontext()])"
+    assert "fa.App([Greet])" in START
+    notebook.run(START.replace("fa.App([Greet])", hooked))
+    assert notebook.node.client.execute(notebook.Greet.run) == "hello."
+
+
 def test_a_redefined_function_is_noticed_too(notebook):
     """A workflow that is a plain function is found under its name in the same way."""
     define = "@fa.workflow\nasync def Greet() -> str: return {mark!r}\n"

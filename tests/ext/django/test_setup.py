@@ -80,6 +80,13 @@ def test_commands_reach_the_cluster_from_the_settings(client, capsys, monkeypatc
         call_command("flowactor", "show", "nothing")
 
 
+def test_a_command_that_takes_the_app_as_an_argument_gets_it_too(client, monkeypatch):
+    """``call_command`` must not restart its caller's process to fix the hash seed."""
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    monkeypatch.setattr("os.execve", lambda *_: pytest.fail("the process would be restarted"))
+    call_command("flowactor", "check", "--type", "django_outbox")
+
+
 def test_a_missing_library_says_what_to_install(monkeypatch):
     """The backend also says which version of Django it needs."""
     monkeypatch.setattr(django, "VERSION", (5, 2, 0, "final", 0))

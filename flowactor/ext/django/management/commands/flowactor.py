@@ -1,6 +1,7 @@
 """``manage.py flowactor``: the ``flowactor`` command, with defaults from the settings."""
 
 import argparse
+import os
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -12,6 +13,7 @@ from flowactor.cli import main
 from flowactor.ext.django import conf
 
 _APP: Final = f"{conf.PACKAGE}.project:app"
+_HASH_SEED: Final = "PYTHONHASHSEED"
 _DJANGO_OPTIONS: Final = ("--settings", "--pythonpath")
 """Django has applied these before it loads the command."""
 
@@ -33,11 +35,16 @@ class Command(BaseCommand):
 
     def handle(self, *args: str, **_: object) -> None:
         """Serve ``call_command``, whose caller expects an exception rather than an exit."""
+        # Without a hash seed, some commands restart the process. That would repeat the caller.
+        seed = os.environ.get(_HASH_SEED, "random")
+        os.environ[_HASH_SEED] = "0" if seed == "random" else seed
         try:
             _run(args)
         except SystemExit as end:
             if end.code:
                 raise CommandError(f"flowactor ended with exit code {end.code}") from None
+        finally:
+            os.environ[_HASH_SEED] = seed
 
 
 def _run(words: Sequence[str]) -> None:
@@ -49,7 +56,9 @@ def _run(words: Sequence[str]) -> None:
 def _defaults(command: click.Command, config: conf.Config) -> dict[str, Any]:
     """The defaults for a command and its subcommands. Options and variables take precedence."""
     names = {flag: each.name for each in command.params for flag in each.opts if each.name}
-    values: dict[str, Any] = {"--app": _APP}
+    values: dict[str, Any] = dict.fromkeys(("--app", "app_path"), _APP)
+    if command.name == "dev":
+        values["target"] = _APP
     if "--connect" in names:  # the certificate of a node is not the client's
         values |= {"--connect": config.connect, "--tls": config.tls, "--token": config.token}
     elif config.connect.startswith(("127.", "localhost:")) and "," not in config.connect:
