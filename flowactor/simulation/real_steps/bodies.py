@@ -43,7 +43,8 @@ REAL_SECONDS_MAX: Final = 60.0
 """Real time for which the simulation waits for a body, the lifespan or an async test function."""
 LOCKED_SECONDS: Final = 2.0
 """A body that takes this much real time while another is paused is assumed to wait for a lock that
-the other holds. Virtual time then continues. This is less than SQLite's default busy timeout.
+the other holds. Virtual time then continues at the pace of real time. This is less than
+SQLite's default busy timeout.
 """
 ANSWER_SECONDS: Final = 0.2
 """Virtual time between the end of a body and its outcome, so that random faults hit this gap."""
@@ -100,6 +101,7 @@ class RealBody:
         call: StepCall,
         info: StepInfo,
         loop: RealLoop | None,
+        resources: object,
     ) -> None:
         self.world: Final = place.world
         self.node: Final = place.node
@@ -110,6 +112,7 @@ class RealBody:
         self._place: Final = place
         self._call: Final = call
         self._loop: Final = loop
+        self._resources: Final = resources
         self._requests: Final[list[_Request]] = []
         self._woken = trio.Event()
         self._cancel_task: Callable[[], object] = lambda: None
@@ -170,6 +173,8 @@ class RealBody:
                     await self._woken.wait()
                 if self._is_locked and not looking.cancelled_caught:
                     self._resume(lambda: None)
+                elif self._is_locked:  # it may only be slow, so virtual time keeps the real pace
+                    self._is_locked = not self._outside.wait(self._has_stopped, LOOK_SECONDS)
                 elif looking.cancelled_caught and self._loop is not None:
                     self._outside.wait(lambda: False, LOOK_REAL_SECONDS)
             nursery.cancel_scope.cancel()
@@ -239,12 +244,9 @@ class RealBody:
                 self._unsettled += 1
                 loop.call_soon(partial(loop.when_idle, partial(outside.post, self._settled)))
 
-        def has_stopped() -> bool:
-            return not self._unsettled and (self.outcome is not None or self.is_paused)
-
         may_be_locked = outside.has_paused_body(self)
         seconds = LOCKED_SECONDS if may_be_locked else REAL_SECONDS_MAX
-        self._is_locked = not outside.wait(has_stopped, seconds, go)
+        self._is_locked = not outside.wait(self._has_stopped, seconds, go)
         if self._is_locked and not may_be_locked:
             self._is_killed = True
             frame = sys._current_frames().get(self._thread)  # noqa: SLF001  # documented
@@ -258,6 +260,9 @@ class RealBody:
         self._woken.set()
         if not self._is_locked:
             outside.wake_locked_bodies()
+
+    def _has_stopped(self) -> bool:
+        return not self._unsettled and (self.outcome is not None or self.is_paused)
 
     def wake_if_locked(self) -> None:
         """Another body has moved on, and may have released a lock."""
@@ -312,7 +317,7 @@ class RealBody:
         reporter: Any = info.reporter and _Reporter(self, info.reporter)
         client = info.client and partial(self.call_now, info.client)
         info = evolve(info, reporter=reporter, client=client)
-        with at_place(self), provided(self._outside.resources), step_context(info):
+        with at_place(self), provided(self._resources), step_context(info):
             yield
 
     def _run_plain(self) -> Outcome:

@@ -47,24 +47,25 @@ class Outside:
 
     Args:
         app: the code.
+        worker_app: the app of the workers, if they have their own.
         fault_seconds: virtual time until random faults end.
 
     Attributes:
-        resources: what the lifespan has yielded.
         held_seconds: the longest time for which a crash point has held a body.
         attempts: how many bodies of each step have begun.
         crashed: the names of the steps whose node died before their outcome was recorded, in order.
         repeated: the names of the steps that began again without a crash or an error.
     """
 
-    def __init__(self, app: App, fault_seconds: float) -> None:
-        self.resources: object = None
+    def __init__(self, app: App, worker_app: App | None, fault_seconds: float) -> None:
         self.held_seconds = 0.0
         self.attempts: Final = Counter[StepId]()
         self.crashed: Final[dict[str, None]] = {}
         self.repeated: Final[dict[str, None]] = {}
         self.invoke: Final = StepCall.invoke  # the simulation replaces it with a watched one
         self._app: Final = app
+        self._worker_app: Final = worker_app or app
+        self._resources: Final[dict[App, object]] = {}
         self._fault_seconds: Final = fault_seconds
         self._posted: Final[SimpleQueue[Callable[[], None]]] = SimpleQueue()
         self._bodies: Final[list[RealBody]] = []
@@ -77,9 +78,10 @@ class Outside:
         self, call: StepCall, info: StepInfo, scope: trio.CancelScope, stops: Stops
     ) -> Outcome | None:
         """See ``RealSteps``."""
+        app = self._worker_app if call.on and call.on not in self._app.executors else self._app
         with lifted():
-            loop = None if call.is_plain else real_loop(call.loop or self._app.loop)
-        body = RealBody(self, current_place(), call, info, loop)
+            loop = None if call.is_plain else real_loop(call.loop or app.loop)
+        body = RealBody(self, current_place(), call, info, loop, self._resources.get(app))
         self._begin(body)
         try:
             with step_context(evolve(info, around=None)), scope:
@@ -185,13 +187,13 @@ class Outside:
         return _result(real_loop(self._app.loop).submit(lambda: result), name_of(function))
 
     @contextmanager
-    def opened(self, lifespan: Lifespan) -> Iterator[None]:
-        """Keep the lifespan open in the block."""
-        loop = real_loop(self._app.loop)
+    def opened(self, app: App, lifespan: Lifespan) -> Iterator[None]:
+        """Keep the lifespan of an app open in the block."""
+        loop = real_loop(app.loop)
         is_open: Future[Callable[[], object]] = Future()
 
         async def keep() -> None:
-            async with lifespan() as self.resources:
+            async with lifespan() as self._resources[app]:
                 over = current_loop().reply()
                 is_open.set_result(partial(over.set, None))
                 await over.wait()
@@ -228,17 +230,20 @@ def blaming(what: str) -> Iterator[None]:
 
 
 @contextmanager
-def outside_world(app: App, setup: Setup, fault_seconds: float = math.inf) -> Iterator[Outside]:
+def outside_world(
+    app: App, worker_app: App | None, setup: Setup, fault_seconds: float = math.inf
+) -> Iterator[Outside]:
     """Reset the real world and open the lifespan. A simulation in this block has real steps.
 
     Raises:
         ConfigurationError: the setup function or the lifespan failed.
     """
-    outside = Outside(app, fault_seconds)
+    outside = Outside(app, worker_app, fault_seconds)
     with ExitStack() as closing:
         with blaming(f"the setup function {name_of(setup)}"):
             outside.call(setup)
-        if app.lifespan is not None:
-            closing.enter_context(outside.opened(app.lifespan))
+        for each in dict.fromkeys((app, worker_app or app)):
+            if each.lifespan is not None:
+                closing.enter_context(outside.opened(each, each.lifespan))
         closing.callback(REAL_STEPS.reset, REAL_STEPS.set(outside))
         yield outside

@@ -121,7 +121,8 @@ def _play(scenario: Scenario, run: Simulate) -> _Played:
     """
     assert scenario.setup is not None, "real steps have a setup function"
     worlds: list[World] = []
-    with outside_world(scenario.app, scenario.setup, scenario.seconds) as outside:
+    apps = scenario.app, scenario.worker_app
+    with outside_world(*apps, scenario.setup, scenario.seconds) as outside:
         outcome = run(evolve(scenario, invariants=(outside.finish, worlds.append)))
         outcome = evolve(outcome, steps=outside.attempts.total(), held_seconds=outside.held_seconds)
         if outcome.failure is not None:

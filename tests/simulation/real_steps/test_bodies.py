@@ -15,7 +15,7 @@ from hypothesis import given, settings
 
 import flowactor as fa
 from flowactor.errors import ConfigurationError, InvalidInput
-from flowactor.simulation.faults import PowerCut
+from flowactor.simulation.faults import PowerCut, WorkerCrash
 from flowactor.simulation.real_steps import bodies
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth, Scenario, Start
@@ -151,6 +151,7 @@ def test_a_partition_makes_attempts_overlap(kind):
         check_every_crash(app, definition.name, kind="partition", **options)
 
 
+@pytest.mark.long
 def test_a_body_may_wait_for_a_lock_that_a_paused_body_holds(monkeypatch):
     """Virtual time continues, so that the holder can release the lock."""
     monkeypatch.setattr(bodies, "LOCKED_SECONDS", 0.05)
@@ -160,7 +161,7 @@ def test_a_body_may_wait_for_a_lock_that_a_paused_body_holds(monkeypatch):
     def work() -> None:
         with lock:
             LOG.append("a")
-            crash_point(2)
+            crash_point(0.5)
             LOG.append("b")
 
     acts = (Start(0.0, "main", "1"), Start(0.0, "main", "2"))
@@ -276,6 +277,74 @@ def test_tasks_of_one_body_wait_for_the_cluster_together():
     outcome = simulate(scenario_of(work))
     assert (outcome.failure, sorted(LOG)) == (None, ["long", "short"])
     assert outcome.virtual_seconds < 100
+
+
+@pytest.mark.long
+def test_a_slow_body_is_awaited_while_another_waits_for_its_run(monkeypatch):
+    """Virtual time must not run past the limit for recovery meanwhile."""
+    monkeypatch.setattr(bodies, "LOCKED_SECONDS", 0.01)
+
+    @fa.step
+    def slow() -> None:
+        time.sleep(0.7)
+
+    @fa.step
+    def work() -> None:
+        fa.sync.step_client().execute(slow.run)
+
+    assert simulate(scenario_of(work, others=[slow], healing_seconds=5)).failure is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", KINDS)
+def test_steps_on_workers_are_real_too(kind):
+    """They get the lifespan of the workers' app, reach the cluster, and die with their worker."""
+
+    @asynccontextmanager
+    async def lifespan():
+        yield "a"
+
+    def begin():
+        LOG.append(fa.resources(str))
+        WORDS.send("word")
+
+    async def in_loop() -> None:
+        begin()
+        await fa.compute("hold", async_crash_point, 3)
+        await fa.step_client().variable("x", int).set(1)
+        LOG.append("b")
+
+    def plain() -> None:
+        begin()
+        crash_point(3)
+        fa.sync.step_client().variable("x", int).set(1)
+        LOG.append("b")
+
+    step = fa.step(name="work", on="gpu")(plain if kind == "plain" else in_loop)
+    workers = fa.App([step], lifespan=lifespan, loop="trio" if kind == "trio" else "asyncio")
+    faults = tuple(WorkerCrash(name, at=2.5, until=3.0) for name in ("gpu-1", "gpu-2"))
+    scenario = scenario_of(step, worker_app=workers, faults=faults, seconds=4.0, sockets=False)
+    assert simulate(scenario, Depth.NODE).failure is None
+    assert "".join(LOG) == "aab"
+
+
+@pytest.fixture
+def flowactor_app():
+    return scenario_of(logging_step("asyncio", 2.0)).app
+
+
+def ran_again(_world):
+    assert "".join(LOG) == "aab"
+
+
+@pytest.mark.long
+@pytest.mark.simulated(real_steps=True, setup=LOG.clear, invariants=[ran_again])
+async def test_the_marker_runs_real_steps(simulated_cluster):
+    """A test crashes the owner while a real body is held."""
+    run = await simulated_cluster.client.start("main")
+    await simulated_cluster.sleep(1)
+    simulated_cluster.crash(simulated_cluster.owner(run))
+    assert await run.result()
 
 
 def test_fakes_with_ledgers_work_beside_real_steps():
