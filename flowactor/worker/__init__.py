@@ -10,7 +10,14 @@
 import logging
 import math
 from collections.abc import AsyncIterator, Iterable
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, nullcontext, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    nullcontext,
+    suppress,
+)
 from datetime import timedelta
 from functools import partial
 from os import PathLike
@@ -126,7 +133,7 @@ class Worker:
     ) -> None:
         self.app: Final = app
         self._steps: Final = _steps_of(app, checked_labels(labels) or (ALL_LABELS,))
-        self._name: Final = None if name is None else _checked_name(name)
+        self._name: Final = default_name() if name is None else partial(str, _checked_name(name))
         self._slots: Final = _whole("slots", slots)
         self._processes: Final = None if processes is None else _whole("processes", processes)
         self._lease: Final = _seconds(
@@ -147,7 +154,7 @@ class Worker:
     @property
     def name(self) -> str:
         """The name under which the nodes know this worker."""
-        return self._name or default_name()
+        return self._name()
 
     @property
     def labels(self) -> tuple[str, ...]:
@@ -170,6 +177,7 @@ class Worker:
                 if app.lifespan is not None and app.loop == sniffio.current_async_library():
                     resources = Resources()
                     resources.value = await opening.enter_async_context(app.lifespan())
+                served: AbstractAsyncContextManager[Home]
                 if has_mock_clock():
                     served = self.serve(None, resources)
                 elif isinstance(self._transport, WebSocketTransport):

@@ -3,8 +3,10 @@
 import logging
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import count
+from typing import Final
 
 from flowactor.cluster.protocol.workers import Logged
 from flowactor.cluster.runs.recent_logs import microseconds_of, text_of
@@ -12,10 +14,16 @@ from flowactor.worker.bodies import Bodies
 from flowactor.workflow import logger
 from flowactor.workflow.step_calls import current_step
 
+_NUMBERS: Final = count(1)
 
-def default_name() -> str:
-    """The host and the process id."""
-    return f"{socket.gethostname()}-{os.getpid()}"
+
+def default_name() -> Callable[[], str]:
+    """Return a function for the name of a new worker: the host, the current process id, and a
+    number for all but the first worker of the process.
+    """
+    number = next(_NUMBERS)
+    suffix = "" if number == 1 else f"-{number}"
+    return lambda: f"{socket.gethostname()}-{os.getpid()}{suffix}"
 
 
 @contextmanager

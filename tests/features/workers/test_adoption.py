@@ -13,6 +13,7 @@ from tests.features.workers.remote import ENDED, job, numbers, steps_of
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
+@pytest.mark.long
 async def test_restarting_every_node_repeats_no_body(sites, autojump_clock, how):
     """Each new owner adopts the body, and the history shows further attempts."""
     async with sites(3) as site:
@@ -66,6 +67,7 @@ async def test_a_result_survives_an_owner_that_could_not_record_it(sites, autoju
         site.nodes.heal()
 
 
+@pytest.mark.long
 async def test_an_outdated_owner_cannot_cancel_an_adopted_body(sites, autojump_clock):
     """The isolated owner gets no heartbeats and gives up, but the body is no longer its own."""
     async with sites(3) as site:

@@ -98,6 +98,7 @@ async def test_the_end_of_a_run_cancels_its_body_at_once(sites, autojump_clock, 
         assert ENDED == ["a"]
 
 
+@pytest.mark.long
 async def test_a_worker_shares_its_slots_among_all_nodes(sites, autojump_clock):
     """Steps of three owners never exceed the slots of a worker, and the oldest go first."""
     async with sites(3) as site:
@@ -138,6 +139,7 @@ async def test_an_obsolete_offer_does_not_block_free_slots(sites, autojump_clock
         await site.until(lambda: OUTSIDE.count("later"))
 
 
+@pytest.mark.long
 async def test_steps_spread_evenly_over_workers(sites, autojump_clock):
     """Each step goes to the least loaded worker, and a backlog keeps all slots busy."""
     async with sites() as site:
@@ -244,6 +246,7 @@ async def test_a_draining_node_neither_waits_for_workers_nor_lends_more(sites, a
         assert (ENDED, OUTSIDE.count("b")) == ([], 0)
 
 
+@pytest.mark.long
 async def test_a_worker_finds_nodes_that_join_later(sites, autojump_clock):
     """The answers to its beats tell a worker about new nodes."""
     async with sites() as site:
@@ -263,6 +266,7 @@ def flowactor_app():
     return fa.App([remote.taste])
 
 
+@pytest.mark.long
 async def test_the_fixtures_execute_steps_with_labels(simulated_client):
     """A test of an app needs no worker."""
     with pytest.raises(fa.WorkflowFailed, match="sour"):

@@ -192,3 +192,10 @@ def test_a_step_needs_a_valid_label(label):
     """Labels appear on command lines and in metrics."""
     with pytest.raises(fa.ConfigurationError, match="must be a label"):
         fa.step(on=label)(until)
+
+
+def test_workers_of_one_process_have_different_names():
+    """Views would take two workers with the same name for one."""
+    first, second = (fa.Worker(app, "127.0.0.1:1") for _ in range(2))
+    assert first.name != second.name
+    assert f"-{os.getpid()}" in second.name
