@@ -50,6 +50,10 @@ Dial = Callable[[str], Awaitable[tuple[Connection, Hello]]]
 _LOGGER: Final = logging.getLogger("flowactor")
 _REFUSED_SECONDS: Final = 5.0
 """The pause after a node has refused the worker. The node logs each refusal."""
+_IDLE_BEATS_SKIPPED: Final = 2
+"""How many beats in a row a worker without work leaves out, if its lease is long enough. Each beat
+wakes a node, which would otherwise spend several percent of a core on a few hundred workers.
+"""
 
 
 class Link:
@@ -74,6 +78,7 @@ class Link:
         self._pause = trio.CancelScope()
         self._beats: Final[deque[tuple[int, float]]] = deque()  # not answered yet
         self._count = 0
+        self._was_idle = True  # at the last beat
         self._acquiring: Final[dict[int, trio.CancelScope]] = {}
         self._taken: Final[dict[int, TakenSlots]] = {}
 
@@ -100,7 +105,12 @@ class Link:
         """Send a beat now."""
         self._count += 1
         self._beats.append((self._count, trio.current_time()))
+        self._was_idle = self._is_idle
         self.send(Beat(self._count, self._bodies.held(), self.is_draining))
+
+    @property
+    def _is_idle(self) -> bool:
+        return not (self.is_draining or self._taken or self._bodies.is_busy or self._bodies.held())
 
     def beat_soon(self) -> None:
         """Send the next beat early. Many calls in a row cause one beat."""
@@ -130,10 +140,16 @@ class Link:
         raise Unavailable(f"{connection.remote} has not answered for {self._lease:g} s")
 
     async def _keep_beating(self) -> None:
+        """An idle worker leaves out some beats, but still sends three in each lease."""
+        seconds = min(WORKER_BEAT_SECONDS, self._lease / 4)
+        skips = min(_IDLE_BEATS_SKIPPED, int(self._lease / 3 / seconds) - 1)
         while True:
             self._pause = trio.CancelScope()
             with self._pause:
-                await trio.sleep(min(WORKER_BEAT_SECONDS, self._lease / 4))
+                await trio.sleep(seconds)
+                for _ in range(skips):
+                    if self._was_idle and self._is_idle:
+                        await trio.sleep(seconds)
             self.beat()
 
     def _handle(self, message: FromNode, tasks: trio.Nursery, on_nodes: Callable[[], None]) -> None:

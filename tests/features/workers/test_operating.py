@@ -10,6 +10,7 @@ from attrs import evolve
 import flowactor as fa
 from flowactor.cluster.protocol.problems import problems_of_workers
 from flowactor.cluster.protocol.worker_views import LabelView, WorkerView, joined, summed_up
+from flowactor.cluster.runs.workers import WorkerPool
 from tests.cli.conftest import Commands
 from tests.features.workers.remote import job
 from tests.web.conftest import Visitor
@@ -117,3 +118,18 @@ async def test_any_node_reports_the_workers_and_steps_of_all(sites, autojump_clo
             view = await client.workers()
             assert [(each.nodes, each.running) for each in view.workers] == [((1, 2, 3), 2)]
             assert [(each.workers, each.slots, each.waiting) for each in view.labels] == [(1, 2, 4)]
+
+
+async def test_an_idle_worker_beats_less_often(sites, autojump_clock, monkeypatch):
+    """Idle workers must be cheap for a node, but one with a body reports it every second."""
+    beats, on_beat = [], WorkerPool._on_beat
+    monkeypatch.setattr(WorkerPool, "_on_beat", lambda *told: beats.append(on_beat(*told)))
+    async with sites() as site:
+        await site.start("w")
+        beats.clear()
+        await trio.sleep(12)
+        assert len(beats) <= 4
+        await site.client.start(job, "a")
+        beats.clear()
+        await trio.sleep(6)
+        assert len(beats) >= 5
