@@ -5,13 +5,13 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final, Protocol
+from weakref import WeakValueDictionary
 
 import trio
 
 from flowactor.concurrency import Promise
-from flowactor.concurrency.bridge import current_loop
+from flowactor.concurrency.bridge import EventLoop, current_loop
 from flowactor.errors import Overloaded, Refused, WorkflowMisuse
 from flowactor.fork_safety import FORKS
 from flowactor.limits import STREAM_BUFFER_BYTES_MAX
@@ -261,6 +261,12 @@ class AttemptReports:
             due = min(self.alive_at, self._now()) + seconds
 
 
+_ASKED_LOOPS: Final = WeakValueDictionary[trio.lowlevel.TrioToken, EventLoop]()
+"""The loops that have answered before. Calls to an ``EventLoop`` share their wake-ups, which cost
+more than the rest of a checkpoint.
+"""
+
+
 async def ask_in_loop(
     token: trio.lowlevel.TrioToken, thread: int, request: Callable[..., None], *args: object
 ) -> Any:
@@ -276,13 +282,16 @@ async def ask_in_loop(
         reply = loop.reply()
 
         def wake(value: object) -> None:
-            loop.inbox.put(reply.set, value)
-            loop.inbox.flush()
+            asked = _ASKED_LOOPS.get(token) or _ASKED_LOOPS.setdefault(token, current_loop())
+            asked.call(loop, reply.set, value)
 
-        try:
-            token.run_sync_soon(partial(request, wake, *args))
-        except trio.RunFinishedError:
-            raise _attempt_is_over() from None
+        if (asked := _ASKED_LOOPS.get(token)) is not None:
+            loop.call(asked, request, wake, *args)
+        else:
+            try:
+                token.run_sync_soon(request, wake, *args)
+            except trio.RunFinishedError:
+                raise _attempt_is_over() from None
         answer = await reply.wait()
     if isinstance(answer, BaseException):
         raise answer
