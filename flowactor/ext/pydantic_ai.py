@@ -1,0 +1,522 @@
+"""Durable agents with pydantic-ai: each model request and tool call is recorded once.
+
+``Durable`` turns these calls into checkpoints of the step (``fa.compute``). ``agent_workflow``
+builds a workflow around an agent, which waits for approvals between its steps.
+"""
+
+from flowactor.ext.extras import require
+
+require("pydantic-ai", "pydantic_ai")
+
+import weakref
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from functools import partial
+from types import UnionType
+from typing import Any, Final, Generic, Optional, TypeVar, Union, cast, get_args, get_origin
+
+import attrs
+from pydantic_ai import (
+    Agent,
+    AgentRunResult,
+    DeferredToolRequests,
+    DeferredToolResults,
+    NativeOutput,
+    PromptedOutput,
+    RunContext,
+    ToolOutput,
+    UsageLimits,
+    UserError,
+)
+from pydantic_ai.agent import EventStreamHandler
+from pydantic_ai.capabilities import WrapRunHandler
+from pydantic_ai.durable_exec import (
+    JSON_CODEC,
+    NON_RETRYABLE_ERRORS,
+    BaseDurabilityCapability,
+    DurabilityEngineSpec,
+    DurableOperationId,
+    EventStreamHandlerId,
+    JournalCallableOperationBackend,
+    RoleBasedOperationConfig,
+    conversation_id_from_run_id,
+    model_error_retry_after,
+    record_durable_unit,
+    replay_scope,
+)
+from pydantic_ai.messages import (
+    AgentStreamEvent,
+    ModelMessagesTypeAdapter,
+    PartDeltaEvent,
+    PartStartEvent,
+    TextPart,
+    TextPartDelta,
+)
+from pydantic_ai.models import Model
+
+import flowactor as fa
+
+__all__ = ["TEXT", "AgentWorkflow", "Approval", "Durable", "Text", "agent_workflow"]
+
+DepsT = TypeVar("DepsT")
+OutputT = TypeVar("OutputT")
+
+_RETRY_AFTER_SECONDS_MAX: Final = 3600.0
+"""The longest wait that a provider can ask for with ``Retry-After``."""
+
+
+@dataclass(frozen=True)
+class Text:
+    """A piece of the model's answer.
+
+    Attributes:
+        request: identifies the model request. It is the same in all attempts.
+        attempt: the attempt of the step. If a request is repeated after a crash, discard the pieces
+            that it sent in earlier attempts.
+        text: the new text.
+    """
+
+    request: str
+    attempt: int
+    text: str
+
+
+TEXT: Final = fa.Stream("text", Text)
+"""The stream to which ``Durable(stream=True)`` sends the model's text."""
+
+
+# -- agents inside a step -------------------------------------------------------------------------
+
+_STEP_LIMITS_ATTEMPTS: Final = ContextVar("step_limits_attempts", default=False)
+"""True in the step of ``agent_workflow``, whose retry policy has the limit."""
+
+
+@dataclass
+class _Runs:
+    """The agent runs in one attempt of a step, or inside one call of ``fa.compute``."""
+
+    started: int = 0
+    active: set[str] = field(default_factory=set)
+
+
+_RUNS: Final[dict[int, _Runs]] = {}
+
+
+def _runs_here() -> _Runs:
+    info = fa.step_info()
+    if id(info) not in _RUNS:
+        _RUNS[id(info)] = _Runs()
+        weakref.finalize(info, _RUNS.pop, id(info))
+    return _RUNS[id(info)]
+
+
+class _Unit:
+    """One durable unit. Unlike a closure, a method has its type hints resolved only once."""
+
+    def __init__(self, body: Callable[[], Awaitable[object]]) -> None:
+        self.was_executed = False
+        self._body: Final = body
+
+    async def execute(self) -> Any:
+        self.was_executed = True
+        return await self._body()
+
+
+class _Backend(JournalCallableOperationBackend[None]):
+    """Executes each of the library's durable units as one ``fa.compute``."""
+
+    def __init__(self, agent_name: str, model_id: str | None, *, records_events: bool) -> None:
+        config = RoleBasedOperationConfig(model=None, event=None, capability=None, tool=None)
+        super().__init__(agent_name=agent_name, default_model_id=model_id, config=config)
+        self._records_events: Final = records_events
+
+    async def execute(
+        self,
+        *,
+        operation_id: DurableOperationId,
+        name: str,
+        body: Callable[[], Awaitable[object]],
+        cache_key: tuple[object, ...],
+        config: None,  # noqa: ARG002
+    ) -> object:
+        if isinstance(operation_id, EventStreamHandlerId) and not self._records_events:
+            return await body()
+        # Parallel tools start and end in any order, so the name must say which call this is.
+        context = next((each for each in cache_key if isinstance(each, RunContext)), None)
+        if context is not None:
+            name = f"{name}:{context.tool_call_id or context.run_step}"
+        unit = _Unit(body)
+        result = await fa.compute(name, unit.execute)
+        record_durable_unit(executed=unit.was_executed)
+        return result
+
+    def execution_attempt(self) -> int:
+        return fa.step_info().attempt
+
+
+async def _send_text(
+    handler: EventStreamHandler[Any] | None,
+    context: RunContext[Any],
+    events: AsyncIterable[AgentStreamEvent],
+) -> None:
+    """Send the text in these events to ``TEXT``, and pass all of them on to the user's handler."""
+
+    async def passing() -> AsyncIterable[AgentStreamEvent]:
+        async for event in events:
+            if (text := _text_in(event)) and fa.in_step():
+                info = fa.step_info()  # its key names the model request
+                TEXT.send(Text(info.idempotency_key.partition(":")[2], info.attempt, text))
+            yield event
+
+    passed = passing()
+    if handler is not None:
+        await handler(context, passed)
+    async for _ in passed:
+        pass
+
+
+def _text_in(event: AgentStreamEvent) -> str:
+    if isinstance(event, PartStartEvent) and isinstance(event.part, TextPart):
+        return event.part.content
+    if isinstance(event, PartDeltaEvent) and isinstance(event.delta, TextPartDelta):
+        return event.delta.content_delta
+    return ""
+
+
+class Durable(BaseDurabilityCapability[Any]):
+    """A capability that records an agent's model requests and tool calls, so that a later attempt
+    of the step continues where the agent stopped.
+
+    Create the agent with ``Agent(..., name="support", capabilities=[Durable()])``, and run it in an
+    asyncio step. Outside a step, this capability does nothing.
+
+    Args:
+        stream: send the model's text to the run's stream ``TEXT`` as it arrives.
+        maximum_attempts: if the agent fails in this attempt or a later one, the step fails for
+            good, even if its retry policy has no limit. 0 leaves the limit to that policy.
+        models: further models by id, which a run may select.
+        event_stream_handler: receives the agent's events. It is not called again for recorded work.
+        name: the prefix of the recorded calls; defaults to the agent's name.
+
+    Raises:
+        ConfigurationError: ``maximum_attempts`` is not a whole number from 0 up.
+    """
+
+    engine_spec = DurabilityEngineSpec(
+        engine_name="flowactor",
+        durable_unit_noun="recorded call",
+        durable_container_noun="step",
+        codec=JSON_CODEC,
+        serialization_failure=lambda error: fa.NonRetryableError(str(error)),
+        toolset_lifecycles={
+            "function": "enter-always",
+            "mcp": "enter-in-durable-unit",
+            "dynamic": "enter-never",
+        },
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+        nondeterminism_error_types=(fa.WorkflowMisuse,),
+    )
+
+    def __init__(
+        self,
+        *,
+        stream: bool = False,
+        maximum_attempts: int = 5,
+        models: Mapping[str, Model] | None = None,
+        event_stream_handler: EventStreamHandler[Any] | None = None,
+        name: str | None = None,
+    ) -> None:
+        if type(maximum_attempts) is not int or maximum_attempts < 0:
+            raise fa.ConfigurationError(
+                f"Durable: maximum_attempts is {maximum_attempts!r}, it must be a whole number from"
+                " 0 up"
+            )
+        handler = partial(_send_text, event_stream_handler) if stream else event_stream_handler
+        super().__init__(models=models, event_stream_handler=handler, name=name)
+        self.maximum_attempts: Final = maximum_attempts
+        self._records_events: Final = event_stream_handler is not None
+
+    @property
+    def in_durable_context(self) -> bool:
+        """True inside a step."""
+        return fa.in_step()
+
+    def get_durable_operation_backend(self) -> _Backend:
+        """Called by pydantic-ai."""
+        return _Backend(self.name, self.default_model_id, records_events=self._records_events)
+
+    def get_default_run_id(self) -> str | None:
+        """An id that is the same in all attempts of the step."""
+        if not fa.in_step():
+            return None
+        runs = _runs_here()
+        runs.started += 1
+        return f"{fa.step_info().idempotency_key}/{runs.started}"
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        """An id that is the same in all attempts of the step."""
+        return conversation_id_from_run_id(run_id) if fa.in_step() else None
+
+    async def wrap_run(
+        self, ctx: RunContext[Any], *, handler: WrapRunHandler
+    ) -> AgentRunResult[Any]:
+        """Keep recorded work out of traces, and refuse concurrent runs."""
+        if not fa.in_step():
+            return await handler()
+        active = _runs_here().active
+        if self.name in active:
+            raise fa.WorkflowMisuse(
+                f"agent {self.name} runs twice at the same time in one step, so a later attempt"
+                " could mix up the two runs. Use a step for each run, or start each run inside"
+                " fa.compute with a name of its own"
+            )
+        active.add(self.name)
+        try:
+            with replay_scope():
+                return await super().wrap_run(ctx, handler=handler)
+        finally:
+            active.discard(self.name)
+
+    async def on_run_error(
+        self,
+        ctx: RunContext[Any],  # noqa: ARG002
+        *,
+        error: BaseException,
+    ) -> AgentRunResult[Any]:
+        """End the step if its attempts are used up."""
+        if isinstance(error, Exception) and fa.in_step() and not _STEP_LIMITS_ATTEMPTS.get():
+            attempt = fa.step_info().attempt
+            if 0 < self.maximum_attempts <= attempt:
+                raise fa.NonRetryableError(
+                    f"agent {self.name} failed in attempt {attempt}, and is not retried because of"
+                    f" Durable(maximum_attempts={self.maximum_attempts}): {error!r}"
+                ) from error
+        raise error
+
+
+# -- a workflow around an agent -------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Approval:
+    """A tool call that waits for a person. Answer it with ``client.resolve(token, True)``, or deny
+    it with False.
+
+    Attributes:
+        token: the token of the promise.
+        tool: the name of the tool.
+        arguments: the arguments that the tool would receive.
+    """
+
+    token: str
+    tool: str
+    arguments: dict[str, Any]
+
+
+class AgentWorkflow(Generic[DepsT, OutputT]):
+    """The interface of the workflow types that ``agent_workflow`` returns."""
+
+    async def run(self, prompt: str, deps: DepsT | None = None, messages: str = "") -> OutputT:
+        """Run the agent and return its output.
+
+        Args:
+            prompt: the user's prompt.
+            deps: the agent's dependencies. They are stored, so they must be data.
+            messages: the earlier conversation, as the query ``messages`` returns it.
+        """
+        raise NotImplementedError
+
+    def approvals(self) -> list[Approval]:
+        """Query: the tool calls that wait for a person."""
+        raise NotImplementedError
+
+    def messages(self) -> str:
+        """Query: the conversation in pydantic-ai's JSON format, as of the last finished step."""
+        raise NotImplementedError
+
+
+_Call = tuple[str, str, dict[str, Any]]
+"""The id, the tool and the arguments of a call that needs approval."""
+
+
+def agent_workflow(
+    agent: Agent[DepsT, OutputT],
+    *,
+    name: str | None = None,
+    version: int = 1,
+    notify: Callable[[Approval], Awaitable[object]] | None = None,
+    usage_limits: UsageLimits | None = None,
+    retry: fa.RetryPolicy | None = None,
+    **step_options: Any,
+) -> type[AgentWorkflow[DepsT, OutputT]]:
+    """Build a workflow type that runs an agent.
+
+    The agent runs in a step until it has an answer or needs approvals. While the workflow waits for
+    them, no step is running. Then another step continues the conversation.
+
+    Args:
+        agent: an agent with the capability ``Durable``.
+        name: the name of the workflow type and its step; defaults to the agent's name.
+        version: the version of the workflow type.
+        notify: a step that is called with each new ``Approval``, for example to send an email.
+        usage_limits: pydantic-ai's limits. They apply to each step.
+        retry: the step's retry policy. By default, it has the ``maximum_attempts`` of ``Durable``.
+            Errors that a retry cannot fix, such as an exceeded usage limit, are never retried.
+        step_options: further options of ``fa.step``, such as ``start_to_close`` or ``on``.
+
+    Raises:
+        ConfigurationError: the agent lacks ``Durable``, or an option is invalid.
+    """
+    durable = Durable.from_agent(agent)
+    if durable is None:
+        raise fa.ConfigurationError(
+            "agent_workflow needs an agent whose calls are recorded: create it with"
+            ' Agent(..., name="support", capabilities=[Durable()])'
+        )
+    name = name or durable.name
+    outputs = [each for each in _outputs_in(agent.output_type) if each is not DeferredToolRequests]
+    are_types = all(isinstance(each, type) or get_origin(each) for each in outputs)
+    output_hint: Any = Union[tuple(outputs)] if outputs and are_types else Any  # noqa: UP007
+    deps_hint: Any = Any if agent.deps_type is object else agent.deps_type
+
+    async def turn(
+        prompt: str | None, deps: Any, messages: str, answers: dict[str, bool]
+    ) -> tuple[Any, str, list[_Call]]:
+        return await _run_agent(agent, usage_limits, prompt, deps, messages, answers)
+
+    returned: Any = tuple[Optional[output_hint], str, list[_Call]]  # noqa: UP045
+    turn.__annotations__ |= {"deps": deps_hint, "return": returned}
+    policy = fa.RetryPolicy(maximum_attempts=durable.maximum_attempts) if retry is None else retry
+    if isinstance(policy, fa.RetryPolicy):  # otherwise ``fa.step`` refuses it
+        final = (*policy.non_retryable_error_types, *NON_RETRYABLE_ERRORS)
+        policy = attrs.evolve(policy, non_retryable_error_types=final)
+    step = fa.step(name=name, loop="asyncio", retry=policy, **step_options)(turn)
+    cls = _workflow_class(step, notify)
+    cls.run.__annotations__ |= {"deps": deps_hint, "return": output_hint}
+    if deps_hint not in (Any, type(None)):
+        cls.run.__defaults__ = ("",)  # a start without dependencies is refused
+    workflow = fa.workflow(name=name, version=version)(cls)
+    return cast("type[AgentWorkflow[DepsT, OutputT]]", workflow)
+
+
+def _workflow_class(
+    turn: Callable[..., Awaitable[tuple[Any, str, list[_Call]]]],
+    notify: Callable[[Approval], Awaitable[object]] | None,
+) -> Any:
+    class AgentRun:
+        def __init__(self) -> None:
+            self.conversation = ""
+            self.asked: list[tuple[fa.Promise[bool], Approval]] = []
+
+        async def run(self, prompt: str, deps: Any = None, messages: str = "") -> Any:
+            self.conversation = messages
+            output, self.conversation, calls = await turn(prompt, deps, messages, {})
+            while calls:
+                self.asked = [_ask(call) for call in calls]
+                for _, approval in self.asked:
+                    if notify is not None:
+                        await notify(approval)
+                answers = {
+                    call[0]: await promise.wait()
+                    for call, (promise, _) in zip(calls, self.asked, strict=True)
+                }
+                output, self.conversation, calls = await turn(
+                    None, deps, self.conversation, answers
+                )
+            return output
+
+        @fa.query
+        def approvals(self) -> list[Approval]:
+            """The tool calls that wait for a person."""
+            return [approval for promise, approval in self.asked if not promise.done]
+
+        @fa.query
+        def messages(self) -> str:
+            """The conversation in pydantic-ai's JSON format."""
+            return self.conversation
+
+    return AgentRun
+
+
+def _ask(call: _Call) -> tuple[fa.Promise[bool], Approval]:
+    promise = fa.promise(bool)
+    return promise, Approval(promise.token, *call[1:])
+
+
+async def _run_agent(
+    agent: Agent[Any, Any],
+    usage_limits: UsageLimits | None,
+    prompt: str | None,
+    deps: object,
+    messages: str,
+    answers: dict[str, bool],
+) -> tuple[Any, str, list[_Call]]:
+    """Return the output, the conversation, and the calls that need approval, if any."""
+    try:
+        history = ModelMessagesTypeAdapter.validate_json(messages or "[]")
+    except ValueError as error:
+        raise fa.InvalidInput(
+            f"messages must be JSON from the query messages or all_messages_json(): {error}"
+        ) from None
+    run = partial(
+        agent.run,
+        prompt,
+        deps=deps,
+        message_history=history,
+        deferred_tool_results=DeferredToolResults(approvals={**answers}) if answers else None,
+        usage_limits=usage_limits,
+    )
+    token = _STEP_LIMITS_ATTEMPTS.set(True)
+    try:
+        result = await _with_deferred_calls(agent, run)
+    except Exception as error:
+        seconds = model_error_retry_after(error, maximum=_RETRY_AFTER_SECONDS_MAX)
+        if seconds is not None:
+            raise fa.RetryAfter(seconds, str(error)) from error
+        raise
+    finally:
+        _STEP_LIMITS_ATTEMPTS.reset(token)
+    output, conversation = result.output, result.all_messages_json().decode()
+    if not isinstance(output, DeferredToolRequests):
+        return output, conversation, []
+    if output.calls:
+        raise fa.NonRetryableError(
+            f"tool {output.calls[0].tool_name} was deferred to an external system, but"
+            " agent_workflow only waits for approvals. Call the agent from a step of your own"
+            " workflow, and wait for the tool's result there"
+        )
+    validated = output.validated_args
+    calls = [
+        (call.tool_call_id, call.tool_name, validated.get(call.tool_call_id, call.args_as_dict()))
+        for call in output.approvals
+    ]
+    return None, conversation, calls
+
+
+async def _with_deferred_calls(
+    agent: Agent[Any, Any], run: Callable[..., Awaitable[AgentRunResult[Any]]]
+) -> AgentRunResult[Any]:
+    """Let the run end with calls that need approval, even if the agent does not declare that."""
+    if DeferredToolRequests not in list(_outputs_in(agent.output_type)):
+        try:
+            return await run(output_type=[agent.output_type, DeferredToolRequests])
+        except UserError as error:  # an agent with output validators refuses before it starts
+            if "when the agent has output validators" not in str(error):
+                raise
+    return await run()
+
+
+def _outputs_in(spec: object) -> Iterator[object]:
+    """The types and functions in an ``output_type``, without its lists and markers."""
+    if isinstance(spec, Sequence):
+        for each in spec:
+            yield from _outputs_in(each)
+    elif isinstance(spec, ToolOutput):
+        yield from _outputs_in(spec.output)
+    elif isinstance(spec, NativeOutput | PromptedOutput):
+        yield from _outputs_in(spec.outputs)
+    elif get_origin(spec) in (Union, UnionType):
+        yield from _outputs_in(get_args(spec))
+    else:
+        yield type(None) if spec is None else spec
