@@ -23,6 +23,7 @@ from flowactor.simulation.faults import (
     Crash,
     Fault,
     Partition,
+    WorkerCrash,
     WorkerFault,
     end_of,
     kind_of,
@@ -32,6 +33,7 @@ from flowactor.simulation.faults import (
 from flowactor.simulation.scenario import Scenario, run_invariants
 from flowactor.simulation.strike import Strike
 from flowactor.simulation.trace import Kind, Trace
+from flowactor.simulation.workers.labels import worker_names
 from flowactor.simulation.world import Effect, Ledger, World
 
 
@@ -158,6 +160,9 @@ class RunContext:
         if strike.kind == "partition":
             others = tuple(n for n in range(1, self.scenario.machines + 1) if n != struck)
             self._begin(Partition(((struck,), others), at, at + strike.seconds))
+        elif strike.kind == "worker-crash":
+            for name in worker_names(self.scenario.app, self.scenario.worker_app):
+                self._begin(WorkerCrash(name, at, at + strike.seconds))
         elif self._target.is_up(struck):
             self._begin(Crash(struck, at, at + strike.seconds))
 

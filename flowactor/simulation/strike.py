@@ -25,6 +25,7 @@ STRIKES: Final = {
     "owner-crash": "the node that owns the run is killed and restarted",
     "crash": "one given node is killed and restarted; each node takes a turn",
     "partition": "the node that owns the run is cut off from all others, then reconnected",
+    "worker-crash": "all workers are killed and restarted; part of both searches for crashes",
 }
 """Kind -> description."""
 
@@ -38,7 +39,7 @@ class Strike:
         point: number of the point, from 1. Nothing happens if the run has fewer points.
         seconds: virtual time until the fault ends.
         node: target of a ``crash``; nothing happens if it is down at that moment. Other kinds hit
-            the owner of the point's run and need 0 here.
+            the owner of the point's run or the workers, and need 0 here.
 
     Raises:
         ConfigurationError: a field is invalid.

@@ -403,4 +403,4 @@ def test_an_impossible_strike_is_refused(make, said):
     """An invalid strike is refused with an explanation."""
     with pytest.raises(ConfigurationError, match=said):
         make()
-    assert list(STRIKES) == ["owner-crash", "crash", "partition"]
+    assert list(STRIKES) == ["owner-crash", "crash", "partition", "worker-crash"]

@@ -34,9 +34,9 @@ from flowactor.simulation.coverage import EXPECTED
 from flowactor.simulation.exhaustive import (
     Exhaustive,
     baseline_of,
-    every_strike,
     seconds_of_strikes,
     strike_everywhere,
+    strikes_of,
 )
 from flowactor.simulation.faults import KINDS, parse_kinds
 from flowactor.simulation.outcome import ENDLESS, Outcome
@@ -482,7 +482,7 @@ class _Session:
         scenario = self.plan.quiet(seed)
         baseline = baseline_of(scenario, self.plan.run)
         points = 0 if baseline.failure else baseline.points
-        strikes = every_strike(kind, points, scenario.nodes, seconds_of_strikes(baseline))
+        strikes = strikes_of(scenario, kind, points, seconds_of_strikes(baseline))
         with (
             self._progress() as progress,
             self.plan.struck(seed, strikes, self._jobs) as outcomes,
@@ -520,7 +520,9 @@ class _Session:
             rows = [
                 (
                     blow.strike.point,
-                    blow.strike.node or "owner",
+                    "workers"
+                    if blow.strike.kind == "worker-crash"
+                    else blow.strike.node or "owner",
                     blow.failure.checker if blow.failure else "",
                     blow.failure.message if blow.failure else "",
                 )

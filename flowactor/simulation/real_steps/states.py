@@ -87,9 +87,9 @@ class _Reader:
         shown = bytes(value) if isinstance(value, memoryview) else value
         return _Cell(_TIME.sub("<time>", repr(shown)), is_number)
 
-    def _is_recent(self, number: float) -> bool:
+    def _is_recent(self, number: float | Decimal) -> bool:
         now = self._now_seconds
-        return isinstance(number, int | float) and now - RECENT_SECONDS < number < now + 60
+        return now - RECENT_SECONDS < float(number) < now + 60
 
 
 def read_state(name: str, value: object, now_seconds: float) -> State:
@@ -125,8 +125,9 @@ def _fields_of(value: Any, depth: int) -> Mapping[Any, Any] | None:
         return attrs.asdict(value, recurse=False)
     if dataclasses.is_dataclass(kind):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
+    has_no_repr = not any("__repr__" in vars(base) for base in kind.__mro__[:-1])
     is_model = any(hasattr(kind, mark) for mark in ("model_fields", "__table__", "_meta"))
-    if is_model or (kind.__repr__ is object.__repr__ and hasattr(value, "__dict__")):
+    if is_model or (has_no_repr and hasattr(value, "__dict__")):
         return {name: item for name, item in vars(value).items() if not name.startswith("_")}
     return None
 
@@ -149,7 +150,8 @@ def generated_parts(one: State, other: State) -> Ignored:
                 continue
             is_number = any(cell.is_number for cell in (*cells[0], *cells[1]))
             is_single = isinstance(one[name], _Cell)
-            if _SERIAL.search(column or name) or not (is_number or is_single):
+            is_alone = all(row.keys() == {"0"} for row in tables[0])  # such as a count
+            if (_SERIAL.search(column or name) and not is_alone) or not (is_number or is_single):
                 ignored.add((name, column))
     if difference := describe_difference(one, other, frozenset(ignored)):
         raise ConfigurationError(

@@ -328,6 +328,19 @@ def test_steps_on_workers_are_real_too(kind):
     assert "".join(LOG) == "aab"
 
 
+@pytest.mark.long
+def test_a_search_for_crashes_also_kills_workers():
+    """A crash of the owner alone never repeats a step that runs on a worker."""
+    step = step_of("plain", partial(LOG.append, "a"), int, on="gpu")
+    app, options = scenario_of(step).app, {"real_steps": True, "setup": LOG.clear, "state": log}
+    with pytest.raises(ScenarioFailed, match="log has 2 rows instead of 1 after a crash in `work`"):
+        check_every_crash(app, "main", worker_app=fa.App([step]), **options)
+    with pytest.raises(ConfigurationError, match="needs workers"):
+        check_every_crash(
+            scenario_of(logging_step("plain")).app, "main", kind="worker-crash", **options
+        )
+
+
 @pytest.fixture
 def flowactor_app():
     return scenario_of(logging_step("asyncio", 2.0)).app

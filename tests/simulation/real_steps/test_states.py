@@ -84,7 +84,13 @@ def test_generated_values_and_the_order_of_rows_are_ignored():
 
 @pytest.mark.parametrize(
     ("first", "second"),
-    [(["a"], ["a", "a"]), (10, 20), ([{"stock": 9}], [{"stock": 8}]), ("a", "aa")],
+    [
+        (["a"], ["a", "a"]),
+        (10, 20),
+        ([{"stock": 9}], [{"stock": 8}]),
+        ("a", "aa"),
+        ([(1,)], [(2,)]),
+    ],
 )
 def test_a_state_that_was_not_reset_is_not_mistaken_for_generated(first, second):
     """Ignoring such a value would make every run pass."""
