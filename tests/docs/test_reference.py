@@ -111,10 +111,11 @@ def test_json_of_the_reference_has_the_shapes_of_the_commands(tmp_path, capsys):
     """Every JSON block of ``docs/reference/output.md`` names exactly the fields that its command
     prints.
     """
-    error, ready, *documented = [json.loads(block) for block in JSON.findall(OUTPUT)]
+    error, ready, worker_ready, *documented = [json.loads(block) for block in JSON.findall(OUTPUT)]
     Output(True).error(errors.NotFound("there is no run nope"))
     assert json.loads(capsys.readouterr().err) == error
     assert ready.keys() == {"event", "node", "cluster", "address", "data", "pid"}
+    assert worker_ready.keys() == {"event", "worker", "labels", "pid"}
     shown = trio.run(printed, tmp_path)
     assert len(documented) == len(shown)
     for block, (command, document) in zip(documented, shown.items(), strict=True):

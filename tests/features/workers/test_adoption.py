@@ -11,9 +11,10 @@ from tests.features.messages.conftest import add_group
 from tests.features.workers import remote
 from tests.features.workers.remote import ENDED, job, numbers, steps_of
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
-@pytest.mark.long
 async def test_restarting_every_node_repeats_no_body(sites, autojump_clock, how):
     """Each new owner adopts the body, and the history shows further attempts."""
     async with sites(3) as site:
@@ -67,7 +68,6 @@ async def test_a_result_survives_an_owner_that_could_not_record_it(sites, autoju
         site.nodes.heal()
 
 
-@pytest.mark.long
 async def test_an_outdated_owner_cannot_cancel_an_adopted_body(sites, autojump_clock):
     """The isolated owner gets no heartbeats and gives up, but the body is no longer its own."""
     async with sites(3) as site:
@@ -80,7 +80,6 @@ async def test_an_outdated_owner_cannot_cancel_an_adopted_body(sites, autojump_c
         site.nodes.heal()
 
 
-@pytest.mark.long
 async def test_a_body_follows_its_run_to_another_group(sites, autojump_clock):
     """Moving a hash slot releases the body, and the new group adopts it."""
     async with sites() as site:

@@ -68,6 +68,7 @@ async def test_schedule_to_close_ends_the_wait(sites, autojump_clock):
 
 @pytest.mark.parametrize("limit", ["start_to_close", "heartbeat", "schedule_to_close"])
 @pytest.mark.parametrize("is_frozen", [False, True])
+@pytest.mark.long
 async def test_time_limits_hold_on_workers(sites, autojump_clock, limit, is_frozen):
     """A limit fails the attempt and cancels the body, also if the worker no longer answers."""
     async with sites() as site:
@@ -255,10 +256,11 @@ async def test_a_worker_finds_nodes_that_join_later(sites, autojump_clock):
         await site.until(lambda: worker.nodes == (1, 2))
 
 
-async def test_a_node_with_the_label_executes_the_step_itself(tmp_path, autojump_clock):
+@pytest.mark.long
+async def test_a_node_with_the_label_executes_the_step_itself(tmp_path):
     """No worker can reach a local cluster, so its nodes have all labels."""
     async with fa.local_cluster(app_of("node"), data=tmp_path, size=1) as [node]:
-        assert await node.client.execute(nap.run, 1) == "node"
+        assert await node.client.execute(nap.run, 0) == "node"
 
 
 @pytest.fixture

@@ -64,6 +64,7 @@ async def test_a_worker_may_read_and_write_json(sites, autojump_clock):
     ],
     ids=["misfit", "no JSON", "no payload", "final error", "details", "value", "stream"],
 )
+@pytest.mark.long
 async def test_a_bad_value_fails_the_step_and_keeps_the_connection(
     sites, autojump_clock, message, text
 ):
@@ -131,6 +132,7 @@ async def test_a_malformed_start_closes_the_connection_with_the_reason(
     ],
     ids=["size", "line", "time", "unknown", "type"],
 )
+@pytest.mark.long
 async def test_a_malformed_message_loses_the_attempts_of_its_worker(
     sites, autojump_clock, message, reason
 ):

@@ -19,12 +19,12 @@ from flowactor.security import Account, Role, Tokens, new_token
 from flowactor.security.tokens import TOKEN_BYTES
 from tests.cli.conftest import Commands
 from tests.features.tracing.test_spans import provider, spans
-from tests.features.workers import served
-from tests.features.workers.served import app
+from tests.processes import on_workers
+from tests.processes.on_workers import app
 
 __all__ = ["provider", "spans"]
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 ACCOUNTS = {
     "worker": Account("fleet", Role.WORKER),
     "narrow": Account("narrow", Role.WORKER, ("traced",)),
@@ -58,58 +58,64 @@ def node(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.processes
 def test_a_worker_shares_the_loop_and_the_lifespan_of_an_asyncio_program(node):
     """Async steps run in the loop that entered the worker, and can record checkpoints there."""
 
     async def main():
         async with fa.Worker(app, node.address) as worker, fa.connect(node.address) as client:
             assert (worker.nodes, worker.labels) == ((1,), ("heavy", "web"))
-            assert await client.execute(served.share.run)
+            assert await client.execute(on_workers.share.run)
         assert worker.nodes == ()
 
     asyncio.run(main())
 
 
 @pytest.mark.long
+@pytest.mark.processes
 async def test_a_worker_shares_the_loop_of_a_trio_program(node):
     """Trio steps run in the thread that entered the worker."""
     async with fa.Worker(app, node.address), fa.connect(node.address) as client:
-        assert await client.execute(served.thread_name.run) == threading.current_thread().name
+        assert await client.execute(on_workers.thread_name.run) == threading.current_thread().name
 
 
 @pytest.mark.long
+@pytest.mark.processes
 def test_a_plain_step_logs_to_its_run_and_is_cancelled(node):
     """The line appears once, ``show`` names the worker, and a heartbeat ends the cancelled body."""
-    handle, commands = node.client.start(served.spin.run, id="s"), Commands(node.address)
+    handle, commands = node.client.start(on_workers.spin.run, id="s"), Commands(node.address)
     until(lambda: "waiting for a worker with the label web" in commands("show", "s").output)
     with fa.sync.Worker(app, node.address, name="w-1"):
-        assert served.STARTED.wait(60)
+        assert on_workers.STARTED.wait(60)
         assert "running on w-1" in commands("show", "s").output
         handle.cancel()
-        assert served.STOPPED.wait(60)
+        assert on_workers.STOPPED.wait(60)
     assert [line.text for line in handle.logs().lines] == ["spinning 1"]
 
 
 @pytest.mark.long
+@pytest.mark.processes
 def test_the_spans_of_a_body_are_below_the_span_of_its_step(node, spans):
     """The node records the span of the step, and the worker gets its context."""
     with fa.sync.Worker(app, node.address), trace.get_tracer("test").start_as_current_span("web"):
-        node.client.execute(served.traced.run)
+        node.client.execute(on_workers.traced.run)
     until(lambda: spans.named("run traced") and spans.named("step traced"))
     assert "web/start traced/run traced/step traced/inside" in spans.paths()
 
 
 @pytest.mark.long
+@pytest.mark.processes
 def test_the_time_limit_of_a_process_begins_after_its_imports(node, monkeypatch):
     """The node does not count the time in which the worker starts a process."""
     monkeypatch.setenv("SLOW_IMPORT", "1")
     with fa.sync.Worker(app, node.address, labels=["heavy"]):
-        handle = node.client.start(served.crunch.run)
+        handle = node.client.start(on_workers.crunch.run)
         assert handle.result() != os.getpid()
     assert [line.text for line in handle.logs().lines] == ["crunching"]
 
 
 @pytest.mark.long
+@pytest.mark.processes
 def test_the_role_worker_stands_apart(node):
     """An operator cannot be a worker, an admin can, and a worker can do nothing else."""
     for token, text in ((TOKENS["operator"], "needs the role worker"), ("fa_x", "not know")):
@@ -121,19 +127,21 @@ def test_the_role_worker_stands_apart(node):
         with pytest.raises(fa.Forbidden):
             client.list()
         with pytest.raises(fa.Forbidden):
-            client.start(served.traced.run)
+            client.start(on_workers.traced.run)
 
 
 @pytest.mark.long
+@pytest.mark.processes
 def test_a_worker_gets_only_the_steps_of_its_workflow_types(node):
     """An older step of another type keeps waiting."""
-    other = node.client.start(served.share.run)
+    other = node.client.start(on_workers.share.run)
     with fa.sync.Worker(app, node.address, token=TOKENS["narrow"], slots=1):
-        node.client.execute(served.traced.run)
+        node.client.execute(on_workers.traced.run)
         assert [step.state for step in other.describe().steps] == ["waiting for a worker"]
 
 
 @pytest.mark.long
+@pytest.mark.processes
 def test_revoking_a_token_disconnects_its_worker(node, tmp_path):
     """The node checks the token at each beat."""
     with fa.sync.Worker(app, node.address, token=TOKENS["revoked"]) as worker:
@@ -142,9 +150,10 @@ def test_revoking_a_token_disconnects_its_worker(node, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.processes
 def test_the_command_drains_on_sigterm(node, tmp_path):
     """``flowactor worker`` finishes its running step after the signal, and then exits with 0."""
-    options = ["--app", "tests.features.workers.served:app", "--connect", node.address, "--json"]
+    options = ["--app", "tests.processes.on_workers:app", "--connect", node.address, "--json"]
     options += ["--token", TOKENS["worker"], "--label", "web", "--drain", "60", "--name", "w-1"]
     command = [sys.executable, "-m", "flowactor", "worker", *options]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE) as process:
@@ -156,7 +165,7 @@ def test_the_command_drains_on_sigterm(node, tmp_path):
                 "labels": ["web"],
                 "pid": process.pid,
             }
-            handle = node.client.start(served.wait_for_file.run, str(tmp_path / "go"))
+            handle = node.client.start(on_workers.wait_for_file.run, str(tmp_path / "go"))
             until((tmp_path / "go.begun").exists)
             process.send_signal(signal.SIGTERM)
             until(lambda: node.client.workers().workers[0].is_draining)
@@ -170,7 +179,7 @@ def test_the_command_drains_on_sigterm(node, tmp_path):
     ("options", "text"),
     [
         ({"app": fa.App([])}, "lists no step with a label"),
-        ({"app": served.share}, r"write fa.App\(\[my_step\]\)"),
+        ({"app": on_workers.share}, r"write fa.App\(\[my_step\]\)"),
         ({"labels": ["gpu"]}, "no step with the label 'gpu'; its labels are heavy, web"),
         ({"labels": "web"}, "must be a list"),
         ({"slots": 0}, "slots must be"),
