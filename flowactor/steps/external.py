@@ -15,7 +15,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final
 
-from attrs import evolve, frozen
+from attrs import define, evolve, frozen
 
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.errors import ConfigurationError, WorkerLost, WorkflowMisuse
@@ -199,7 +199,7 @@ def _unpickled(job: bytes, label: str, loop: LoopKind | None) -> _Task:
     return _Task(pickle.loads(job), label, loop)  # noqa: S301  # from our own node
 
 
-@frozen
+@define
 class _NoReports:
     """The ``Reporter`` of a body on an executor, which has no channel back to the node."""
 

@@ -138,7 +138,7 @@ class NodeProcess:
         self.step_tasks: Final = ProcessStepTasks(self, context.bodies)
         steps = InlineSteps(self.step_tasks.start_soon, default_loop=context.app.loop)
         cls = StepRunner if context.bodies.has_fast_path else SlowPathRunner
-        pool = context.pools and context.pools.start(node, self.code)
+        pool = None if context.pools is None else context.pools.start(node, self.code)
         self.steps: Final = cls(
             self.group, self._observe, steps, self._calls, client=self._client, workers=pool
         )

@@ -147,6 +147,7 @@ class Fleet:
         self._checkers: Final = checkers
         self._world: Final = world
         self._is_open = False
+        world.workers.update((each.number, name) for name, each in self.machines.items())
         checkers.runs.books.steps.workers.steps = frozenset().union(*self._steps.values())
 
     def open(self) -> None:

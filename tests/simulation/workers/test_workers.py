@@ -206,6 +206,7 @@ def test_a_failure_shrinks_to_the_fault_of_a_worker():
     failing = scenario(*faults, invariants=(films.rendered_once,))
     shrunk = shrink(failing, simulate(failing).failure, simulate, budget=14)
     assert [type(fault) for fault in shrunk.scenario.faults] == [WorkerCrash]
+    assert "attempt 1 on worker gpu-" in shrunk.failure.message
     script = {}
     exec(evolve(PLAN, worker_app="").script(shrunk.scenario, shrunk.failure), script)
     assert script["SCENARIO"].worker_app is films.gpu
