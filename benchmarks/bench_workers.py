@@ -37,9 +37,8 @@ from workload import (
 
 import flowactor as fa
 
-SLEEP_SECONDS = 0.2
 SLEEPING_SLOTS = 4
-"""Slots of each worker for sleeping steps. So one worker can do 20 of them per second."""
+"""Slots of each worker for sleeping steps."""
 PLACES = {"local": None, "remote": "bench"}
 """The labels of the steps that are compared."""
 
@@ -64,15 +63,15 @@ def workflow_of(name: str, place: str) -> Any:
 
 
 @fa.step(on="sleepy")
-async def nap() -> None:
-    await asyncio.sleep(SLEEP_SECONDS)
+async def nap(seconds: float) -> None:
+    await asyncio.sleep(seconds)
     SLEPT.append(time.perf_counter())
 
 
 @fa.workflow
-async def keep_napping() -> None:
+async def keep_napping(seconds: float) -> None:
     while True:
-        await nap()
+        await nap(seconds)
 
 
 WORKFLOWS = {key: workflow_of(*key) for key in STEPS_OF}
@@ -145,24 +144,24 @@ class Bench:
 
     async def scaling(self) -> None:
         """There are twice as many runs as slots, so that a step is always waiting."""
-        rows = []
+        rows, sleep = [], self.chosen.sleep
         for count in self.chosen.workers:
             progress(f"{count} workers with sleeping steps ...")
             slots = count * SLEEPING_SLOTS
             async with self.workers(count):
-                runs = [await self.client.start(keep_napping) for _ in range(2 * slots)]
+                runs = [await self.client.start(keep_napping, sleep) for _ in range(2 * slots)]
                 await asyncio.sleep(self.chosen.seconds / 2)
                 SLEPT.clear()
                 async with asyncio.timeout(START_SECONDS_MAX):
                     await asyncio.sleep(2 * self.chosen.seconds)
                     while len(SLEPT) <= slots:  # noqa: ASYNC110
-                        await asyncio.sleep(SLEEP_SECONDS)
+                        await asyncio.sleep(sleep)
                 # The slots work in lockstep, so only whole turns of all of them are counted.
                 steps = (len(SLEPT) - 1) // slots * slots
                 rate = steps / (SLEPT[steps] - SLEPT[0])
                 await asyncio.gather(*(run.terminate() for run in runs))
-            rows.append([str(count), f"{rate:,.1f}", f"{rate * SLEEP_SECONDS / slots:.0%}"])
-        title = f"Steps that sleep {SLEEP_SECONDS} s, with {SLEEPING_SLOTS} slots per worker"
+            rows.append([str(count), f"{rate:,.1f}", f"{rate * sleep / slots:.0%}"])
+        title = f"Steps that sleep {sleep} s, with {SLEEPING_SLOTS} slots per worker"
         headings = ["workers", "steps per second", "of the ideal"]
         print_table(f"{title} (aim: linear growth)", headings, rows)
 
@@ -198,6 +197,7 @@ def main() -> None:
     add("--values", nargs="+", choices=VALUES, default=["integer", "model"])
     add("--loads", nargs="+", type=positive, default=[1, 32], help="runs at once")
     add("--workers", nargs="+", type=positive, default=[1, 2, 4, 8, 16], help="numbers to compare")
+    add("--sleep", type=float, default=0.2, help="seconds that a sleeping step takes")
     add("--idle", type=positive, default=200, help="number of idle workers")
     add("--rounds", type=positive, default=3, help="rounds for each comparison of CPU time")
     add("--seconds", type=float, default=2.0, help="length of a round; other times scale with it")
