@@ -293,7 +293,7 @@ def check_deeds(world: World) -> None:
     """
     done: dict[tuple[str, str], list[Any]] = {}
     for name, ledger in world.ledgers.items():
-        if name not in ("calls", "tables"):
+        if name not in ("calls", "contexts", "tables"):
             for whose, what in ledger.values:
                 done.setdefault((whose, name), []).append(what)
     for workflow_id in {whose: None for whose, _ in done} | dict.fromkeys(world.results):
@@ -320,7 +320,7 @@ def _is_part(deeds: list[Any], wanted: list[Any], *, in_order: bool, whole: bool
 def check_one_effect_a_step(world: World) -> None:
     """No step with an idempotency key has an effect twice."""
     for name, ledger in world.ledgers.items():
-        if name != "calls":
+        if name not in ("calls", "contexts"):
             ledger.check_each_step_once()
 
 
