@@ -292,6 +292,8 @@ def skipping_time(*, busy_seconds: float | timedelta = BUSY_SECONDS) -> Iterator
     the block, the runs and the time continue. A ``sync.Node`` that is still running at the end is
     stopped. In pytest, the fixture ``flowactor_clock`` opens such a block.
 
+    ``connect`` and ``Worker`` are not redirected: they still reach the address that they are given.
+
     Args:
         busy_seconds: how long ``skip`` waits for running steps at each timer.
 
