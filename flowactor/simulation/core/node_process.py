@@ -136,12 +136,7 @@ class NodeProcess:
             calls=self._calls,
         )
         self.step_tasks: Final = ProcessStepTasks(self, context.bodies)
-        steps = InlineSteps(self.step_tasks.start_soon, default_loop=context.app.loop)
-        cls = StepRunner if context.bodies.has_fast_path else SlowPathRunner
-        pool = None if context.pools is None else context.pools.start(node, self.code)
-        self.steps: Final = cls(
-            self.group, self._observe, steps, self._calls, client=self._client, workers=pool
-        )
+        self.steps: Final = self._step_runner()
         self.variables: Final = VariableActors(self.step_tasks, self.group)
         self.instances: Final = self._run_actors()
         self._courier: Final = Courier(self.group, self._incarnation, self.watch)
@@ -149,6 +144,13 @@ class NodeProcess:
         self.group.begin()
         self.group.wake()
         self._beat()
+
+    def _step_runner(self) -> StepRunner:
+        context = self._context
+        steps = InlineSteps(self.step_tasks.start_soon, default_loop=context.app.loop)
+        cls = StepRunner if context.bodies.has_fast_path else SlowPathRunner
+        pool = None if context.pools is None else context.pools.start(self.node, self.code)
+        return cls(self.group, self._observe, steps, self._calls, client=self._client, workers=pool)
 
     def _client(self) -> object:
         return self._step_requests.client
