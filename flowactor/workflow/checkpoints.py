@@ -149,9 +149,7 @@ class Checkpoints:
         return self._results
 
 
-async def compute_in_step(
-    name: str, function: Callable[..., Any], args: tuple[Any, ...], retry: object
-) -> Any:
+async def compute_in_step(name: str, function: object, args: tuple[Any, ...], retry: object) -> Any:
     """``fa.compute`` for a caller that is not workflow code."""
     info, where = current_step(), f"compute {checked_name(name, 'compute')}"
     if info is None:
@@ -193,7 +191,8 @@ def _differ(before: tuple[Any, ...], now: tuple[Any, ...]) -> bool:
     such as connections, do not count.
     """
     for one, other in zip(before, now, strict=False):
-        if one is not other and type(one).__eq__ is not object.__eq__:
+        equality: object = type(one).__eq__
+        if one is not other and equality is not object.__eq__:
             with suppress(TypeError, ValueError):  # arrays have no truth value
                 if one != other:
                     return True

@@ -9,7 +9,7 @@ import pytest
 
 from tests.docs.blocks import DOCS
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]
 
 SOURCE = (DOCS / "examples/agent/refunds.py").read_text()
 
