@@ -80,14 +80,7 @@ class _Link:
         self.heard_at = self.joined_at
 
     def send(self, message: object) -> None:
-        """Messages about several attempts share a frame. A single attempt has nothing to wait for,
-        and sending at once saves some passes of the event loop.
-        """
-        if len(self.loans) + len(self.taker.offers) > 1:
-            self.outbox.put(records.encode(message))
-        else:
-            self.outbox.add(records.encode(message))
-            self.outbox.flush()
+        self.outbox.put(records.encode(message))
 
     def hear(self) -> None:
         self.heard_at = trio.current_time()
