@@ -2,8 +2,8 @@
 
 import asyncio
 import json
+import queue
 import sys
-import time
 from collections import Counter
 from dataclasses import dataclass
 
@@ -29,6 +29,7 @@ from flowactor.testing import step_attempt
 
 DONE = Counter()
 BROKEN = set()
+TOLD = queue.SimpleQueue()
 QUICKLY = fa.RetryPolicy(initial_interval=0.001, maximum_attempts=2)
 
 
@@ -93,7 +94,7 @@ def far() -> str:
 
 @fa.step
 def tell(approval: Approval) -> None:
-    DONE[f"told {approval.arguments['cents']}"] += 1
+    TOLD.put(approval)
 
 
 @dataclass
@@ -223,12 +224,9 @@ def test_tokens_reach_a_browser_as_server_sent_events(node):
 def test_approvals_hold_no_slot(node):
     """The node has one slot, and serves another run meanwhile. A denied call never runs."""
     run = node.client.start(Clerk.run, "hi")
-    for _ in range(3000):
-        if DONE["told 2"]:
-            break
-        time.sleep(0.01)
-    first, second = run.query(Clerk.approvals)
-    assert (first.tool, first.arguments, DONE["told 1"]) == ("refund", {"cents": 1}, 1)
+    first, second = TOLD.get(timeout=60), TOLD.get(timeout=60)
+    assert run.query(Clerk.approvals) == [first, second]
+    assert (first.tool, first.arguments) == ("refund", {"cents": 1})
     assert node.client.execute(Chat.run, "meanwhile") == "meanwhile"
     node.client.resolve(second.token, False)
     assert run.query(Clerk.approvals) == [first]
