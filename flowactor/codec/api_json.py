@@ -1,9 +1,8 @@
 """Values as the JSON of the HTTP API. ``payload_schema`` describes the same JSON.
 
 It is the JSON of the command line, restricted to what any language can parse: times have no zone
-name, URLs are strings, and numbers that are not finite are ``null``. Input is read like the command
-line's, and also in each form that the API writes. Inside a Pydantic model, for example, bytes are
-base64 as they are everywhere else.
+name, URLs are strings, and numbers that are not finite are ``null``. A Pydantic model has the JSON
+of ``model_json``. Input is read like the command line's, and also in each form that the API writes.
 """
 
 import datetime as dt
@@ -11,22 +10,23 @@ import functools
 import json
 import math
 import re
-from collections import abc, deque
-from collections.abc import Callable, Mapping
+import typing
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
 from cbor2 import CBORTag
 
-from flowactor.codec import numpy_values
+from flowactor.codec import model_json
 from flowactor.codec.cbor import load_one
 from flowactor.codec.compact_form import expanded, may_have_short_models
 from flowactor.codec.declared_classes import classes_in, declare
 from flowactor.codec.payload_converters import CONVERTERS, has_converter
-from flowactor.codec.payload_decoder import Decode, Reader
+from flowactor.codec.payload_decoder import Decode, Reader, from_wire
 from flowactor.codec.payload_encoder import to_wire
-from flowactor.codec.payload_fields import layout_of
-from flowactor.codec.payload_forms import ARRAYS, DEPTH_MAX, NO_FIRST_FORM, UNDECLARED, is_annotated
+from flowactor.codec.payload_fields import field_hints, layout_of
+from flowactor.codec.payload_forms import ARRAYS, DEPTH_MAX, NO_FIRST_FORM, is_annotated
 from flowactor.codec.payload_guard import from_caller
 from flowactor.codec.payload_json import from_json_form, to_json_form, without_types
 from flowactor.codec.payload_kinds import KINDS, base_of, kind_named, rebuild_subclass
@@ -38,11 +38,14 @@ from flowactor.codec.payload_types import (
     bare,
     class_named,
     expected,
+    find_imported,
     first_mismatch,
     inside,
     is_any,
     is_fielded,
     is_model,
+    is_named_tuple,
+    is_typed_dict,
     is_url,
     object_in,
     origin_of,
@@ -50,29 +53,38 @@ from flowactor.codec.payload_types import (
     type_name,
 )
 from flowactor.codec.value_classes import announce
-from flowactor.errors import InvalidInput
+from flowactor.errors import InvalidInput, UnencodableValue
 
 _TEXT_NAMES: Final = frozenset(name for name, _, _ in TEXTS.values())
 _URLS: Final = "pydantic.networks."
 _DEQUE: Final = type_name(deque)
+_EXACT_FLOATS: Final = 2**53
 
 
 # -- output ---------------------------------------------------------------------------------------
 
 
-def to_api_json(data: bytes, *, keeps_nan: bool = False) -> Any:
-    """Convert a payload to a JSON value. An empty payload is None. With ``keeps_nan``, numbers that
-    are not finite stay as they are, for a caller that refuses them.
+def to_api_json(data: bytes, *hints: Any, keeps_nan: bool = False) -> Any:
+    """Convert a payload to a JSON value. An empty payload is None.
+
+    Args:
+        data: the payload.
+        hints: the types that are declared for it. A model that they name has no ``"$type"``.
+        keeps_nan: leave numbers that are not finite as they are, for a caller that refuses them.
 
     Raises:
         InvalidInput: the bytes are not a payload.
+        UnencodableValue: a declared model cannot be read, or its serializer has failed.
     """
     if not data:
         return None
     try:
         plain = load_one(data, depth_max=DEPTH_MAX)
         plain = expanded(plain) if may_have_short_models(data) else plain
-        return to_json_form(_simplified(plain)) if keeps_nan else _shown(plain)
+        shown = to_json_form(_simplified(plain, _models_in(hints)))
+        return shown if keeps_nan else with_finite_numbers(shown)
+    except UnencodableValue:
+        raise
     except Exception as error:  # cbor2 raises errors of many types
         raise InvalidInput(f"payload: it is malformed: {error}") from error
 
@@ -89,32 +101,73 @@ def with_finite_numbers(value: Any) -> Any:
 
 
 def _shown(plain: Any) -> Any:
-    return with_finite_numbers(to_json_form(_simplified(plain)))
+    return with_finite_numbers(to_json_form(_simplified(plain, ())))
 
 
-def _simplified(plain: Any, *, has_hint: bool = False) -> Any:
-    """Remove from a wire form what only Python could read.
-
-    Args:
-        plain: the wire form.
-        has_hint: it is a field whose type only Pydantic knows, such as ``AwareDatetime``. Its times
-            are stored with a type name, which the schema makes unnecessary.
-    """
+def _simplified(plain: Any, models: Sequence[Any]) -> Any:
+    """Remove from a wire form what only Python could read. ``models`` are the declared ones."""
     if isinstance(plain, ARRAYS):
-        return [_simplified(item, has_hint=has_hint) for item in plain]
+        return [_simplified(item, models) for item in plain]
     if isinstance(plain, Mapping):
-        return {_key(key): _simplified(item, has_hint=has_hint) for key, item in plain.items()}
+        return {_key(key): _simplified(item, models) for key, item in plain.items()}
     if not isinstance(plain, CBORTag):
         return plain
     name, first, *rest = plain.value
-    if not is_annotated(plain):
-        if has_hint and name in _TEXT_NAMES:
-            return first
-    elif name in _TEXT_NAMES:
-        return _simplified(first, has_hint=has_hint)
-    elif name == "int" or (first is NO_FIRST_FORM and name.startswith(_URLS)):
-        return rest[0]
-    return CBORTag(plain.tag, _simplified(plain.value, has_hint=has_hint or name == UNDECLARED))
+    if is_annotated(plain):
+        if name in _TEXT_NAMES:
+            return _simplified(first, models)
+        if name == "int" or (first is NO_FIRST_FORM and name.startswith(_URLS)):
+            return rest[0]
+        match rest:
+            case [[Mapping(), [*_], _, _]] if first is NO_FIRST_FORM:
+                return _model_as_json(plain, models)
+    return CBORTag(plain.tag, _simplified(plain.value, models))
+
+
+def _models_in(hints: Iterable[Any]) -> list[Any]:
+    """The models that these hints name, except those inside other models."""
+    waiting, seen = list(hints), []
+    while waiting:
+        hint = bare(waiting.pop())
+        if any(hint is earlier for earlier in seen):
+            continue
+        waiting += typing.get_args(hint)
+        if is_fielded(hint) or is_typed_dict(hint) or is_named_tuple(hint):
+            if hint in seen:  # each generic class is a new object
+                continue
+            waiting += field_hints(hint).values()
+        seen.append(hint)
+    return [hint for hint in seen if is_model(hint) and hint.__module__ != "pydantic.main"]
+
+
+def _model_as_json(plain: CBORTag, models: Sequence[Any]) -> Any:
+    """Only its class knows which fields are secret, so a model is never shown as it is stored."""
+    name = plain.value[0]
+    declared = _declared_as(name, models)
+    try:
+        model = from_wire(plain, declared or Any)
+        shown = model_json.dump(model, declared or type(model), _in_own_form)
+    except Exception as error:  # runs users' serializers
+        found = first_mismatch(error)
+        reason = f"{name}{found.path} cannot be written as JSON: {found.text:.300}"
+        if declared:
+            raise UnencodableValue(reason) from error
+        shown = {"$error": reason}  # the other values of a stream or a run are still useful
+    return shown if declared else CBORTag(plain.tag, (name, shown))
+
+
+def _declared_as(name: str, models: Sequence[Any]) -> Any:
+    """The declared model that is the class of this name, or else its nearest base, or None."""
+    found = find_imported(name)
+    bases = found.__mro__ if isinstance(found, type) else ()
+    candidates = [cls for cls in models if type_name(cls) == name]
+    candidates += [cls for cls in bases if cls in models]
+    candidates += [cls for cls in models if not bases and same_name(name, type_name(cls))]
+    return candidates[0] if candidates else None
+
+
+def _in_own_form(value: Any, hint: Any) -> Any:
+    return to_json_form(_simplified(to_wire(hint)(value), _models_in([hint])))
 
 
 def _key(key: Any) -> str:
@@ -173,6 +226,15 @@ class _ApiReader(Reader):
                 return deque(self.any(items))
         return super().any(value)
 
+    def builtin(self, cls: type) -> Decode:
+        read = super().builtin(cls)
+
+        def decode(value: Any, target: Any) -> Any:
+            is_whole = type(value) is float and value.is_integer() and abs(value) < _EXACT_FLOATS
+            return read(int(value) if is_whole else value, target)  # in JSON, 2.0 is an integer
+
+        return decode if cls is int else read
+
     def foreign(self, cls: Any) -> Decode:
         if is_url(cls):
             return lambda value, _: cls(self.hook(str)(value, str))
@@ -219,7 +281,9 @@ class _ApiReader(Reader):
         return decode
 
     def first_fit(self, value: Any, members: list[Any], hint: Any) -> Any:
-        """For an object that fits no member of a union, name the wrong field of each class."""
+        """Among models, choose the one that uses most of the object's fields, as Pydantic does. If
+        the object fits no member of the union, name the wrong field of each class.
+        """
         classes = [member for member in members if is_model(member) or is_fielded(member)]
         if (
             not isinstance(value, dict)
@@ -227,14 +291,19 @@ class _ApiReader(Reader):
             or CONVERTERS.keys() & classes
         ):
             return super().first_fit(value, members, hint)
-        complaints = []
+        complaints, models = [], []
         for member in members:
             try:
-                return self.hook(member)(value, member)
+                made = self.hook(member)(value, member)
             except Exception as error:  # noqa: BLE001  # runs users' validators
                 found = first_mismatch(error)
-            place = origin_of(member).__name__ + found.path
-            complaints.append(f"{place}: {found.text:.200}")
+                complaints.append(f"{origin_of(member).__name__}{found.path}: {found.text:.200}")
+                continue
+            if not is_model(member):  # it has used all fields
+                return made
+            models.append(made)
+        if models:
+            return max(models, key=lambda model: len(model.model_fields_set))
         raise TypeMismatch(f"it fits no member of the union: {'; '.join(complaints)}")
 
     def key(self, key: Any, hint: Any) -> Any:
@@ -278,14 +347,18 @@ class _ApiReader(Reader):
                 if is_unset and not _accepts_none(field.annotation, self.decoder_of):
                     del result[key]  # ``count: int = None``
                     continue
+                if _is_json_value(field.annotation):  # its "$type" is a key like any other
+                    result[key] = to_json_form(plain[key])
+                    continue
                 if not (name in _special_fields(cls, len(CONVERTERS)) or _has_type(plain[key])):
                     continue
                 try:
                     result[key] = self.decoder_of(field.annotation)(plain[key])
                 except Exception as error:  # noqa: BLE001  # runs users' validators
-                    if _is_only_ours(field.annotation) or _has_type(plain[key], _is_class_name):
+                    if _is_only_ours(cls, name) or _has_type(plain[key], _is_class_name):
                         raise inside(f".{key}", error) from None
                     # Pydantic may know this form, such as "PT90S", or else names the mistake.
+                    result[key] = to_json_form(plain[key])
         return result
 
 
@@ -321,27 +394,32 @@ def _is_class_name(name: Any) -> bool:
     return not isinstance(name, str) or ("." in name and kind_named(name) is None)
 
 
-def _is_only_ours(hint: Any) -> bool:
-    """True if Pydantic must not get a value that flowactor has refused. It would take any string
-    for bytes, and does not know converters or NumPy.
-    """
-    return any(
-        cls in (bytes, bytearray) or has_converter(cls) or numpy_values.numpy_class(cls)
-        for cls in classes_in(hint)
-    )
-
-
 @functools.cache
 def _special_fields(cls: Any, _converters: int) -> frozenset[str]:
     """The fields whose JSON Pydantic does not read as flowactor writes it."""
     return frozenset(
         name
         for name, field in declared_fields(cls).items()
-        if _is_strict(cls)
-        or _is_only_ours(field.annotation)
-        or any(map(_is_special, classes_in(field.annotation)))
-        or _has_complex_keys(field.annotation)
+        if _is_only_ours(cls, name)
+        or (
+            (_is_strict(cls) or any(map(_is_special, classes_in(field.annotation))))
+            and not model_json.has_bytes(field.annotation)  # they have an encoding of their own
+        )
     )
+
+
+def _is_only_ours(cls: Any, name: str) -> bool:
+    """True if Pydantic must not get a field that flowactor has refused. It would take any string
+    for bytes, and does not know converters or NumPy.
+    """
+    hint = declared_fields(cls)[name].annotation
+    return name in model_json.fields_in_own_form(cls) or model_json.is_unknown_to_pydantic(hint)
+
+
+def _is_json_value(hint: Any) -> bool:
+    """True for Pydantic's ``JsonValue``, and for collections of it."""
+    is_alias = type(hint).__name__ == "TypeAliasType" and hint.__name__ == "JsonValue"
+    return is_alias or any(map(_is_json_value, typing.get_args(hint)))
 
 
 def _is_special(cls: type) -> bool:
@@ -355,9 +433,3 @@ def _is_strict(cls: Any) -> bool:
     """In strict mode, Pydantic would not take a string for a date, or a list for a tuple."""
     marks = (mark for field in declared_fields(cls).values() for mark in field.metadata)
     return bool(cls.model_config.get("strict")) or any(getattr(x, "strict", False) for x in marks)
-
-
-def _has_complex_keys(hint: Any) -> bool:
-    classes = classes_in(hint)
-    has_tuple = any(issubclass(cls, tuple | frozenset) for cls in classes)
-    return has_tuple and any(issubclass(cls, abc.Mapping) for cls in classes)

@@ -17,7 +17,8 @@ from cattrs.gen import make_dict_structure_fn, override
 from cbor2 import CBORTag
 
 from flowactor.codec import numpy_values
-from flowactor.codec.declared_classes import classes_in, declare
+from flowactor.codec.declared_classes import declare
+from flowactor.codec.model_json import is_unknown_to_pydantic
 from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_converters import (
     CONVERTERS,
@@ -86,6 +87,7 @@ from flowactor.codec.payload_types import (
     is_named_tuple,
     is_tuple,
     is_typed_dict,
+    is_typed_pattern,
     is_union,
     is_url,
     members_of,
@@ -171,6 +173,7 @@ class Reader:
         register(is_tuple, self.tuple)
         register(is_mapping, self.mapping)
         register(is_enum, self.enum)
+        register(is_typed_pattern, lambda hint: self.kind(origin_of(hint)))
         register(is_union, self.union)
         register(is_any, lambda _: self.any)
         for cls in BUILTIN:
@@ -393,7 +396,7 @@ class Reader:
             if is_annotated(value):
                 return self.exact(value, cls)
             if self.json and (CONVERTERS or "numpy" in sys.modules):
-                value = with_decoded_fields(cls, value, _needs_converter, self.decoder_of)
+                value = with_decoded_fields(cls, value, is_unknown_to_pydantic, self.decoder_of)
                 return model_from_input(cls, value)
             value = without_types(value) if self.json else self.any(untagged(value, type_name(cls)))
             return model_from_input(cls, value)
@@ -729,17 +732,6 @@ def _registered(name: str, hint: Any) -> Converter:
             " calls fa.register_converter for it"
         )
     return converter
-
-
-def _needs_converter(hint: Any) -> bool:
-    """True if the hint contains a class that Pydantic does not know, and that has a converter or
-    belongs to NumPy.
-    """
-    return any(
-        (has_converter(cls) or numpy_values.numpy_class(cls))
-        and (is_model(cls) or not hasattr(cls, "__get_pydantic_core_schema__"))
-        for cls in classes_in(hint)
-    )
 
 
 def _check_content(base: type, content: Any) -> None:

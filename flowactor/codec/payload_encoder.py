@@ -72,6 +72,7 @@ from flowactor.codec.payload_types import (
     is_named_tuple,
     is_tuple,
     is_typed_dict,
+    is_typed_pattern,
     is_union,
     is_url,
     known_to,
@@ -756,6 +757,7 @@ def _make_converter() -> cattrs.Converter:
     register(is_tuple, _tuple_encoder)
     register(is_mapping, _mapping_encoder)
     register(is_enum, _enum_encoder)
+    register(is_typed_pattern, lambda hint: _kind_encoder(origin_of(hint)))
     register(is_union, _union_encoder)
     register(is_any, lambda _: _encode_any)
     for cls in BUILTIN:

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 import attrs
 
+from flowactor.codec import model_json
 from flowactor.codec.api_json import to_api_json
 from flowactor.codec.declared_classes import classes_in
 from flowactor.codec.payload_converters import converter_of
@@ -142,8 +143,8 @@ class Schemas:
         return _Walk(self, is_output=False).schema(hint)
 
     def of_output(self, hint: Any) -> Schema:
-        """The schema of the JSON that a value of this type becomes. It differs from the input's in
-        one way: a ``float`` may be ``null``, because JSON has no infinity and no NaN.
+        """The schema of the JSON that a value of this type becomes. A ``float`` may be ``null``,
+        because JSON has no infinity and no NaN. A Pydantic model has its serialized fields.
         """
         return _Walk(self, is_output=True).schema(hint)
 
@@ -156,10 +157,13 @@ class Schemas:
 
     def reference(self, hint: Any, define: Callable[[], Schema], *, is_output: bool) -> Schema:
         """Refer to the definition of a class. ``define`` is called the first time."""
-        differs = is_output and bool({float, complex} & classes_in(hint))
+        differs = is_output and any(map(_has_two_schemas, classes_in(hint)))
         key = (origin_of(hint), repr(hint), differs)  # its arguments need not be hashable
+        return self.named(key, _name_of(hint) + "-Output" * differs, define)
+
+    def named(self, key: tuple[Any, str, bool], first: str, define: Callable[[], Schema]) -> Schema:
+        """Refer to the definition with this key. Its name is ``first``, unless that is taken."""
         if key not in self._names:
-            first = _name_of(hint) + "-Output" * differs
             names = (f"{first}-{n}" if n > 1 else first for n in range(1, len(self._names) + 2))
             name = self._names[key] = next(x for x in names if x not in self.definitions)
             self.definitions[name] = {}  # a recursive class refers to itself in the meantime
@@ -277,23 +281,37 @@ class _Walk:
             if name in properties:
                 properties[name] = _constrained(properties[name], field.metadata)
                 required += [name] * (field.is_required() and name not in required)
-        return about | _instance(cls, properties, required, is_open=False)
+        return about | _instance(cls, properties, required)
 
     def _model(self, cls: Any) -> Schema:
-        fields, properties = declared_fields(cls), {}
+        """Pydantic's schema, corrected for the fields that keep flowactor's JSON."""
+        fields, is_output = declared_fields(cls), self.is_output
+        own = model_json.fields_in_own_form(cls)
+        if own and cls.__pydantic_root_model__:
+            return self.schema(fields["root"].annotation)
+
+        def of_part(name: str, define: Callable[[], Schema]) -> Schema:
+            first = f"{_name_of(cls)}-{name}" + "-Output" * is_output
+            return self.schemas.named((cls, name, is_output), first, define)
+
+        schema = model_json.schema_of(cls, self.schema, of_part, is_output=is_output)
+        properties = schema.get("properties", {})
         for name, field in fields.items():
-            found = _constrained(self.schema(field.annotation), field.metadata)
-            if field.default is None and found and _NULL not in found.get("anyOf", [found]):
-                found = {"anyOf": [found, _NULL]}
-            if not field.is_required() and field.default_factory is None:
-                found = found | _default(field.default, field.annotation)
-            texts = {"title": field.title, "description": field.description}
-            properties[name] = found | {key: text for key, text in texts.items() if text}
-        required = [name for name, field in fields.items() if field.is_required()]
-        has_aliases = any(field.validation_alias for field in fields.values())
-        is_open = cls.model_config.get("extra") != "forbid" or has_aliases
-        found = _instance(cls, properties, required, is_open=is_open)
-        return {"anyOf": [properties["root"], found]} if cls.__pydantic_root_model__ else found
+            alias = field.serialization_alias if is_output else field.validation_alias
+            key = alias if isinstance(alias, str) else name
+            if (found := properties.get(key)) is None:
+                continue
+            if name in own:
+                texts = {x: found[x] for x in ("title", "description") if x in found}
+                found = _constrained(self.schema(field.annotation), field.metadata) | texts
+            if field.default is None and _NULL not in found.get("anyOf", [found]):
+                found = {"anyOf": [found, _NULL]}  # ``count: int = None``
+            properties[key] = found
+        return schema
+
+
+def _has_two_schemas(cls: type) -> bool:
+    return cls in (float, complex) or (is_model(cls) and model_json.has_two_schemas(cls))
 
 
 def _object(properties: Schema, required: Collection[str], *, is_open: bool = False) -> Schema:
@@ -303,11 +321,11 @@ def _object(properties: Schema, required: Collection[str], *, is_open: bool = Fa
     return schema if is_open else schema | {"additionalProperties": False}
 
 
-def _instance(cls: type, properties: Schema, required: Collection[str], *, is_open: bool) -> Schema:
+def _instance(cls: type, properties: Schema, required: Collection[str]) -> Schema:
     """An object that may name its class. An instance of a subclass does, and has more fields."""
     has_subclasses = bool(type.__subclasses__(cls))
     name = _STRING if has_subclasses else {**_STRING, "const": type_name(cls)}
-    return _object({**properties, "$type": name}, required, is_open=is_open or has_subclasses)
+    return _object({**properties, "$type": name}, required, is_open=has_subclasses)
 
 
 def _typed(name: str | None, value: Schema) -> Schema:
@@ -317,7 +335,7 @@ def _typed(name: str | None, value: Schema) -> Schema:
 
 
 def _json_of(value: Any, hint: Any) -> Any:
-    return to_api_json(encode_exact(value, hint, "value in a schema"))
+    return to_api_json(encode_exact(value, hint, "value in a schema"), hint)
 
 
 def _one_of(values: Collection[Any], hint: Any) -> Schema:

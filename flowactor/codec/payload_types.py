@@ -247,8 +247,17 @@ def is_enum(hint: Any) -> bool:
 
 
 def argument(hint: Any, index: int) -> Any:
+    """The type of a collection's items. A recursive alias such as Pydantic's ``JsonValue`` names
+    itself as a string, which cannot be resolved here, so those items may have any type.
+    """
     arguments = typing.get_args(hint)
-    return arguments[index] if index < len(arguments) else Any
+    found = arguments[index] if index < len(arguments) else Any
+    return Any if isinstance(found, str | typing.ForwardRef) else found
+
+
+def is_typed_pattern(hint: Any) -> bool:
+    """True for ``re.Pattern[str]`` and ``re.Pattern[bytes]``."""
+    return typing.get_origin(hint) is re.Pattern
 
 
 def tag_of(hint: Any) -> str | None:

@@ -2,10 +2,12 @@
 
 import dataclasses
 import json
+import re
 from contextlib import suppress
 from fractions import Fraction
 from typing import Any, NamedTuple, TypedDict
 
+import pydantic
 import pytest
 from hypothesis import given, settings
 
@@ -180,3 +182,17 @@ def test_a_class_may_gain_and_lose_fields():
     assert decode_arguments(data, {"order": new}, 1, WHERE) == (new("lamp", gift=True),)
     with pytest.raises(InvalidInput, match=r"\$\.order: .*Changed has no field 'cents'"):
         decode_arguments(data, {"order": new}, 1, WHERE, strict=True)
+
+
+class Webhook(pydantic.BaseModel):
+    body: pydantic.JsonValue
+    topics: re.Pattern[str]
+
+
+def test_json_values_and_typed_patterns_come_back():
+    """``JsonValue`` names itself as a string, and a pattern's hint may have an argument."""
+    body, pattern = {"b": [1, {"z": None, "a": 0.5}], "a": []}, re.compile("a+", re.IGNORECASE)
+    check_round_trip(pydantic.JsonValue, body)
+    check_round_trip(re.Pattern[str], pattern)
+    check_round_trip(re.Pattern[bytes] | None, re.compile(b"a"))
+    check_round_trip(Webhook, Webhook(body=body, topics=pattern))

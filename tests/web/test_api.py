@@ -173,11 +173,11 @@ def test_errors_of_the_workflow_s_code(http):
 
 
 def test_a_model_comes_back_as_it_was_sent(http):
-    """Bytes are base64 in both directions, and Pydantic's own forms work as well."""
+    """Bytes are base64 in both directions, and other fields have Pydantic's forms."""
     customer = {"name": "ann", "photo": "/w==", "patience": "PT90S", "since": "2030-01-01"}
     http.post("/workflows/register/start", json={"customer": customer})
     result = http.get("/workflows/register/result", params={"wait": 30}).json()["result"]
-    assert result == customer | {"patience": "90s", "$type": "tests.web.api_app.Customer"}
+    assert result == customer | {"patience": "PT1M30S"}
     assert http.post("/workflows/register/start", json={"customer": result}).status_code == 200
 
 
@@ -187,6 +187,12 @@ def test_a_route_reaches_only_runs_of_its_type(http):
     sent = http.post("/workflows/Form/signals/close", json={})
     assert "is a run of Order" in problem(sent, 404, "NotFound")
     problem(http.get("/workflows/Form/result"), 404, "NotFound")
+
+
+def test_a_priority_needs_a_queue(http):
+    """No schema can say so, so the status differs from that of a request against the schema."""
+    sent = http.post(f"{ORDER}/start", json={"items": []}, params={"priority": 1})
+    assert "queue" in problem(sent, 409, "ParameterConflict")
 
 
 def test_controls_and_lists(http):
@@ -213,6 +219,8 @@ def test_an_actor_is_named_by_its_key(http):
     assert http.post("/actors/Counter/updates/add", json={}).json() == {"result": 1}
     assert http.post("/actors/Counter/queries/value", json={}).json() == {"result": 1}
     assert http.get("/run", params={"id": "Counter/alice"}).json()["variables"] == {"count": 1}
+    cancelled = http.post("/run/cancel", json={}, params={"id": "Counter/alice"})
+    assert "never ends" in problem(cancelled, 409, "Refused")
     assert http.post("/actors/Counter/delete", json={}).json()["changed"]
     assert http.post("/actors/Counter/queries/value", json={}).json() == {"result": 0}
 

@@ -66,19 +66,20 @@ def arguments_as_json(call: StepCall) -> str | Failure:
         given = signature.defaults | dict(zip(signature.names, args, strict=False)) | kwargs
         values = [given[name] for name in signature.names]
         data = payloads.encode_arguments(values, signature.hints, signature.where)
-        return as_json(data, signature.where)
+        return as_json(data, signature.where, *signature.hints.values())
     except Exception as error:  # noqa: BLE001  # users' classes may raise anything
         return encode_failure(error)
 
 
-def as_json(payload: bytes, where: str) -> str:
+def as_json(payload: bytes, where: str, *hints: Any) -> str:
     """Convert a payload to JSON text, in the form of the HTTP API.
 
     Raises:
         InvalidInput: JSON cannot express the value, or the text is too large for a message.
     """
+    value = to_api_json(payload, *hints, keeps_nan=True)
     try:
-        text = json.dumps(to_api_json(payload, keeps_nan=True), allow_nan=False, ensure_ascii=False)
+        text = json.dumps(value, allow_nan=False, ensure_ascii=False)
     except ValueError:
         raise InvalidInput(
             f"{where}: the worker reads JSON, which has no NaN and no infinite numbers"

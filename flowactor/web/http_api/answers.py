@@ -1,6 +1,6 @@
 """The functions that answer requests. Some docstrings are part of the OpenAPI document."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 from typing import Any
 
@@ -14,13 +14,14 @@ from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.protocol.selection import ListPlace
 from flowactor.codec import payloads
 from flowactor.codec.api_json import to_api_json
-from flowactor.errors import InvalidInput, NotFound
+from flowactor.errors import InvalidInput, NotFound, Refused, UnencodableValue
+from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import RunControl
 from flowactor.web.http_api import parameters
 from flowactor.web.http_api.exchange import Exchange
-from flowactor.web.http_api.problems import json_response
+from flowactor.web.http_api.problems import ParameterConflict, json_response
 from flowactor.workflow import Call, HandlerKind, actor_id
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.keyed.definition import ActorDefinition
@@ -30,21 +31,27 @@ async def start(definition: WorkflowDefinition, exchange: Exchange) -> Response:
     """Start a run of this version."""
     call = Call(definition.name, await exchange.arguments(definition.run), Any, definition.version)
     options = {each.name: exchange[each] for each in parameters.START_OPTIONS}
+    for name in ("key", "priority"):
+        if options[name] is not None and options["queue"] is None:
+            raise ParameterConflict(f"the parameter {name} needs the parameter queue")
     started = await exchange.calls.start(call, exchange[parameters.NEW_ID], options)
     status = HTTPStatus.CREATED if started.created else HTTPStatus.OK
     return json_response(views.started(started), status)
 
 
-async def result(workflow_type: str, exchange: Exchange) -> Response:
+async def result(versions: Sequence[WorkflowDefinition], exchange: Exchange) -> Response:
     """Get the result of a run, or wait for it."""
-    view = await _run_of_type(workflow_type, exchange)
+    view = await _run_of_type(versions[-1].name, exchange)
+    definition = next((x for x in versions if x.version == view.version), versions[-1])
     run, left = (view.workflow_id, view.run_id), exchange[parameters.RESULT_WAIT]
     ended = await exchange.calls.status(run, min(left, POLL_SECONDS))
     while ended.status.is_open and (left := left - POLL_SECONDS) > 0:
         ended = await exchange.calls.status(run, min(left, POLL_SECONDS))
     shown = views.ended(view.workflow_id, attrs.evolve(ended, result=b""))
     status = HTTPStatus.ACCEPTED if ended.status.is_open else HTTPStatus.OK
-    return json_response(shown | {"result": to_api_json(ended.result)}, status)
+    return json_response(
+        shown | {"result": to_api_json(ended.result, definition.run.returns)}, status
+    )
 
 
 async def _run_of_type(workflow_type: str, exchange: Exchange) -> RunView:
@@ -81,7 +88,11 @@ async def call_handler(
         value = await calls.update(run, handler.name, arguments, key, seconds)
     else:
         value = await calls.query(run, handler.name, arguments)
-    return json_response({"result": to_api_json(value)})
+    try:
+        return json_response({"result": to_api_json(value, handler.signature.returns)})
+    except UnencodableValue as error:
+        error.outcome_unknown = handler.kind is HandlerKind.UPDATE  # it has been applied
+        raise
 
 
 async def delete_actor(actor_type: str, exchange: Exchange) -> Response:
@@ -104,7 +115,12 @@ async def control(kind: type[RunControl], exchange: Exchange) -> Response:
     given = exchange.named(hints, defaults, kind.command)
     payloads.encode_exact(given, Any, kind.command)  # refuses invalid Unicode
     handle = exchange.client.get_handle(exchange[parameters.ANY_ID], exchange[parameters.RUN])
-    changed = await handle.control(kind, **defaults | given)
+    try:
+        changed = await handle.control(kind, **defaults | given)
+    except InvalidInput as error:
+        if str(error) == NEVER_ENDS.format(handle.id):  # the request itself is valid
+            raise Refused(str(error)) from None
+        raise
     return json_response({"id": handle.id, "changed": changed})
 
 

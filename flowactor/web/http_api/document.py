@@ -18,7 +18,7 @@ _PROBLEMS: Final[Mapping[int, str]] = {
     401: "The token is missing or unknown.",
     403: "The caller lacks the right, or is a page of another site.",
     404: "There is no such run, handler, promise or queue.",
-    409: "The id belongs to another run, or the run's state does not allow this.",
+    409: "The id is taken, the run's state does not allow this, or the parameters conflict.",
     413: "The body is too large.",
     415: "The header Content-Type is not application/json.",
     422: "The workflow's code refused the call, or failed.",
@@ -99,5 +99,5 @@ def _parameter(parameter: Parameter) -> dict[str, Any]:
         "required": parameter.is_required,
     }
     if parameter.json_schema is None:
-        return described | {"schema": dict(parameter.schema)}
+        return described | {"schema": {**parameter.schema, **parameter.unenforced}}
     return described | {"content": {JSON_TYPE: {"schema": dict(parameter.json_schema)}}}

@@ -11,6 +11,7 @@ from attrs import evolve, frozen
 from starlette.types import ASGIApp
 
 from flowactor.codec.payload_schema import Schema, Schemas
+from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.requests import CONTROLS, RunControl
 from flowactor.security import Role
 from flowactor.web.http_api import answers, events
@@ -70,7 +71,7 @@ def operations_of(app: App) -> Iterator[Operation]:
     for name, group in groupby(app.definitions, lambda definition: definition.name):
         versions = list(group)
         is_actor = isinstance(versions[-1], ActorDefinition)
-        own = [_delete_actor(name)] if is_actor else _start_and_result(versions[-1])
+        own = [_delete_actor(name)] if is_actor else _start_and_result(versions)
         for operation in (*own, *_handlers(versions)):
             path = f"/{'actors' if is_actor else 'workflows'}/{name}{operation.path}"
             yield evolve(operation, path=path, workflow_type=name)
@@ -94,7 +95,8 @@ def _arguments_of(signature: Signature) -> MakeSchema:
 _CHANGED: Final = _ok("Done. `changed` is false if there was nothing to do.", "Changed")
 
 
-def _start_and_result(definition: WorkflowDefinition) -> list[Operation]:
+def _start_and_result(versions: Sequence[WorkflowDefinition]) -> list[Operation]:
+    definition = versions[-1]
     name, run = definition.name, definition.run
     start = Operation(
         "/start",
@@ -111,7 +113,7 @@ def _start_and_result(definition: WorkflowDefinition) -> list[Operation]:
     result = Operation(
         "/result",
         _text_of(answers.result),
-        partial(answers.result, name),
+        partial(answers.result, versions),
         (p.ID, p.RUN, p.RESULT_WAIT),
         {
             HTTPStatus.OK: ("The run has ended.", lambda made: ended(made.of_output(run.returns))),
@@ -168,6 +170,15 @@ def _delete_actor(name: str) -> Operation:
     )
 
 
+def _body_of_control(kind: type[RunControl], schemas: Schemas) -> Schema:
+    body = schemas.of_arguments(*answers.fields_of(kind))
+    for field in body["properties"].values():
+        for choice in field.get("anyOf", [field]):
+            if choice.get("type") == "integer":
+                choice.update(minimum=-1, maximum=REQUEST_NUMBER_MAX)
+    return body
+
+
 def _control(kind: type[RunControl]) -> Operation:
     return Operation(
         f"/run/{kind.command}",
@@ -175,7 +186,7 @@ def _control(kind: type[RunControl]) -> Operation:
         partial(answers.control, kind),
         (p.ANY_ID, p.RUN),
         _CHANGED,
-        lambda schemas: schemas.of_arguments(*answers.fields_of(kind)),
+        partial(_body_of_control, kind),
         kind.needs,
     )
 

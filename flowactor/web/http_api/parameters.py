@@ -29,6 +29,7 @@ class Parameter:
     Attributes:
         schema: the schema of its value, which ``read`` enforces.
         json_schema: if its value is JSON text, the schema of that JSON. Its reader checks it.
+        unenforced: more keywords of its schema, which the operation checks with a better message.
     """
 
     name: str
@@ -37,6 +38,7 @@ class Parameter:
     place: Literal["query", "header", "path"] = "query"
     is_required: bool = False
     json_schema: Mapping[str, Any] | None = None
+    unenforced: Mapping[str, Any] = {}
 
     def read(self, request: Request) -> Any:
         """Return its value in a request, or else its default or None.
@@ -84,6 +86,7 @@ def _choice(choices: Any) -> dict[str, Any]:
 
 
 _SECONDS_MAX: Final = 10**9
+_QUEUE_NAME: Final = r"^\w[\w.:-]{0,63}$"
 
 ID: Final = Parameter("id", "It is the workflow id.", is_required=True)
 ANY_ID: Final = Parameter(
@@ -97,7 +100,7 @@ NEW_ID: Final = Parameter(
 START_OPTIONS: Final = (
     Parameter("timeout", "Seconds until the run times out.", _range("number", _SECONDS_MAX, 0.001)),
     Parameter("delay", "Seconds until the run's code starts.", _range("number", _SECONDS_MAX)),
-    Parameter("queue", "The queue in which the run waits."),
+    Parameter("queue", "The queue in which the run waits.", unenforced={"pattern": _QUEUE_NAME}),
     Parameter("key", "The run's key in the queue. It needs a queue."),
     Parameter(
         "priority",
@@ -144,10 +147,12 @@ FOLLOW: Final = Parameter(
     "follow", "Keep sending values until the run ends.", {"type": "boolean", "default": True}
 )
 TOKEN: Final = Parameter("token", "It is the promise's token.", place="path", is_required=True)
+_TERM: Final = r"""[A-Za-z_][A-Za-z0-9_.-]{0,63}=([^\s"'\\]|\\.|"([^"\\]|\\.)*"|'[^']*')*"""
 SEARCH: Final = Parameter(
     "q",
     "A filter, such as: type=Order status=failed since=2h tenant=acme",
     {"type": "string", "default": ""},
+    unenforced={"pattern": f"^ *({_TERM}( +|$))*$"},
 )
 LIMIT: Final = Parameter(
     "limit", "The size of the page.", _range("integer", PAGE_ITEMS_MAX, 1, default=100)
@@ -155,5 +160,5 @@ LIMIT: Final = Parameter(
 PAGE: Final = Parameter(
     "after",
     "The value of next in the previous page.",
-    {"type": "string", "pattern": "^[0-9]{1,19}:[^:]+:"},
+    {"type": "string", "pattern": "^[1-3]?[0-9]{1,18}:[^:]+:"},
 )

@@ -26,6 +26,10 @@ class MethodNotAllowed(errors.InvalidInput):
         self.allowed = allowed
 
 
+class ParameterConflict(errors.InvalidInput):
+    """Each parameter is valid, but they do not fit together."""
+
+
 class TooLarge(errors.InvalidInput):
     """The body of the request is too large."""
 
@@ -44,6 +48,7 @@ _STATUSES: Final[Mapping[type, HTTPStatus]] = {
     errors.AlreadyExists: HTTPStatus.CONFLICT,
     errors.AlreadyClosed: HTTPStatus.CONFLICT,
     errors.Refused: HTTPStatus.CONFLICT,
+    ParameterConflict: HTTPStatus.CONFLICT,
     TooLarge: HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
     NotJson: HTTPStatus.UNSUPPORTED_MEDIA_TYPE,
     errors.Overloaded: HTTPStatus.TOO_MANY_REQUESTS,

@@ -25,7 +25,17 @@ from flowactor.errors import InvalidInput
 from tests.codec import random_classes
 from tests.codec.money import Money
 from tests.codec.samples import TYPED, Colour, Level
-from tests.codec.unusual_values import LOCAL, UNUSUAL, Cat, Computed, Dog, Doubled, Parsed, Wrapped
+from tests.codec.unusual_values import (
+    LOCAL,
+    UNUSUAL,
+    Cat,
+    Computed,
+    Dog,
+    Doubled,
+    Open,
+    Parsed,
+    Wrapped,
+)
 
 
 class Attachment(BaseModel):
@@ -91,8 +101,6 @@ MAIL = Mail(
 )
 EQUAL = [
     *TYPED,
-    (MAIL, Mail),
-    (MAIL, Any),
     (pydantic.AnyUrl("https://example.org/a"), pydantic.AnyUrl),
     (Lines(["a"]), Lines),
     (collections.deque([1]), Any),
@@ -105,7 +113,7 @@ EQUAL = [
 
 
 def json_of(value, hint):
-    shown = to_api_json(encode_payload(value, hint, "value"))
+    shown = to_api_json(encode_payload(value, hint, "value"), hint)
     return json.loads(json.dumps(shown, allow_nan=False))
 
 
@@ -137,10 +145,19 @@ def test_unusual_values_are_accepted_back(number):
     value, hint = UNUSUAL[number]
     if hint in (Wrapped, Parsed, Computed) or value == 10**400:  # no constructor accepts these
         check_schemas(json_of(value, hint), hint)
-    elif hint is Doubled:
-        assert read_back(value, hint).amount == 2 * value.amount
+    elif hint in (Doubled, Open):  # a serializer hides a field, or a computed one is added
+        check_schemas(json_of(value, hint), hint, as_input=False)
     else:
         assert json_of(read_back(value, hint), hint) == json_of(value, hint)
+
+
+@pytest.mark.parametrize("hint", [Mail, Any])
+def test_a_model_is_accepted_back(hint):
+    """As in Pydantic, its JSON lacks the fields of subclasses and the types of untyped values."""
+    back = read_back(MAIL, hint)
+    assert json_of(back, hint) == json_of(MAIL, hint)
+    assert (back.files[0], back.by_place) == (MAIL.files[0], MAIL.by_place)
+    assert back.strict == MAIL.strict
 
 
 def has_converters(value):
@@ -202,8 +219,16 @@ def test_times_and_numbers_are_plain_json():
     assert json_of(LOCAL, dt.datetime) == "2027-10-31T02:30:00+01:00"
     assert json_of([float("inf"), float("nan"), 1.5], list[float]) == [None, None, 1.5]
     shown = json_of(MAIL, Mail)
-    assert [shown["sent"], *shown["reminders"]] == ["2030-01-01T00:00:00+00:00"] * 2
+    assert [shown["sent"], *shown["reminders"]] == ["2030-01-01T00:00:00Z"] * 2
     assert shown["link"] == "https://example.org/a"
+
+
+def test_a_whole_number_is_an_integer():
+    """JSON Schema counts 2.0 as one, and some languages write it so."""
+    assert repr(from_api_json([2.0, 2.0], tuple[int, int | float], "value")) == "(2, 2.0)"
+    for wrong in (2.5, 1e300):
+        with pytest.raises(InvalidInput, match="expected int"):
+            from_api_json(wrong, int, "value")
 
 
 def test_a_model_has_its_constraints_and_descriptions():
@@ -214,13 +239,14 @@ def test_a_model_has_its_constraints_and_descriptions():
     jsonschema.Draft202012Validator.check_schema({"$defs": schemas.definitions})
     assert mail["description"] == "An email."
     assert mail["properties"]["subject"] == {
+        "title": "Subject",
         "type": "string",
         "minLength": 1,
         "maxLength": 20,
         "description": "The first line.",
     }
     assert {"type": "integer", "exclusiveMinimum": 0} in mail["properties"]["copies"]["anyOf"]
-    kind = {"type": "string", "enum": ["plain", "html"], "default": "plain"}
+    kind = {"type": "string", "enum": ["plain", "html"], "default": "plain", "title": "Kind"}
     assert mail["properties"]["kind"] == kind
     assert "kind" not in mail["required"]
     assert schemas.definitions["Strict"]["additionalProperties"] is False

@@ -16,10 +16,6 @@ warnings = false
 [generation]
 database = "none"
 
-[checks]
-# A schema cannot say that a priority needs a queue, or which strings are searches.
-positive_data_acceptance.expected-statuses = ["2xx", "400", "404", "409", "422"]
-
 [parameters]
 # Requests must not wait for runs that stay open.
 "query.wait" = 0.01
@@ -29,6 +25,13 @@ positive_data_acceptance.expected-statuses = ["2xx", "400", "404", "409", "422"]
 [[operations]]
 include-path-regex = "/Order/(updates|signals|queries|result)|^/(run|stream)$"
 parameters = { "query.id" = "open", "query.run" = "RUN_ID" }
+# No schema can say what the workflow's code refuses.
+checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "422"]
+
+# Pydantic converts some values of other types, such as 0 for a date.
+[[operations]]
+include-path = "/workflows/register/start"
+checks.negative_data_rejection.enabled = false
 """
 
 
