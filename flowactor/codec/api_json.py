@@ -10,6 +10,7 @@ import functools
 import json
 import math
 import re
+import sys
 import typing
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -27,7 +28,7 @@ from flowactor.codec.payload_decoder import Decode, Reader, from_wire
 from flowactor.codec.payload_encoder import to_wire
 from flowactor.codec.payload_fields import field_hints, layout_of
 from flowactor.codec.payload_forms import ARRAYS, DEPTH_MAX, NO_FIRST_FORM, is_annotated
-from flowactor.codec.payload_guard import from_caller
+from flowactor.codec.payload_guard import check_model_input, from_caller
 from flowactor.codec.payload_json import from_json_form, to_json_form, without_types
 from flowactor.codec.payload_kinds import KINDS, base_of, kind_named, rebuild_subclass
 from flowactor.codec.payload_models import declared_fields, model_from_input
@@ -126,7 +127,8 @@ def _simplified(plain: Any, models: Sequence[Any]) -> Any:
 
 def _models_in(hints: Iterable[Any]) -> list[Any]:
     """The models that these hints name, except those inside other models."""
-    waiting, seen = list(hints), []
+    waiting = list(hints)
+    seen: list[Any] = []
     while waiting:
         hint = bare(waiting.pop())
         if any(hint is earlier for earlier in seen):
@@ -358,8 +360,18 @@ class _ApiReader(Reader):
                     if _is_only_ours(cls, name) or _has_type(plain[key], _is_class_name):
                         raise inside(f".{key}", error) from None
                     # Pydantic may know this form, such as "PT90S", or else names the mistake.
-                    result[key] = to_json_form(plain[key])
+                    result[key] = _for_pydantic(cls, field.annotation, to_json_form(plain[key]))
         return result
+
+
+def _for_pydantic(cls: Any, hint: Any, value: Any) -> Any:
+    """A field of a model that Pydantic has to read. A strict model takes its forms only as JSON."""
+    if _is_strict(cls):
+        check_model_input(cls, value)
+        with suppress(Exception):  # the model names the mistake
+            adapter = sys.modules["pydantic"].TypeAdapter(hint)
+            return adapter.validate_json(json.dumps(value), strict=True)
+    return value
 
 
 def _named_model(cls: Any, value: CBORTag) -> Any:

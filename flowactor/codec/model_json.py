@@ -4,6 +4,7 @@ Aliases, serializers, computed fields and ``exclude`` all apply. The exceptions 
 Pydantic cannot write and read back, such as binary data: see ``fields_in_own_form``.
 """
 
+import datetime as dt
 import functools
 import json
 import typing
@@ -63,7 +64,7 @@ def _fields_in_own_form(cls: Any, _converters: int) -> frozenset[str]:
             (has_bytes(field.annotation) and not has_encoding)
             or is_unknown_to_pydantic(field.annotation)
             or _has_complex_keys(field.annotation)
-            or any(map(_has_complex_members, classes_in(field.annotation)))
+            or any(map(_is_unreadable, classes_in(field.annotation)))
         )
     )
 
@@ -85,8 +86,13 @@ def _has_complex_keys(hint: Any) -> bool:
     return is_complex or any(map(_has_complex_keys, arguments))
 
 
-def _has_complex_members(cls: Any) -> bool:
-    return is_enum(cls) and any(type(member.value) not in BUILTIN for member in cls)
+def _is_unreadable(cls: Any) -> bool:
+    """True for a class that flowactor can store, but that Pydantic cannot read from JSON."""
+    if is_enum(cls):
+        return any(type(member.value) not in BUILTIN for member in cls)
+    is_subclass = cls not in BUILTIN and issubclass(cls, str | int | float)
+    is_known = hasattr(cls, "__get_pydantic_core_schema__")
+    return cls in (range, dt.timezone) or (is_subclass and not is_known)
 
 
 def dump(model: Any, cls: Any, in_own_form: Callable[[Any, Any], Any]) -> Any:

@@ -14,14 +14,14 @@ import jsonschema
 import numpy as np
 import pydantic
 import pytest
-from hypothesis import Phase, given, settings
+from hypothesis import Phase, assume, given, settings
 from pydantic import BaseModel, ConfigDict, Field
 
 from flowactor.codec.api_json import from_api_json, to_api_json
 from flowactor.codec.declared_classes import declare
 from flowactor.codec.payload_schema import Schemas
 from flowactor.codec.payloads import encode_exact, encode_payload
-from flowactor.errors import InvalidInput
+from flowactor.errors import InvalidInput, UnencodableValue
 from tests.codec import random_classes
 from tests.codec.money import Money
 from tests.codec.samples import TYPED, Colour, Level
@@ -53,6 +53,7 @@ class Strict(BaseModel):
     key: uuid.UUID
     size: tuple[int, int]
     colour: Colour
+    keep: dt.timedelta = dt.timedelta(seconds=90)
 
 
 class Mail(BaseModel):
@@ -193,6 +194,10 @@ def _declared_classes():
 def test_values_of_random_types_fit_their_schema_and_are_accepted_back(pair):
     """Only infinity and NaN cannot come back, because they have become null."""
     hint, value = pair
+    try:
+        json_of(value, hint)
+    except UnencodableValue as error:  # in an untyped field, Pydantic takes bytes for text
+        assume("utf-8" not in str(error))
     if re.search(r"(?i)\b(inf|infinity|s?nan)(j|\b)", repr(value)):
         check_schemas(json_of(value, hint), hint, as_input=False)
     elif has_converters(value):  # they run on input, and these are not idempotent
