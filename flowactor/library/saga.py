@@ -13,15 +13,20 @@ from flowactor.workflow import (
     ContinuedAsNew,
     SagaMarks,
     checkpoint,
+    current_context,
     logger,
     must_await,
     noting_at_most_once,
+    resuming_context,
     sleep,
     undoing,
 )
 
 R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
+
+_Compensation = tuple[Callable[..., Awaitable[object]], tuple[Any, ...], dict[str, str]]
+"""The function, its arguments, and the ``fa.context`` in which it was registered."""
 
 _PAUSE_SECONDS_MIN: Final = 1.0
 _PAUSE_SECONDS_MAX: Final = 600.0
@@ -34,7 +39,7 @@ class Saga:
     """
 
     def __init__(self) -> None:
-        self._undo: Final[list[tuple[Callable[..., Awaitable[object]], tuple[Any, ...]]]] = []
+        self._undo: Final[list[_Compensation]] = []
         self._open: SagaMarks | None = None
 
     @must_await
@@ -68,7 +73,7 @@ class Saga:
         if self._open is None:
             raise WorkflowMisuse("a saga works only inside: async with fa.saga() as saga")
         _check(undo, args)
-        self._undo.append((undo, args))
+        self._undo.append((undo, args, current_context()))
         return self._open
 
     if not TYPE_CHECKING:  # a type checker refuses the block
@@ -96,7 +101,7 @@ class Saga:
                 "continue_as_new inside a saga drops its compensations (%s): they will not run if"
                 " the workflow fails later. Call it after the block, or register them again in the"
                 " new history with saga.on_failure",
-                ", ".join(dict.fromkeys(_name_of(undo) for undo, _ in registered)),
+                ", ".join(dict.fromkeys(_name_of(undo) for undo, *_ in registered)),
             )
         # Anything else ends this copy of the code, for example when the run leaves memory.
         if marks is None or not isinstance(error, Exception | Cancelled | BaseExceptionGroup):
@@ -104,9 +109,10 @@ class Saga:
         failures: list[Exception] = []
         marks.compensating(error)
         with CancelScope(shield=True), undoing():
-            for undo, args in registered:
-                if (failure := await _until_done(undo, args)) is not None:
-                    failures.append(failure)
+            for undo, args, context in registered:
+                with resuming_context(context):
+                    if (failure := await _until_done(undo, args)) is not None:
+                        failures.append(failure)
         marks.compensated()
         if failures:
             raise failures[0]

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
         attach_context_to_json,
         context,
         current_context,
+        resuming_context,
     )
     from flowactor.workflow.continuation import continue_as_new
     from flowactor.workflow.definition import (
@@ -243,6 +244,7 @@ __all__ = [
     "replay",
     "resources",
     "result_of",
+    "resuming_context",
     "run_context",
     "set_attributes",
     "signal",

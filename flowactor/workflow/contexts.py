@@ -119,6 +119,12 @@ def _held_by(holder: "Task | Scheduler", values: Context) -> Iterator[None]:
         holder.values = before
 
 
+def resuming_context(values: Context) -> AbstractContextManager[None]:
+    """Replace the context of the running workflow code with one that it had earlier."""
+    scheduler = ACTIVE.scheduler
+    return _NOTHING if scheduler is None else _held_by(scheduler.task or scheduler, values)
+
+
 def receiving(scheduler: "Scheduler", arguments: bytes) -> AbstractContextManager[None]:
     """Overlay the run's context with the context of these arguments, which have been decoded
     already. Handler tasks that start inside the block keep the result.

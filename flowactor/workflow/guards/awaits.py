@@ -30,10 +30,12 @@ from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CORO_CREATED, getcoroutine
 from types import CoroutineType, FrameType
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 
+from flowactor.codec.context_envelope import Context
 from flowactor.errors import ForeignAwait, ReadOnlyViolation, WorkflowMisuse
 from flowactor.limits import LEVEL
 from flowactor.machine.level import EVERY_AWAIT_IS_CHECKED, INSTALLED_LINES, MISUSE_IS_EXPLAINED
 from flowactor.stack_frames import is_installed, is_library, is_user, top_package
+from flowactor.workflow.contexts import resuming_context
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.tracebacks import place_of
 from flowactor.workflow.guards.call_values import Use, is_dropping, may_last, use_at
@@ -165,22 +167,28 @@ class ForgottenAwaits:
 
 class NotAwaited:
     """A coroutine that was not awaited on the spot. Everything that works with a coroutine works
-    with it, including ``inspect.iscoroutine``.
+    with it, including ``inspect.iscoroutine``. If the call was made inside a block of
+    ``fa.context``, it keeps that context wherever it is awaited.
     """
 
-    __slots__ = ("__weakref__", "_body", "_owner", "_text")
+    __slots__ = ("__weakref__", "_body", "_context", "_owner", "_text")
 
     def __init__(self, body: Body, owner: ForgottenAwaits, text: str) -> None:
         self._body: Final = body
         self._owner: ForgottenAwaits | None = owner
         self._text: Final = text
+        self._context: Context | None = None
+        scheduler = ACTIVE.scheduler
+        if scheduler and (task := scheduler.task) and task.values is not scheduler.values:
+            self._context = task.values
 
     @property  # type: ignore[misc]  # read-only
     def __class__(self) -> type:
         return CoroutineType
 
     def __await__(self) -> Generator[Any, None, Any]:
-        return self._taken().__await__()
+        body = self._taken()
+        return body.__await__() if self._context is None else _await_in(self._context, body)
 
     def send(self, value: Any) -> Any:
         return self._taken().send(value)
@@ -197,6 +205,11 @@ class NotAwaited:
             self._owner.note_awaited(self._text)
             self._owner = None
         return self._body
+
+    def _handed_over(self) -> Awaitable[Any]:
+        """Like ``_taken``, but awaiting the result keeps the context of the call."""
+        body = self._taken()
+        return body if self._context is None else self
 
     def _is_waiting(self) -> bool:
         return self._owner is not None
@@ -249,6 +262,11 @@ class NotAwaited:
         if (isinstance(owner, StepBody) and owner.is_plain) or (frame and is_dropping(frame)):
             owner.add(self._text)
             self.close()
+
+
+def _await_in(context: Context, body: Body) -> Generator[Any, None, Any]:
+    with resuming_context(context):
+        return (yield from body.__await__())
 
 
 def _text(caller: FrameType, kind: str, name: str, *, is_older: bool = False) -> str:
@@ -339,7 +357,7 @@ def must_await(function: F) -> F:
         if scheduler is None or scheduler.level < level:
             return function(*args, **kwargs)
         if awaits_arguments:
-            args = tuple(each._taken() if type(each) is NotAwaited else each for each in args)  # noqa: SLF001
+            args = tuple(each._handed_over() if type(each) is NotAwaited else each for each in args)  # noqa: SLF001
         return watched(function(*args, **kwargs), name, sys._getframe(1), "")  # noqa: SLF001
 
     if level:  # the others were released as plain functions that return a coroutine

@@ -1,6 +1,7 @@
 """A context follows calls through runs, handlers, children, actors and steps."""
 
 import enum
+from contextlib import suppress
 from dataclasses import dataclass
 
 import cbor2
@@ -318,3 +319,46 @@ async def test_a_context_needs_an_upgraded_cluster(nodes, autojump_clock):
         with fa.context(ACME):
             assert await c.client(1).execute(child, False) == ACME
         assert await c.client(1).get_handle("old").result() == [ACME, {}]
+
+
+@fa.workflow
+async def fan_out() -> list[Context]:
+    calls = []
+    for tenant in ("a", None):
+        with fa.context(tenant=tenant):
+            calls += [look(), fa.execute_child(child, False)]
+    last = calls.pop()
+    return [*await fa.gather(*calls, look(), limit=2), await last, await look()]
+
+
+@fa.workflow
+async def roll_back() -> list[Context]:
+    seen: list[Context] = []
+
+    async def note() -> None:
+        seen.append(await look())
+
+    with suppress(ZeroDivisionError):
+        async with fa.saga() as saga:
+            for tenant in ("a", None):
+                with fa.context(tenant=tenant):
+                    await saga.step(look, undo=note)
+            raise ZeroDivisionError
+    return [*seen, await look()]
+
+
+@pytest.mark.parametrize(
+    ("workflow", "expected"),
+    [
+        (fan_out, [{"tenant": "a"}, {"tenant": "a"}, {}, ACME, {}, ACME]),
+        (roll_back, [{}, {"tenant": "a"}, ACME]),
+    ],
+    ids=["awaited later", "compensation"],
+)
+async def test_work_that_outlasts_its_block_keeps_its_context(
+    nodes, autojump_clock, workflow, expected
+):
+    """Otherwise it would be done for the tenant of the run."""
+    async with nodes(app=fa.App([workflow, child])) as c:
+        with fa.context(ACME):
+            assert await c.client(1).execute(workflow) == expected
