@@ -161,7 +161,8 @@ async def send_batch(client: fa.Client, use_tables: UseTables) -> bool:
 
     async def send(row: Start) -> Refusal | None:
         try:
-            await row.send(client)
+            with fa.context(dict.fromkeys(fa.current_context())):  # only the row's own context
+                await row.send(client)
         except fa.FlowactorError as error:  # one row must not hold up the others
             reason, now = f"{type(error).__name__}: {error}", system.now()
             fa.logger.warning("the outbox could not start %r, and will retry: %s", row.id, reason)

@@ -2,13 +2,15 @@
 
 import asyncio
 from decimal import Decimal
+from types import SimpleNamespace
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 from django.db import transaction
 
 import flowactor as fa
-from flowactor.ext.django import astart, models, once, start
+from flowactor.ext import outbox
+from flowactor.ext.django import astart, conf, models, once, start
 from flowactor.ext.django.tables import Tables
 from tests.ext.django.conftest import exists, result_of, until
 from tests.ext.django.shop.models import Entry
@@ -159,3 +161,22 @@ def test_a_database_without_the_tables_has_an_empty_outbox():
     """Many projects have a database of another system, which they never migrate."""
     legacy = Tables("legacy")
     assert (legacy.due_starts(0, 1), legacy.old_steps(0, 1), legacy.call_of("a")) == ([], [], None)
+
+
+def test_a_row_does_not_get_the_context_of_the_relay(client):
+    """Someone may start the relay on behalf of a tenant, or a hook may give it a context."""
+    with transaction.atomic():
+        start(fa.call(echo.run, "no tenant"), id="no-tenant")
+        row = Tables("default").due_starts(0, 100)[-1]
+        transaction.set_rollback(True)
+
+    async def use(function):
+        return function(SimpleNamespace(due_starts=lambda *_: [row], settle_starts=lambda *_: None))
+
+    async def relay():
+        async with fa.connect(conf.load().connect) as other:
+            with fa.context(tenant="acme"):
+                await outbox.send_batch(other, use)
+
+    asyncio.run(relay())
+    assert result_of(client, "no-tenant") == ["no tenant"]
