@@ -7,6 +7,7 @@ covers any app; ``flowactor.ext.django`` does more. Nothing here imports Django.
 
 import sys
 from contextlib import suppress
+from typing import Any
 
 from flowactor.workflow import StepCall
 
@@ -25,5 +26,17 @@ def _close_old_connections() -> None:
     if db is not None and hasattr(db, "close_old_connections"):  # it may be importing right now
         settings = sys.modules["django.conf"].settings
         if settings.configured:
-            with suppress(db.Error):  # Django has dropped the connection anyway
-                db.close_old_connections()
+            for connection in _used_connections(db):
+                if not _is_foreign(connection):
+                    with suppress(db.Error):  # Django has dropped the connection anyway
+                        connection.close_if_unusable_or_obsolete()
+
+
+def _used_connections(db: Any) -> Any:
+    is_old = sys.modules["django"].VERSION < (4, 1)
+    return db.connections.all() if is_old else db.connections.all(initialized_only=True)
+
+
+def _is_foreign(connection: Any) -> bool:
+    """True if closing the connection would end the transaction of a test, or of another thread."""
+    return bool(connection.in_atomic_block or connection.allow_thread_sharing)

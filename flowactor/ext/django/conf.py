@@ -17,6 +17,7 @@ from django.utils.module_loading import import_string
 
 import flowactor as fa
 from flowactor.ext import outbox
+from flowactor.ext.django import under_test
 
 PACKAGE: Final = "flowactor.ext.django"
 CONCURRENCY: Final = 10
@@ -92,7 +93,11 @@ def _forget(**_: object) -> None:
 def get_client() -> "fa.sync.Client":
     """Return a blocking client for the cluster in the settings. All threads share it, and it
     connects on its first request. Do not close it.
+
+    Inside ``testing.local_node``, it is the client of the test's node.
     """
+    if under_test.NODES and (client := under_test.NODES[-1].client) is not None:
+        return client
     config = load()
     return connect(config.connect, config.tls, config.token)
 

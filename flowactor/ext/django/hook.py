@@ -17,6 +17,7 @@ from django import db
 from django.apps import apps
 
 import flowactor as fa
+from flowactor.ext.django import under_test
 
 
 class OwnConnections:
@@ -35,11 +36,12 @@ class OwnConnections:
             return nullcontext()
         return _in_event_loop()
 
-    def __reduce__(self) -> tuple[Callable[[], "OwnConnections"], tuple[()]]:
+    def __reduce__(self) -> tuple[Callable[..., "OwnConnections"], tuple[dict[str, str]]]:
         """A process that runs steps unpickles the hooks before it imports a step's module, which
         may import models. So this is the moment to set up Django there.
         """
-        return _in_new_process, ()
+        databases = db.connections.settings if under_test.is_testing() else {}
+        return _in_new_process, ({alias: str(each["NAME"]) for alias, each in databases.items()},)
 
 
 def set_up() -> None:
@@ -48,8 +50,15 @@ def set_up() -> None:
         django.setup()
 
 
-def _in_new_process() -> OwnConnections:
+def _in_new_process(test_databases: dict[str, str]) -> OwnConnections:
+    """The test runner renames the databases only in its own process."""
+    for alias, name in test_databases.items():
+        db.connections.settings[alias]["NAME"] = name
     set_up()
+    if test_databases and not under_test.is_testing():
+        from django.test.utils import setup_test_environment
+
+        setup_test_environment()
     return OwnConnections()
 
 
@@ -57,6 +66,7 @@ def _in_new_process() -> OwnConnections:
 def _in_own_thread() -> Iterator[None]:
     # In a test, the step may run in the thread of a TestCase, whose transaction must survive.
     foreign = [each for each in db.connections.all(initialized_only=True) if each.in_atomic_block]
+    _borrow_connections()
     try:
         yield
     finally:
@@ -70,15 +80,27 @@ async def _in_event_loop() -> AsyncIterator[None]:
     """
     async with ThreadSensitiveContext():
         try:
+            if under_test.NODES:
+                await sync_to_async(_borrow_connections)()
             yield
         finally:
             if SyncToAsync.thread_sensitive_context.get() in SyncToAsync.context_to_thread_executor:
                 await sync_to_async(_close_connections)()
 
 
+def _borrow_connections() -> None:
+    for node in under_test.NODES:
+        for alias, connection in node.shared.items():
+            db.connections[alias] = connection
+
+
 def _close_connections(foreign: Collection[object] = ()) -> None:
     for connection in db.connections.all(initialized_only=True):
-        if connection not in foreign:
+        if connection in foreign:
+            continue
+        if connection.allow_thread_sharing:  # borrowed from a test
+            del db.connections[connection.alias]
+        else:
             connection.queries_log.clear()
             with suppress(db.Error):  # the connection is gone either way, and the step has ended
                 connection.close()

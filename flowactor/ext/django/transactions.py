@@ -13,7 +13,7 @@ from django.utils.asyncio import async_unsafe
 
 import flowactor as fa
 from flowactor.ext import outbox, system
-from flowactor.ext.django import conf
+from flowactor.ext.django import conf, under_test
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.once import Once, OnceCall
 
@@ -114,7 +114,8 @@ def start(
     """Start a run. Inside ``transaction.atomic``, it starts if and only if that commits.
 
     In a transaction, this only inserts a row, from which a node starts the run. Outside one, it
-    starts the run directly, and falls back to a row if the cluster does not answer.
+    starts the run directly, and falls back to a row if the cluster does not answer. In Django's
+    tests, it always inserts a row.
 
     Args:
         call: the workflow with its arguments and options, from ``fa.call``.
@@ -166,6 +167,12 @@ def _send_directly(config: conf.Config, row: outbox.Start) -> bool:
     """Returns False if the outbox has to take over. If the start has arrived after all, its id
     keeps the relay from starting a second run.
     """
+    if under_test.is_testing():
+        if config.databases:
+            return False  # only a node on the test database will find the row
+        if under_test.NODES:
+            row.send(conf.get_client())
+            return True
     since_outage = system.now() - _LAST_OUTAGE.get(config.connect, 0)
     if config.databases and 0 <= since_outage < _BYPASS_SECONDS:
         return False

@@ -41,6 +41,21 @@ def test_the_hook_spares_the_transaction_of_a_test(alias):
         assert query.function(alias)
 
 
+def test_a_connection_that_a_test_lends_to_a_step_stays_open(databases):
+    """Tests of apps without the integration do this to let a step see their transaction."""
+    lent = connections["postgres"]
+
+    @fa.step
+    def borrow() -> None:
+        connections["postgres"] = lent
+
+    lent.inc_thread_sharing()
+    with transaction.atomic("postgres"):
+        fa.run(borrow.run, app=fa.App([borrow]))
+        assert query.function("postgres")
+    lent.dec_thread_sharing()
+
+
 def test_an_app_without_the_integration_does_not_keep_dead_connections(
     databases, tmp_path, monkeypatch
 ):

@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 
@@ -56,30 +57,73 @@ def sell() -> int:
 def count() -> int:
     return Sale.objects.count()
 
+@fa.step(on="gpu")
+async def count_far_away() -> int:
+    return await Sale.objects.acount()
+
 @fa.workflow
 async def checkout() -> list[int]:
     await migrate()
-    return [await sell(), await count()]
+    return [await sell(), await count(), await count_far_away()]
 
-app = make_app([checkout])
+app = make_app([checkout, count, count_far_away])
+""",
+    "store/tests.py": """
+from django.test import TransactionTestCase
+import flowactor as fa
+from flowactor.ext.django import models, start
+from flowactor.ext.django.testing import local_node
+from store.models import Sale
+from store.workflows import count
+
+class Test(TransactionTestCase):
+    def test_process(self):
+        Sale.objects.create()
+        start(fa.call(count.run), id="count")
+        assert models.Start.objects.count() == 1
+        with local_node() as node:
+            node.run()
+            assert node.client.get_handle("count").result() == 1
 """,
 }
+MANAGE = [sys.executable, "manage.py"]
 
 
-def test_a_node_that_dies_after_the_commit_does_not_repeat_the_writes(tmp_path, postgres):
-    """The node gets its app and address from the settings, and its worker processes use models."""
-    (tmp_path / "store").mkdir()
+def make_project(folder, postgres, address):
+    """Write the files, and return the options for ``subprocess``."""
+    (folder / "store").mkdir()
     for name, text in FILES.items():
-        (tmp_path / name).write_text(text)
-    address, nodes = f"{HOST}:{free_port()}", []
+        (folder / name).write_text(text)
     database = {"NAME": postgres.name, "USER": postgres.user, "HOST": HOST, "PORT": postgres.port}
     database["ENGINE"] = "django.db.backends.postgresql"
     variables = {"NODE": address, "DATABASE": json.dumps(database), "PYTHONHASHSEED": "0"}
-    command = [sys.executable, "manage.py", "flowactor", "node", "--bootstrap", "--data", "data"]
+    return {"cwd": folder, "env": os.environ | variables}
+
+
+def test_the_tests_of_a_project_touch_neither_its_cluster_nor_its_database(tmp_path, postgres):
+    """This includes a step in another process, which reads the settings anew."""
+    with socket.create_server((HOST, 0)) as cluster:
+        options = make_project(tmp_path, postgres, f"{HOST}:{cluster.getsockname()[1]}")
+        words = [*MANAGE, "test", "--noinput", "--settings", "project_settings", "store"]
+        done = subprocess.run(words, capture_output=True, text=True, check=False, **options)
+        assert done.returncode == 0, done.stderr
+        assert "Ran 1 test" in done.stderr
+        cluster.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            cluster.accept()
+
+
+def test_a_node_that_dies_after_the_commit_does_not_repeat_the_writes(tmp_path, postgres):
+    """The node and a worker get the app and the address from the settings, and can use models."""
+    address, nodes = f"{HOST}:{free_port()}", []
+    options = make_project(tmp_path, postgres, address)
+
+    def start(*words):
+        command = [*MANAGE, "flowactor", *words, "--settings", "project_settings"]
+        nodes.append(subprocess.Popen(command, **options))
 
     def start_node():
-        words = [*command, "--settings", "project_settings"]
-        nodes.append(subprocess.Popen(words, cwd=tmp_path, env=os.environ | variables))
+        start("node", "--bootstrap", "--data", "data")
 
     def is_accepted():
         assert nodes[0].poll() in (None, -signal.SIGKILL)
@@ -94,7 +138,8 @@ def test_a_node_that_dies_after_the_commit_does_not_repeat_the_writes(tmp_path, 
             until(is_accepted)
             assert nodes[0].wait(60) == -signal.SIGKILL
             start_node()
-            assert result_of(client, "sale") == [1, 1]
+            start("worker")
+            assert result_of(client, "sale") == [1, 1, 1]
     finally:
         for node in nodes:
             node.kill()

@@ -1,0 +1,91 @@
+"""Runs the tasks and workflows of a project in its tests."""
+
+import math
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import timedelta
+from typing import Any
+
+import attrs
+from django.db import connections
+
+import flowactor as fa
+from flowactor.ext.django import conf, under_test
+from flowactor.ext.django.tables import Tables
+from flowactor.testing import SkippingClock, skipping_time
+
+
+@attrs.frozen
+class LocalNode:
+    """The node of a test. ``clock.now`` is the time that its workflows see."""
+
+    client: "fa.sync.Client"
+    clock: SkippingClock
+
+    def run(
+        self,
+        seconds: float | timedelta = 0.0,
+        *,
+        minutes: float = 0.0,
+        hours: float = 0.0,
+        days: float = 0.0,
+    ) -> None:
+        """Start what is in the outbox, and wait until all runs have finished or are waiting. With
+        a duration, also move the clock forward, so that timers and retries fire. Runs that steps
+        put into the outbox while the clock moves are started at the end.
+
+        Raises:
+            DeadlineExceeded: a step did not end within 30 seconds.
+            CallerError: the node has refused a start, for example of an unknown workflow.
+        """
+        self._empty_the_outbox()
+        if seconds or minutes or hours or days:
+            self.clock.skip_blocking(seconds, minutes=minutes, hours=hours, days=days)
+            self._empty_the_outbox()
+
+    def _empty_the_outbox(self) -> None:
+        """The relay runs once in each skip. This repeats, because steps may add rows."""
+        while True:
+            self.clock.skip_blocking()
+            tables = map(Tables, conf.load().databases)
+            left = [(each, row) for each in tables for row in each.due_starts(math.inf, 1)]
+            if not left:
+                return
+            each, row = left[0]
+            each.settle_starts([row.key], [])
+            row.send(self.client)  # if the relay was refused, the test gets the error
+
+
+@contextmanager
+def local_node(app: fa.App | None = None) -> Iterator[LocalNode]:
+    """Run an empty node in this process, on the test database. It executes the steps of all labels.
+    Inside the block, ``get_client`` and the results of tasks use this node.
+
+    Other connections cannot see the transaction of a ``TestCase``. So steps share the test's
+    connection there, and run one at a time. The same holds for an in-memory SQLite database.
+
+    Args:
+        app: the result of ``make_app``. The default is the app in the settings.
+    """
+    if app is None:
+        from flowactor.ext.django.project import load_app
+
+        app = load_app()
+    shared = {each.alias: each for each in connections.all() if _must_be_shared(each)}
+    config = fa.NodeConfig(data="test", listen="127.0.0.1:0", bootstrap=True)  # gets redirected
+    with ExitStack() as stack:
+        for connection in shared.values():
+            connection.inc_thread_sharing()
+            stack.callback(connection.dec_thread_sharing)
+        clock = stack.enter_context(skipping_time())
+        state = under_test.LocalNodeState(shared)
+        under_test.NODES.append(state)
+        stack.callback(under_test.NODES.remove, state)
+        config = attrs.evolve(config, slots=1) if shared else config
+        state.client = stack.enter_context(fa.sync.Node(app, config)).client
+        yield LocalNode(state.client, clock)
+
+
+def _must_be_shared(connection: Any) -> bool:
+    is_in_memory = connection.vendor == "sqlite" and connection.is_in_memory_db()
+    return bool(connection.in_atomic_block or is_in_memory)
