@@ -173,14 +173,11 @@ class NotAwaited:
 
     __slots__ = ("__weakref__", "_body", "_context", "_owner", "_text")
 
-    def __init__(self, body: Body, owner: ForgottenAwaits, text: str) -> None:
+    def __init__(self, body: Body, owner: ForgottenAwaits | None, text: str) -> None:
         self._body: Final = body
-        self._owner: ForgottenAwaits | None = owner
+        self._owner = owner
         self._text: Final = text
-        self._context: Context | None = None
-        scheduler = ACTIVE.scheduler
-        if scheduler and (task := scheduler.task) and task.values is not scheduler.values:
-            self._context = task.values
+        self._context: Final = _context_of_block()
 
     @property  # type: ignore[misc]  # read-only
     def __class__(self) -> type:
@@ -264,6 +261,14 @@ class NotAwaited:
             self.close()
 
 
+def _context_of_block() -> Context | None:
+    """The context of the running workflow code, unless it is simply the run's."""
+    scheduler = ACTIVE.scheduler
+    if scheduler is None or scheduler.task is None or scheduler.task.values is scheduler.values:
+        return None
+    return scheduler.task.values
+
+
 def _await_in(context: Context, body: Body) -> Generator[Any, None, Any]:
     with resuming_context(context):
         return (yield from body.__await__())
@@ -326,6 +331,8 @@ def watched(body: Body, name: str, caller: FrameType, kind: str = "step ") -> Bo
     use = use_at(caller)
     if use is _AWAITED or _is_ours(caller):
         return body
+    if use is Use.AWAITED_LATER:
+        return body if _context_of_block() is None else cast("Body", NotAwaited(body, None, ""))
     if reader := scheduler.reader:
         body.close()
         error = ReadOnlyViolation(
@@ -426,6 +433,8 @@ def watched_in_step(body: Body, name: str, caller: FrameType, *, is_plain: bool)
         )
     owner = _STEP_BODY.get(None)
     if owner is None or type(body) is not CoroutineType or (use := use_at(caller)) is _AWAITED:
+        return body
+    if use is Use.AWAITED_LATER:
         return body
     if not owner.is_plain:
         return _guarded(body, owner, _text(caller, "step ", name), use)

@@ -22,7 +22,9 @@ class Use(enum.Enum):
     """What is certain about the value of a call."""
 
     AWAITED = enum.auto()
-    """It is awaited, or stored in a variable that is awaited."""
+    """It is awaited on the spot."""
+    AWAITED_LATER = enum.auto()
+    """It is stored in a variable that is awaited."""
     UNREAD = enum.auto()
     """It is stored in a variable that is never read, or only compared by ``is``."""
     COLLECTED = enum.auto()
@@ -117,7 +119,7 @@ def _use(
         return Use.AWAITED
     if first.opname.startswith("STORE_FAST"):
         is_awaited = variables.get(_names(first)[0])
-        return Use.UNREAD if is_awaited is None else Use.AWAITED if is_awaited else None
+        return Use.UNREAD if is_awaited is None else Use.AWAITED_LATER if is_awaited else None
     if first.opname not in _COLLECTORS:
         return None
     if code.co_name in _COMPREHENSIONS:

@@ -327,7 +327,8 @@ async def fan_out() -> list[Context]:
     for tenant in ("a", None):
         with fa.context(tenant=tenant):
             calls += [look(), fa.execute_child(child, False)]
-    last = calls.pop()
+    with fa.context(tenant=None):
+        last = look()
     return [*await fa.gather(*calls, look(), limit=2), await last, await look()]
 
 
@@ -350,7 +351,7 @@ async def roll_back() -> list[Context]:
 @pytest.mark.parametrize(
     ("workflow", "expected"),
     [
-        (fan_out, [{"tenant": "a"}, {"tenant": "a"}, {}, ACME, {}, ACME]),
+        (fan_out, [{"tenant": "a"}, {"tenant": "a"}, {}, {}, ACME, {}, ACME]),
         (roll_back, [{}, {"tenant": "a"}, ACME]),
     ],
     ids=["awaited later", "compensation"],
