@@ -1,10 +1,16 @@
 """Scenarios as scripts: they recreate the scenario and are formatted like ``ruff format``."""
 
+import dataclasses
 import subprocess
 import sys
 import types
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from enum import StrEnum
 from typing import Any
+from uuid import UUID
 
+import pydantic
 import pytest
 from attrs import evolve
 
@@ -205,3 +211,38 @@ def test_a_script_of_the_swarm_has_its_queues(seed, add):
     assert (names["SCENARIO"].acts, names["SCENARIO"].faults) == (scenario.acts, scenario.faults)
     assert made.declarations == scenario.app.declarations != ()
     assert made.registered == scenario.app.registered
+
+
+class Size(StrEnum):
+    LARGE = "large"
+
+
+@dataclasses.dataclass
+class Line:
+    prices: dict[UUID, Decimal]
+    size: Size
+
+
+class Cart(pydantic.BaseModel):
+    placed_at: datetime = pydantic.Field(alias="placedAt")
+    lines: list[Line]
+    hold: timedelta = timedelta(days=2)
+
+
+@fa.workflow
+async def checkout(cart: Cart) -> None:
+    """Nothing."""
+
+
+SHOP = fa.App([checkout])
+
+
+def test_a_script_recreates_the_models_in_its_arguments():
+    """It imports the user's classes, and writes values whose ``repr`` is not valid source."""
+    line = Line({UUID(int=1): Decimal("4.20")}, Size.LARGE)
+    cart = Cart(placedAt=datetime(2030, 1, 1, tzinfo=UTC), lines=[line])
+    scenario = Scenario(app=SHOP, acts=(Start(0.0, "checkout", "s", (cart,)),))
+    names = {"__name__": "script"}
+    exec(script_of(scenario, app=f"{__name__}:SHOP", depth=Depth.CORE), names)
+    assert names["SCENARIO"].acts == scenario.acts
+    assert names["SCENARIO"].acts[0].arguments[0].model_fields_set == {"placed_at", "lines"}
