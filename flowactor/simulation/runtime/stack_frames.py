@@ -1,7 +1,7 @@
 """Finds the user's frames among the frames of flowactor, Trio and the standard library."""
 
 from collections.abc import Iterator
-from sys import stdlib_module_names
+from sys import modules, stdlib_module_names
 from types import FrameType
 from typing import Any, Final
 
@@ -38,6 +38,15 @@ def _stack(frame: FrameType | None) -> Iterator[FrameType]:
         frame = frame.f_back
 
 
+def _is_own(frame: FrameType) -> bool:
+    """True for the user's code, but not for code that another module has generated, as SQLAlchemy
+    and dataclasses do. Such code has no line that a message could name.
+    """
+    module = modules.get(frame.f_globals.get("__name__", ""))
+    is_generated = frame.f_code.co_filename.startswith("<") and hasattr(module, "__file__")
+    return is_user(frame) and not is_generated
+
+
 def is_harmless(asker: FrameType | None) -> bool:
     """True if the call is made for a module in ``HARMLESS``."""
     return any(top_package(frame) in HARMLESS for frame in _stack(asker))
@@ -47,13 +56,13 @@ def user_frames(frame: FrameType | None) -> list[tuple[FrameType, int]]:
     """The user's frames with their current lines, innermost first. In a task started by a library,
     the user's frames of its parent tasks.
     """
-    found = [(one, one.f_lineno) for one in _stack(frame) if is_user(one)]
+    found = [(one, one.f_lineno) for one in _stack(frame) if _is_own(one)]
     task = None if found else _present_task()
     while task is not None and not found:
         nursery = task.parent_nursery
         task = None if nursery is None else nursery.parent_task
         if task is not None:
-            found = [(one, one.f_lineno) for one in _await_frames(task.coro) if is_user(one)][::-1]
+            found = [(one, one.f_lineno) for one in _await_frames(task.coro) if _is_own(one)][::-1]
     return found
 
 
@@ -90,7 +99,7 @@ def library_behind(frame: FrameType | None) -> str:
     """The installed package that the innermost user frame called, or ``""`` if it called none."""
     called = ""
     for one in _stack(frame):
-        if is_user(one):
+        if _is_own(one):
             return "" if called in stdlib_module_names | _OURS else called
         called = top_package(one)
     return ""

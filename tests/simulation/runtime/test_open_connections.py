@@ -54,6 +54,16 @@ def test_an_open_database_is_refused_with_the_line_and_both_ways_forward(databas
     assert "--real-steps" in message
 
 
+def test_a_refusal_does_not_name_generated_code(database):
+    """SQLAlchemy's sessions call the driver through functions that have no file."""
+    generated = eval("lambda db: db.execute('select 1')", {"__name__": "pytest"})
+
+    def select():
+        generated(database)
+
+    assert failure_of(select).message.startswith(f"{__file__}:{select.__code__.co_firstlineno + 1}")
+
+
 def test_a_step_that_retries_by_itself_is_refused_each_time(database):
     """Python removes a profile hook that raises, which must not let the second call through."""
 
