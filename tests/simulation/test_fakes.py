@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import sys
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -92,6 +93,35 @@ def test_the_error_of_a_lifespan_is_reported_when_a_step_needs_it():
     """A lifespan may need settings that a test does not have."""
     assert played({lifespan: broken_lifespan, charge: fake_charge}) is None
     assert "KeyError('DATABASE_URL')" in played({lifespan: broken_lifespan}).message
+
+
+@asynccontextmanager
+async def exiting_lifespan():
+    yield sys.exit("DATABASE_URL is not set")
+
+
+@asynccontextmanager
+async def waiting_lifespan():
+    yield await asyncio.Event().wait()
+
+
+@asynccontextmanager
+async def badly_closing_lifespan():
+    try:
+        yield Provider()
+    finally:
+        raise ConnectionError
+
+
+@pytest.mark.parametrize("opens", [exiting_lifespan, waiting_lifespan, badly_closing_lifespan])
+def test_no_lifespan_fails_a_simulation_whose_steps_do_not_use_it(opens):
+    """Earlier releases did not open the lifespan at core depth, so such simulations passed."""
+    assert played({lifespan: opens, charge: fake_charge}) is None
+
+
+def test_a_step_is_told_that_the_lifespan_is_still_opening():
+    """The step does not wait forever."""
+    assert "has not yielded after" in played({lifespan: waiting_lifespan}).message
 
 
 @pytest.mark.parametrize(

@@ -61,7 +61,7 @@ def _make(
     context = RunContext(scenario, heap, trace, strike, windows)
     bodies = StepTasks(nursery, runtime.random("bodies"))
     if not scenario.real_steps:
-        bodies.open_lifespan(scenario.app)
+        bodies.open_lifespan(scenario.app, runtime.fail)
     plan, pools = FleetPlan.of(scenario), None
     if plan.has_workers:
         pools = CorePools(runtime, nursery, scenario.nodes, tuple(scenario.app.executors))

@@ -70,9 +70,15 @@ async def opened_if_possible(
             yield Unopened(lambda: _refuse(reason, on_escape))
 
 
+def still_opening(seconds: float, on_escape: OnEscape) -> Unopened:
+    """Stands for the value of a lifespan for which steps have stopped waiting."""
+    reason = f"it has not yielded after {seconds:g} virtual seconds"
+    return Unopened(lambda: _refuse(reason, on_escape))
+
+
 def _is_failure(error: BaseException) -> bool:
     """False for a cancellation, and for the like."""
-    kinds = (Exception, _Abandoned)
+    kinds = (Exception, SystemExit, _Abandoned)
     if isinstance(error, BaseExceptionGroup):
         return error.subgroup(kinds) is not None
     return isinstance(error, kinds)
