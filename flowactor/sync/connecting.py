@@ -9,6 +9,7 @@ from typing import Final, Self
 from weakref import WeakSet
 
 from flowactor.client import Client as AsyncClient
+from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import OwnThread
@@ -27,6 +28,7 @@ class Connection(Client):
         self._manager: Final = manager
         self._is_closed = False
         self._thread: OwnThread[AsyncClient] | None = None
+        self._redirection = CLIENT_REDIRECTION.active
         self._lock = Lock()
         _CONNECTIONS.add(self)
 
@@ -34,9 +36,12 @@ class Connection(Client):
         """Disconnect. Requests in progress fail."""
         with self._lock:
             self._is_closed = True
-            if self._thread is not None:
-                self._thread.cancel()
-                self._thread.ended.wait_blocking()
+            self._disconnect()
+
+    def _disconnect(self) -> None:
+        if self._thread is not None:
+            self._thread.cancel()
+            self._thread.ended.wait_blocking()
 
     def __enter__(self) -> Self:
         return self
@@ -55,7 +60,8 @@ class Connection(Client):
 
     def _connected(self) -> RequestSender:
         thread = self._thread
-        if thread is None or thread.ended.is_set:
+        is_current = self._redirection is CLIENT_REDIRECTION.active
+        if thread is None or thread.ended.is_set or not is_current:
             with self._lock:
                 thread = self._open()
         return thread.value._sender  # noqa: SLF001  # its other half
@@ -63,6 +69,9 @@ class Connection(Client):
     def _open(self) -> OwnThread[AsyncClient]:
         if self._is_closed:
             raise CallerError("this client is closed")
+        if self._redirection is not CLIENT_REDIRECTION.active:  # a test has begun or ended
+            self._disconnect()
+            self._redirection = CLIENT_REDIRECTION.active
         if self._thread is None or self._thread.ended.is_set:
             thread = OwnThread(self._manager, "flowactor client")
             try:

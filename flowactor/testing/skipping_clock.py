@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from copy import copy
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -15,6 +16,7 @@ import trio
 from attrs import evolve
 
 from flowactor.client import Call
+from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group_runtime import GroupRuntime
 from flowactor.cluster.system_clock import SystemClock
@@ -25,6 +27,8 @@ from flowactor.errors import (
     ConfigurationError,
     DeadlineExceeded,
     InvalidInput,
+    Refused,
+    Unavailable,
     WorkflowMisuse,
 )
 from flowactor.identity import BACKUP_TYPE
@@ -36,6 +40,8 @@ from flowactor.node.redirection import REDIRECTIONS
 from flowactor.node_config import NodeConfig, is_seconds
 from flowactor.observability.events import LogTimeLeapt
 from flowactor.testing.idleness import is_busy
+from flowactor.transport import WebSocketTransport
+from flowactor.transport.websocket import WebSocketConnection
 from flowactor.workflow import App
 from flowactor.workflow.names import ALL_LABELS
 from flowactor.workflow.starting.declared import declarations_of
@@ -114,6 +120,32 @@ class _TestNodes:
 
     def at_end(self, callback: Callable[[], None]) -> None:
         self._ending.callback(callback)
+
+    def holder(self) -> tuple[Home, Assembly] | None:
+        """The parts of the running node, or None if no node is running."""
+        for node in list(self.running):
+            assembly = node._assembly  # noqa: SLF001  # this module is the node's other half
+            if assembly.is_running and assembly.home is not None:
+                return assembly.home, assembly
+        return None
+
+
+class _ToTestNode(WebSocketTransport):
+    """Connects to the node of the test, whatever address a client or worker asks for."""
+
+    def __init__(self, nodes: _TestNodes) -> None:
+        super().__init__()
+        self._nodes: Final = nodes
+
+    async def dial(self, address: str) -> WebSocketConnection:
+        if (found := self._nodes.holder()) is not None:
+            found[1].workers.prefers_workers = True  # a worker has its own lifespan
+            return await super().dial(found[1].address)
+        error = Unavailable if self._nodes.has_started else Refused
+        raise error(
+            f"{address} is replaced by the test's own node during skipping_time(), but no node is"
+            " running: start one first, for example with `with fa.sync.Node(app, config):`"
+        )
 
 
 def _for_tests(app: App) -> App:
@@ -218,11 +250,7 @@ class SkippingClock:
                 " httpx.ASGITransport does not run a lifespan, and TestClient does so only in a"
                 " `with` block"
             )
-        for node in list(nodes.running):
-            assembly = node._assembly  # noqa: SLF001  # this module is the node's other half
-            if assembly.is_running and assembly.home is not None:
-                return assembly.home, assembly
-        return None
+        return nodes.holder()
 
     async def _skip(self, node: Assembly, left_ns: int) -> None:
         """Runs in the event loop of the node."""
@@ -288,11 +316,11 @@ def skipping_time(*, busy_seconds: float | timedelta = BUSY_SECONDS) -> Iterator
 
     A ``Node`` or ``sync.Node`` that starts in this block becomes a cluster of one, with a temporary
     data directory, a free port, no TLS or tokens, and the clock that this block yields. It executes
-    the steps of all labels itself, and makes no scheduled backups. If the app restarts its node in
-    the block, the runs and the time continue. A ``sync.Node`` that is still running at the end is
-    stopped. In pytest, the fixture ``flowactor_clock`` opens such a block.
+    every step that no connected worker offers, and makes no scheduled backups. If the app restarts
+    its node in the block, the runs and the time continue. A ``sync.Node`` that is still running at
+    the end is stopped. In pytest, the fixture ``flowactor_clock`` opens such a block.
 
-    ``connect`` and ``Worker`` are not redirected: they still reach the address that they are given.
+    ``connect`` and ``Worker`` reach this node instead of the addresses that they are given.
 
     Args:
         busy_seconds: how long ``skip`` waits for running steps at each timer.
@@ -320,6 +348,8 @@ def skipping_time(*, busy_seconds: float | timedelta = BUSY_SECONDS) -> Iterator
         ending.callback(logger.removeFilter, _is_shown)
         REDIRECTIONS.active = nodes
         ending.callback(setattr, REDIRECTIONS, "active", None)
+        CLIENT_REDIRECTION.active = partial(_ToTestNode, nodes)
+        ending.callback(setattr, CLIENT_REDIRECTION, "active", None)
         yield SkippingClock(nodes, busy_seconds)
     if nodes.running:
         raise CallerError(

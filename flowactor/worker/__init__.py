@@ -27,10 +27,12 @@ from typing import Any, Final, Self
 
 import sniffio
 import trio
+from attrs import evolve
 
 from flowactor.client.client import Client
 from flowactor.client.connection.connect import dial_one_cluster
 from flowactor.client.connection.options import ConnectOptions, checked_options
+from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.client.connection.remote import RemoteChannel
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.client.in_steps import inline_client
@@ -140,11 +142,12 @@ class Worker:
             "lease", lease, WORKER_LEASE_SECONDS_MIN, WORKER_LEASE_SECONDS_MAX
         )
         self._drain_seconds: Final = _seconds("drain", drain, 0, math.inf)
-        self._options: Final = checked_options(
+        self._options = checked_options(
             addresses, CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, tls, token
         )
         self._on_event: Final = on_event
-        self._transport: Final = transport or WebSocketTransport(tls=self._options.tls)
+        self._transport = transport or WebSocketTransport(tls=self._options.tls)
+        self._given: Final = self._options, self._transport
         self._clock: Final = clock or SystemClock()
         self._entropy: Final = entropy or SystemEntropy()
         self._probe = BodyProbe()
@@ -224,6 +227,7 @@ class Worker:
             raise CallerError("this worker is running already: create another Worker")
         if isinstance(self._transport, WebSocketTransport):
             await refuse_green_sockets()
+        self._choose_cluster()
         app, shared = self.app, resources or Resources()
         shared.share()
         with single_error(), ExitStack() as closing:
@@ -277,6 +281,13 @@ class Worker:
         facts = {WORKER_FACT: WORKER_PROTOCOL, **_token_fact(options)}
         own = with_facts(Hello(), level=LEVEL, **facts)
         return await dial_and_greet(self._transport, address, own, _refusal_for)
+
+    def _choose_cluster(self) -> None:
+        """Use the given addresses, or the node that a test puts in their place."""
+        options, transport = self._options, self._transport = self._given
+        if (redirected := CLIENT_REDIRECTION.instead_of(transport)) is not None:
+            self._options = evolve(options, addresses=options.addresses[:1], token="")
+            self._transport = redirected
 
     def _forget(self) -> None:
         self._links = self._home = None

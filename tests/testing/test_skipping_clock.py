@@ -3,6 +3,8 @@
 import asyncio
 import logging
 import math
+import socket
+from contextlib import asynccontextmanager
 from datetime import timedelta
 
 import pytest
@@ -177,3 +179,73 @@ def test_mistakes_are_explained(real):
             fa.sync.Node(APP, config(real / "other")).start()
     with pytest.raises(fa.CallerError, match="has ended"):
         clock.skip_blocking(1)
+
+
+@fa.step(on="gpu")
+async def which_model() -> str:
+    return fa.resources(str)
+
+
+@asynccontextmanager
+async def model():
+    yield "large"
+
+
+@pytest.fixture
+def production():
+    """An address in the role of the real cluster, to which no test may connect."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        yield f"127.0.0.1:{server.getsockname()[1]}"
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            server.accept()
+
+
+def test_clients_and_workers_reach_the_node_of_the_test(real, production):
+    """An app that connects to a cluster is tested unchanged, and its worker keeps its lifespan."""
+    worker = fa.Worker(fa.App([which_model], lifespan=model, loop="asyncio"), production, token="t")
+
+    async def main(clock):
+        with pytest.raises(fa.Refused, match="no node is running: start one first"):
+            async with fa.connect(production):
+                pass
+        async with (
+            fa.Node(fa.App([remind, mail, which_model], loop="asyncio"), config(real)),
+            fa.connect(production, token="t") as client,
+            worker,
+        ):
+            handle = await client.start(remind, 2)
+            await clock.skip(days=2)
+            assert await handle.result() == 2
+            handle = await client.start(which_model.run)
+            await clock.skip()
+            assert await handle.result(timeout=5) == "large"
+
+    with skipping_time() as clock:
+        asyncio.run(main(clock))
+
+
+def test_a_client_from_module_level_follows_each_block(real, production):
+    """A blocking client outlives a test, and connects anew to the node of the next one."""
+    with fa.sync.connect(production) as client:
+        for _ in range(2):
+            with skipping_time() as clock, fa.sync.Node(APP, config(real)):
+                handle = client.start(remind, 1, id="r")
+                clock.skip_blocking(days=1)
+                assert handle.result() == 1
+    assert MAILS == ["day 1", "day 1"]
+
+
+def test_a_client_that_was_connected_earlier_is_refused():
+    """Its requests would go to the real cluster."""
+
+    async def main():
+        async with fa.connect("127.0.0.1:1", lazy=True, transport=NoNetwork()) as client:
+            with skipping_time(), pytest.raises(fa.CallerError, match="before skipping_time"):
+                await client.start(remind, 1)
+
+    class NoNetwork:
+        async def dial(self, address):
+            raise fa.Unavailable(address)
+
+    asyncio.run(main())

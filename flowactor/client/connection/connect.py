@@ -11,15 +11,17 @@ import trio
 
 from flowactor.client.client import Client
 from flowactor.client.connection.options import ConnectOptions, checked_options
+from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.client.connection.remote import Dial, RemoteChannel
 from flowactor.client.connection.system import SystemEntropy
+from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.concurrency.bridge import (
     Home,
     current_loop,
     in_own_thread,
     refuse_green_sockets,
 )
-from flowactor.errors import Unavailable
+from flowactor.errors import CallerError, Unavailable
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, LEVEL, REQUEST_TIMEOUT_SECONDS
 from flowactor.ports import Connection, Entropy, Transport
 from flowactor.transport import (
@@ -103,9 +105,12 @@ async def _connected(
     """Keep a client connected during the block. Without ``connect_timeout``, start it at once."""
     if isinstance(network, WebSocketTransport):
         await refuse_green_sockets()
+    if (redirected := CLIENT_REDIRECTION.instead_of(network)) is not None:
+        network, addresses, hello_fields = redirected, addresses[:1], {}
     levels: dict[str, int] = {}
     dial = dial_one_cluster(network, levels, hello_fields)
-    channel = RemoteChannel(addresses, dial, entropy.seed(), levels)
+    kind = _ChannelOutsideTests if CLIENT_REDIRECTION.active is None else RemoteChannel
+    channel = kind(addresses, dial, entropy.seed(), levels)
     async with trio.open_nursery() as nursery:
         if connect_timeout is None:
             nursery.start_soon(channel.run_lazily)
@@ -117,6 +122,18 @@ async def _connected(
         home = Home(nursery)
         yield Client(channel, entropy=entropy, request_timeout=request_timeout, home=home)
         nursery.cancel_scope.cancel()
+
+
+class _ChannelOutsideTests(RemoteChannel):
+    """A channel to the addresses that the program gave. A test that skips time must not use it."""
+
+    async def request(self, request: Request) -> Answer:
+        if CLIENT_REDIRECTION.active is not None:
+            raise CallerError(
+                "this client was connected before skipping_time() began, so the test would use the"
+                " real cluster: call fa.connect inside that block, not in an earlier fixture"
+            )
+        return await super().request(request)
 
 
 def dial_one_cluster(

@@ -119,6 +119,8 @@ class WorkerPool:
     ) -> None:
         self._count: Final = count
         self._labels: Final = labels
+        self.prefers_workers = False
+        """Give a step to a connected worker even if this node has its label. Tests set this."""
         self._code: Final = code
         self._observer: Final = observer
         self._addresses: Final = addresses
@@ -216,7 +218,13 @@ class WorkerPool:
 
     def is_remote(self, call: StepCall) -> bool:
         """True if a worker must execute the call."""
-        return bool(call.on) and not has_label(self._labels, call.on)
+        if not call.on:
+            return False
+        if self.prefers_workers and any(
+            (call.on, call.name) in link.taker.join.steps for link in self._links
+        ):
+            return True
+        return not has_label(self._labels, call.on)
 
     def ask(
         self, call: StepCall, key: str, workflow_type: str, attempt: int, *, may_adopt: bool
