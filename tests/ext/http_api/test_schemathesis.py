@@ -28,6 +28,11 @@ parameters = { "query.id" = "open", "query.run" = "RUN_ID" }
 # No schema can say what the workflow's code refuses.
 checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "422"]
 
+# Promises have no type in the document, and a search must not repeat a name.
+[[operations]]
+include-path-regex = "^/(promises|runs)"
+checks.positive_data_acceptance.expected-statuses = ["2xx", "400", "404", "409"]
+
 # Pydantic converts some values of other types, such as 0 for a date.
 [[operations]]
 include-path = "/workflows/register/start"
