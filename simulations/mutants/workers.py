@@ -1,0 +1,77 @@
+"""Mutants of workers: what they adopt, their slots and leases, and the offers that they get."""
+
+import math
+from random import Random
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.cluster.runs.worker_offers import Offers
+from flowactor.simulation.faults import Crash, WorkerPartition
+from flowactor.simulation.scenario import Depth, Scenario, Start
+from flowactor.steps import TakenSlots
+from flowactor.worker import bodies
+from flowactor.worker.bodies import Body
+from simulations import swarm
+from simulations.mutants.mutant import Original, mutant
+from simulations.mutants.workload import Workload
+from simulations.remote import PREFIX, check_films, studio, with_films
+
+
+def _only_films(scenario: Scenario, depth: Depth) -> Scenario:
+    return with_films(evolve(scenario, acts=(), invariants=()), depth)
+
+
+def _one_film(seed: int, frames: int = 3, **settings: Any) -> Scenario:
+    start = Start(0.5, "Film", f"{PREFIX}0-{frames}", (frames,))
+    return Scenario(app=studio, seed=seed, acts=(start,), invariants=(check_films,), **settings)
+
+
+def _owner_crashes(seed: int) -> Scenario:
+    at = round(Random(seed).uniform(1, 2), 3)
+    return _one_film(seed, nodes=1, seconds=3.0, faults=(Crash(1, at, at + 0.1),))
+
+
+def _workers_are_cut_off(seed: int) -> Scenario:
+    faults = tuple(WorkerPartition(worker, at=2.0) for worker in ("gpu-1", "gpu-2"))
+    return _one_film(seed, 20, nodes=1, faults=faults, worker_lease_seconds=1.0)
+
+
+FILMS: Final = Workload(lambda seed: _only_films(swarm.draw(seed), Depth.CORE))
+MOVING_FILMS: Final = Workload(
+    lambda seed: _only_films(Scenario(app=studio, seed=seed, seconds=6.0), Depth.NODE), Depth.NODE
+)
+CROWDED: Final = Workload(lambda seed: _one_film(seed, nodes=1, seconds=1.0, worker_slots=1))
+
+
+@mutant(bodies.may_hold, rule="adopts_only_whole_bodies", workload=FILMS)
+def worker_adopts_a_cancelled_body(original: Original, body: Body) -> bool:
+    """The next attempt takes over a body that has timed out and is still cleaning up."""
+    return not (body.has_failed or body.has_streamed)
+
+
+@mutant(bodies.may_hold, rule="adopts_only_whole_bodies", workload=Workload(_owner_crashes))
+def worker_adopts_a_body_that_streamed(original: Original, body: Body) -> bool:
+    """A new owner takes over a body whose stream values may have died with the old owner."""
+    return not (body.has_failed or body.is_cancelled)
+
+
+@mutant(bodies.lease_end, rule="body_ends_with_its_lease", workload=Workload(_workers_are_cut_off))
+def unclaimed_body_runs_forever(original: Original, claimant: Any, lease: float) -> float:
+    """A worker that has lost its nodes waits for a new owner without a time limit."""
+    return math.inf
+
+
+@mutant(bodies.Bodies.begin, rule="worker_keeps_its_slots", workload=CROWDED)
+def worker_lends_busy_slots(
+    original: Original, all_bodies: Any, claimant: Any, begin: Any, taken: TakenSlots | None
+) -> None:
+    """A worker counts the slots of a body as free as soon as the body has begun."""
+    if taken is not None:
+        taken.keep(0)
+    original(all_bodies, claimant, begin, taken)
+
+
+@mutant(Offers.refill, rule="idle_worker_gets_work", workload=CROWDED, without=(Offers.widen,))
+def waiting_steps_are_not_offered_again(original: Original, *_: Any) -> None:
+    """A step that finds all workers busy is never offered to them later."""
