@@ -178,6 +178,9 @@ class Bodies:
         """Attach an attempt to the body that is held for its step. Otherwise start a body in the
         ``taken`` slots, or answer ``Unknown`` if there are none.
 
+        A first attempt has nothing to adopt. If its key is held, the run id is being used again,
+        for example after a restore, and the held body may have had other arguments.
+
         Raises:
             MalformedDataError: the worker has not asked for this.
         """
@@ -185,7 +188,7 @@ class Bodies:
             raise MalformedDataError("the node sent a step that this worker cannot execute")
         self._forget_results()
         body = self._bodies.get(begin.key) or self._results.get(begin.key, (None, 0))[0]
-        if body is not None and may_hold(body):
+        if body is not None and begin.attempt > 1 and may_hold(body):
             if taken is not None:
                 taken.release()
             self.probe.adopted(body, begin)
@@ -193,6 +196,7 @@ class Bodies:
         elif taken is None:
             claimant.send(Unknown(begin.number))
         else:
+            self._drop(begin.key)
             body = self._bodies[begin.key] = Body(begin.key, partial(self._reports, begin))
             self._running[body] = None
             self.probe.began(body, begin, taken)

@@ -369,8 +369,8 @@ class StepRunner:
                 continue
             run, pending = current
             step, is_once = pending.command.step, _is_at_most_once(call, pending)
-            key, outcome = idempotency_key(run, step), None
-            loan = workers.ask(call, key, run.workflow_type, pending.attempt, may_adopt=not is_once)
+            key, attempt, outcome = idempotency_key(run, step), pending.attempt, None
+            loan = workers.ask(call, key, run.workflow_type, attempt, may_adopt=not is_once)
             try:
                 if not await self._is_granted_in_time(loan, pending):
                     return due() and self._gave_up_waiting(call, run, pending)
@@ -380,9 +380,13 @@ class StepRunner:
                     execute = self._execute
                     if is_once:
                         execute = partial(self._execute_once, starts(), due)
-                    return (outcome := await execute(call, *current, loan, None, reports))
+                    outcome = await execute(call, *current, loan, None, reports)
+                    if isinstance(outcome, Failure):
+                        workers.expect_retry(key, attempt + 1)
+                    return outcome
             except NotHeld:
                 reports.alive_at = math.inf
+                workers.expect_retry(key, attempt)
             finally:
                 workers.end(loan, cancels=outcome is not None or self._has_ended(run, step))
         return None

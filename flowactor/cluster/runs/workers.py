@@ -4,8 +4,9 @@ Nothing here is replicated. The log only sees the outcomes of attempts, as it do
 ``worker_offers`` decides who gets an attempt, and ``worker_loans`` follows it from there.
 """
 
+import math
 import sys
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
@@ -44,6 +45,7 @@ from flowactor.limits import (
     LOG_LINE_BYTES_MAX,
     LOG_LINES_MAX,
     NAME_BYTES_MAX,
+    WORKER_BEAT_SECONDS,
     WORKER_LEASE_SECONDS_MAX,
     WORKER_LEASE_SECONDS_MIN,
     WORKER_OFFER_SECONDS,
@@ -61,6 +63,10 @@ from flowactor.workflow.names import has_label, is_label
 _LEVELS: Final = frozenset({"debug", "info", "warning", "error", "critical"})
 _TIME_US_MAX: Final = 2**53
 """In the year 2255. Dates can show it, and it fits into 64 bits as nanoseconds."""
+_HOLDER_SECONDS: Final = 1.25 * WORKER_BEAT_SECONDS
+"""Within this time after a body has begun, a beat of its worker tells every node about it."""
+_RETRIES_MAX: Final = 10_000
+"""How many expected retries are remembered. A forgotten one starts ``_HOLDER_SECONDS`` later."""
 
 
 class _Link:
@@ -129,29 +135,29 @@ class WorkerPool:
         self._links: Final[list[_Link]] = []
         self._loans: Final[dict[str, Loan]] = {}
         self._repeated: Final[dict[str, Loan]] = {}  # they wait, and a worker may hold their bodies
-        # While workers may still be reconnecting: the keys that this process has seen, and the
-        # attempts that an earlier process may have lent.
-        self._seen: set[str] | None = set()
-        self._postponed: Final[dict[Loan, None]] = {}
+        # Attempts that another owner may have lent, with the time since when they wait for a beat.
+        self._postponed: Final[OrderedDict[Loan, float]] = OrderedDict()
+        self._retries: Final[OrderedDict[str, int]] = OrderedDict()  # see ``expect_retry``
+        self._reconnected_at = math.inf
         self._stirred = trio.Event()
         self._is_draining = False
 
     async def run(self) -> None:
         """Keep the timers. Runs as long as the node, from the time when workers can connect."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._end_postponing)
-            while True:
-                await self._stirred.wait()
-                await trio.sleep(WORKER_OFFER_SECONDS)
-                if not self._offers.widen(trio.current_time()):
-                    self._stirred = trio.Event()
+        self._reconnected_at = trio.current_time() + WORKER_RECONNECT_SECONDS
+        while True:
+            await self._stirred.wait()
+            await trio.sleep(WORKER_OFFER_SECONDS)
+            now = trio.current_time()
+            self._end_postponing(now)
+            if not self._offers.widen(now) and not self._postponed:
+                self._stirred = trio.Event()
 
-    async def _end_postponing(self) -> None:
-        await trio.sleep(WORKER_RECONNECT_SECONDS)
-        self._seen = None
-        for loan in self._postponed:
-            self._queue(loan)
-        self._postponed.clear()
+    def _end_postponing(self, now: float) -> None:
+        while self._postponed and now >= self._reconnected_at:
+            if now < next(iter(self._postponed.values())) + _HOLDER_SECONDS:
+                return
+            self._queue(self._postponed.popitem(last=False)[0])
 
     def drain(self) -> None:
         """Lend no more bodies. Those that are lent continue, and their next owner adopts them."""
@@ -233,17 +239,25 @@ class WorkerPool:
         loan = self._loans[key] = Loan(call, key, workflow_type, self._code, self._count)
         loan.may_adopt = may_adopt
         if may_adopt and attempt > 1:
+            is_expected = self._retries.pop(key, None) == attempt
             for link in self._links:
                 if key in link.held and self._adopt(link, loan):
                     return loan
             self._repeated[key] = loan
-            if self._seen is not None and key not in self._seen:
-                self._postponed[loan] = None
+            if not is_expected:
+                self._postponed[loan] = trio.current_time()
+                self._stirred.set()
                 return loan
-        if self._seen is not None:
-            self._seen.add(key)
         self._queue(loan)
         return loan
+
+    def expect_retry(self, key: str, attempt: int) -> None:
+        """Note that this attempt is not caused by a change of owner, so it need not wait until
+        workers have said which bodies they hold.
+        """
+        self._retries[key] = attempt
+        if len(self._retries) > _RETRIES_MAX:
+            self._retries.popitem(last=False)
 
     def end(self, loan: Loan, *, cancels: bool) -> None:
         """Forget an attempt. ``cancels`` is False if its body may be adopted; see ``Stop``."""
@@ -259,6 +273,7 @@ class WorkerPool:
 
     def _stop_waiting(self, loan: Loan) -> None:
         self._offers.discard(loan, loan.kind)
+        self._stirred.set()  # withdrawn offers leave room for other queues
         self._postponed.pop(loan, None)
         if self._repeated.get(loan.key) is loan:
             del self._repeated[loan.key]

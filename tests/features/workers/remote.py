@@ -38,6 +38,8 @@ async def work(name: str, does: str = "") -> str:
             numbers.send(fa.step_info().attempt)
         if does == "beat":
             fa.heartbeat((fa.last_heartbeat(int) or 0) + 1)
+        if does == "fail once" and fa.step_info().attempt == 1:
+            raise ValueError("before the gate")
         await OUTSIDE.gate(name)
         if does == "stream late":
             numbers.send(fa.step_info().attempt)

@@ -57,6 +57,47 @@ async def test_a_restarted_node_waits_for_the_holder(sites, autojump_clock, is_f
         assert (await site.client.get_handle("a").result(), OUTSIDE.count("a")) == ("w", 1)
 
 
+@pytest.mark.parametrize("does", ["", "fail once"])
+async def test_a_body_that_has_just_begun_is_adopted(sites, autojump_clock, does):
+    """The new owner waits for the next beats, instead of offering the step to an idle worker."""
+    async with sites(3) as site:
+        await site.start("w")
+        await site.start("idle")
+        await trio.sleep(5)
+        await site.nodes.client(1).start(job, "a", does, id="a")
+        bodies_needed = 2 if does else 1
+        await site.until(lambda: OUTSIDE.count("a") == bodies_needed)
+        [holder] = [each.name for each in site.pool().workers() if each.running]
+        site.cut(holder, 1)  # so it is not told that its owner stops
+        await site.nodes.stop(1)
+        await trio.sleep(5)
+        OUTSIDE.open("a")
+        result = await site.client.get_handle("a").result()
+        assert (result, OUTSIDE.count("a")) == (holder, bodies_needed)
+        site.nodes.heal()
+
+
+async def test_a_retry_does_not_wait_for_a_holder(sites, autojump_clock):
+    """The owner has seen the previous attempt fail, so only the backoff delays the next one."""
+    async with sites() as site:
+        await site.start("w")
+        OUTSIDE.open("a")
+        handle = await site.client.start(job, "a", "fail")
+        assert await handle.result(0.5) == "w"
+
+
+async def test_a_reused_run_id_does_not_get_a_held_result(sites, autojump_clock, monkeypatch):
+    """After a restore, the key of a held result may belong to a step with other arguments."""
+    monkeypatch.setattr("flowactor.cluster.runs.steps.idempotency_key", lambda *_: "reused")
+    async with sites() as site:
+        await site.start("w")
+        OUTSIDE.open("a")
+        OUTSIDE.open("b")
+        await site.client.execute(job, "a")
+        await site.client.execute(job, "b", "fail")
+        assert OUTSIDE.attempts("b") == [1, 2]
+
+
 async def test_a_result_survives_an_owner_that_could_not_record_it(sites, autojump_clock):
     """The worker has delivered its result, and still holds it for the next owner."""
     async with sites(3) as site:

@@ -140,6 +140,22 @@ async def test_an_obsolete_offer_does_not_block_free_slots(sites, autojump_clock
         await site.until(lambda: OUTSIDE.count("later"))
 
 
+async def test_a_step_is_offered_when_obsolete_offers_make_room(sites, autojump_clock):
+    """All offers at the only worker were for a large step, which is then cancelled."""
+    async with sites() as site:
+        await site.start("w", slots=1)
+        await site.running("small")
+        large = await site.client.start(job, "large", "", {"slots": 2})
+        await trio.sleep(1)
+        later = await site.client.start(job, "later")
+        await trio.sleep(1)
+        await large.cancel()
+        await trio.sleep(1)
+        OUTSIDE.open("small")
+        OUTSIDE.open("later")
+        assert await later.result(5) == "w"
+
+
 @pytest.mark.long
 async def test_steps_spread_evenly_over_workers(sites, autojump_clock):
     """Each step goes to the least loaded worker, and a backlog keeps all slots busy."""
