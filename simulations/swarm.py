@@ -55,6 +55,7 @@ from simulations.membership import (
 from simulations.payouts import with_payouts
 from simulations.queued import app_path, with_queued
 from simulations.repairs import with_repairs
+from simulations.researches import with_researches
 from simulations.retention import with_retention
 from simulations.split_membership import NODES, draw_split_membership
 from simulations.tenants import with_tenants
@@ -82,6 +83,8 @@ RETENTION_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.retention``."""
 REPAIRS_SHARE = 0.25
 """Share of runs that also have workloads of ``simulations.repairs``."""
+RESEARCHES_SHARE = 0.1
+"""Share of runs that also have the workload of ``simulations.researches``."""
 PAYOUTS_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.payouts``."""
 TENANTS_SHARE = 0.1
@@ -177,6 +180,8 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
             scenario = evolve(scenario, direct_messages=keyed.choice((1, 2)))
     if Random(f"has payouts {seed}").random() < PAYOUTS_SHARE:
         scenario = with_payouts(scenario, depth)
+    if Random(f"has researches {seed}").random() < RESEARCHES_SHARE:
+        scenario = with_researches(scenario, depth)
     if Random(f"has tenants {seed}").random() < TENANTS_SHARE:
         scenario = with_tenants(scenario)
     if Random(f"has throttled {seed}").random() < THROTTLED_SHARE:
