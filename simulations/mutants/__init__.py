@@ -203,6 +203,7 @@ RULES: Final = (
     "failed_message_is_kept",
     "held_run_stands_still",
     "fork_keeps_results",
+    "fork_keeps_original_keys",
     "fork_repeats_what_follows",
     "fork_inherits_its_start",
     "one_open_run_per_id",
