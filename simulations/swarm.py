@@ -29,7 +29,7 @@ from attrs import evolve
 from flowactor.simulation.as_python import script_of
 from flowactor.simulation.campaign import Campaign, play, run_campaign
 from flowactor.simulation.changes import Change
-from flowactor.simulation.coverage import CHANGING, EXPECTED, RESHAPING
+from flowactor.simulation.coverage import CHANGING, EXPECTED, RESHAPING, WITH_WORKERS
 from flowactor.simulation.faults import KINDS, Wipe
 from flowactor.simulation.generate.limits import draw_idle_runs, draw_late_code, draw_warm_seconds
 from flowactor.simulation.generate.scenarios import draw_deviations, draw_fault_plan, draw_old
@@ -54,6 +54,7 @@ from simulations.membership import (
 )
 from simulations.payouts import with_payouts
 from simulations.queued import app_path, with_queued
+from simulations.remote import with_films
 from simulations.repairs import with_repairs
 from simulations.researches import with_researches
 from simulations.retention import with_retention
@@ -99,6 +100,8 @@ WEBHOOKS_SHARE = 0.15
 """Share of runs that also have the workload of ``simulations.webhooks``."""
 CARELESS_SHARE = 0.07
 """Share of runs that have workloads of ``simulations.careless``, instead of that of ``queued``."""
+FILMS_SHARE = 0.3
+"""Share of runs without ``careless`` or ``queued`` that get workers (``simulations.remote``)."""
 UPDATES_SHARE = 0.5
 """Share of runs at node depth that also have bursts of concurrent ``update()`` calls."""
 IDLE_SHARE = 0.2
@@ -195,6 +198,8 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
         scenario = with_careless(scenario, depth)
     elif Random(f"has queued {seed}").random() < QUEUED_SHARE:
         scenario = with_queued(scenario, depth)
+    elif Random(f"has films {seed}").random() < FILMS_SHARE:
+        scenario = with_films(scenario, depth)
     if Random(f"has webhooks {seed}").random() < WEBHOOKS_SHARE:
         scenario = with_webhooks(scenario, depth)
     if Random(f"has documents {seed}").random() < DOCUMENTS_SHARE:
@@ -356,7 +361,7 @@ def play_all(options: argparse.Namespace, interrupted: Event) -> Campaign:
 def report(campaign: Campaign, options: argparse.Namespace) -> int:
     """Print the result and return the exit code."""
     changing = RESHAPING if Depth(options.depth) is Depth.CORE else CHANGING
-    expected = {**EXPECTED, **changing}
+    expected = {**EXPECTED, **WITH_WORKERS, **changing}
     missing = campaign.marks.missing(expected)
     if options.json:
         print(json.dumps(campaign.as_dict()))

@@ -27,6 +27,7 @@ from simulations.mutants import (
     throttled,
     variables,
     webhooks,
+    workers,
     workflows,
 )
 from simulations.mutants.mutant import Mutant
@@ -75,6 +76,7 @@ MUTANTS: Final = tuple(
         throttled,
         variables,
         backups,
+        workers,
     )
     for mutant in _mutants_of(module)
 )
@@ -114,6 +116,8 @@ CONTROLS: Final = (
     _control("documents", large_values.DOCUMENTS, 6),
     _control("webhooks", webhooks.WEBHOOKS, 8),
     _control("moving-webhooks", webhooks.MOVING_WEBHOOKS, 1),
+    _control("films", workers.FILMS, 8),
+    _control("moving-films", workers.MOVING_FILMS, 1),
     _control("forked", forks.FORKED, 20),
     _control("dusting", repairs.DUSTING, 4),
     _control("updates", variables.UPDATES, 4),
@@ -220,6 +224,10 @@ RULES: Final = (
     "updates_take_turns",
     "slot_hand_off",
     "backup_is_one_instant",
+    "adopts_only_whole_bodies",
+    "body_ends_with_its_lease",
+    "worker_keeps_its_slots",
+    "idle_worker_gets_work",
     "digest_matches_input",
     "shared_values_are_equal",
     "declarations_follow_live_nodes",
