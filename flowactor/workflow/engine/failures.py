@@ -205,10 +205,23 @@ def failure_lines(value: Failure, lead: str = "") -> Iterator[str]:
     yield from tracebacks.frame_lines(value.traceback)
     for number, member in enumerate(members_of(value), 1):
         yield from (f"  {line}" for line in failure_lines(member, f"{number}: "))
+    # An error that is its own cause is stored as a chain of copies, and printed once.
+    while (cause := value.cause) is not None and _is_copy(cause, value):
+        value = cause
     if value.cause is not None:
         yield from failure_lines(
             value.cause, "while handling " if value.was_handled else "caused by "
         )
+
+
+def _is_copy(cause: Failure, of: Failure) -> bool:
+    return (cause.error_type, cause.message, cause.details, cause.notes, cause.traceback) == (
+        of.error_type,
+        of.message,
+        of.details,
+        of.notes,
+        of.traceback,
+    )
 
 
 def error_texts(failure: Failure) -> tuple[str, str]:

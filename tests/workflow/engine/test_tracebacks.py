@@ -15,6 +15,7 @@ from flowactor.machine.commands import FailRun
 from flowactor.machine.failures import Failure, Frame
 from flowactor.machine.level import TRACEBACKS
 from flowactor.workflow import compare, decode_failure, encode_failure, without_traceback
+from flowactor.workflow.engine.failures import failure_lines
 from flowactor.workflow.engine.tracebacks import file_with_line, frames_of
 from tests.workflow.driver import Driver
 
@@ -175,3 +176,15 @@ def test_old_groups_record_failures_as_before():
     assert stripped.details == old.details
     assert records.encode(stripped.cause) == records.encode(old.cause)
     assert failure_of(Driver(Report, "workflow", level=2)).traceback == ()
+
+
+def test_an_error_that_is_its_own_cause_is_printed_once():
+    """The decoder raises such errors, for example when a model lacks a field."""
+    error = ValueError("outer")
+    error.__cause__ = inner = caught(divide, 0)
+    inner.__cause__ = inner
+    lines = failure_lines(encode_failure(error))
+    assert [line for line in lines if not line.startswith(" ")] == [
+        "ValueError: outer",
+        "caused by ZeroDivisionError: division by zero",
+    ]
