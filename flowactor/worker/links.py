@@ -361,7 +361,7 @@ class Links:
             self._tried.set(None)
         if type(before) is not type(error) and not has_mock_clock():  # simulations have a trace
             name = self._join.name
-            _LOGGER.warning("worker %s has no connection and keeps trying: %s", name, error)
+            _LOGGER.warning("worker %s is not connected to one of the nodes: %s", name, error)
 
 
 def _is_refusal(error: FlowactorError) -> bool:

@@ -13,13 +13,16 @@ from pathlib import Path
 
 import pytest
 from opentelemetry import trace
+from pydantic import create_model
 
 import flowactor as fa
 from flowactor.security import Account, Role, Tokens, new_token
+from flowactor.security.authority import Authority
 from flowactor.security.tokens import TOKEN_BYTES
 from tests.cli.conftest import Commands
 from tests.features.tracing.test_spans import provider, spans
 from tests.processes import on_workers
+from tests.processes.addresses import free_addresses
 from tests.processes.on_workers import app
 
 __all__ = ["provider", "spans"]
@@ -156,7 +159,8 @@ def test_the_command_drains_on_sigterm(node, tmp_path):
     options = ["--app", "tests.processes.on_workers:app", "--connect", node.address, "--json"]
     options += ["--token", TOKENS["worker"], "--label", "web", "--drain", "60", "--name", "w-1"]
     command = [sys.executable, "-m", "flowactor", "worker", *options]
-    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE) as process:
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, cwd=ROOT, stdout=pipe, stderr=pipe) as process:
         try:
             ready = json.loads(process.stdout.readline())
             assert ready == {
@@ -171,8 +175,100 @@ def test_the_command_drains_on_sigterm(node, tmp_path):
             until(lambda: node.client.workers().workers[0].is_draining)
             (tmp_path / "go").touch()
             assert (handle.result(), process.wait(60)) == (process.pid, 0)
+            assert b"w-1 is stopping, and waits up to 60 s" in process.stderr.read()
         finally:
             process.kill()
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_the_command_says_when_it_is_not_connected():
+    """Its first line does not claim that the worker is taking steps."""
+    options = ["--app", "tests.processes.on_workers:app", "--connect", *free_addresses(1)]
+    command = [sys.executable, "-m", "flowactor", "worker", *options, "--label", "web"]
+    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            line = process.stdout.readline()
+        finally:
+            process.kill()
+    assert line.endswith("is not connected yet, and will take steps with the label web\n")
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_a_worker_gets_its_role_from_a_certificate_or_a_token(tmp_path):
+    """Over TLS, an operator's certificate is refused unless it comes with a worker's token."""
+    now = time.time_ns()
+    authority = Authority.create(tmp_path / "ca", "authority", 2, now)
+    for role in (Role.NODE, Role.WORKER, Role.OPERATOR):
+        authority.issue(tmp_path / role.value, Account("test", role), days=1, now_ns=now)
+    write_tokens(tmp_path / "tokens")
+    secure = {"tls": tmp_path / "node", "tokens": tmp_path / "tokens"}
+    config = fa.NodeConfig(data=tmp_path / "data", listen="127.0.0.1:0", bootstrap=True, **secure)
+    with fa.sync.Node(fa.App(app.steps), config) as node:
+        with pytest.raises(fa.Refused, match="needs the role worker"):
+            fa.sync.Worker(app, node.address, tls=tmp_path / "operator").start()
+        for folder, token in (("worker", ""), ("operator", TOKENS["worker"])):
+            with fa.sync.Worker(app, node.address, tls=tmp_path / folder, token=token):
+                assert node.client.execute(on_workers.share.run)
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_each_process_of_gunicorn_starts_its_own_worker(node, tmp_path):
+    """The object is created before the fork. A step that is running at SIGTERM is finished."""
+    (tmp_path / "wsgi.py").write_text(
+        "import flowactor as fa\n"
+        "from tests.processes.on_workers import app\n"
+        f"worker = fa.sync.Worker(app, {node.address!r}, drain=25)\n"
+        "def application(environ, respond): ...\n"
+    )
+    (tmp_path / "gunicorn.conf.py").write_text(
+        "def post_worker_init(_):\n    import wsgi\n    wsgi.worker.start()\n"
+        "def worker_exit(_, __):\n    import wsgi\n    wsgi.worker.stop()\n"
+    )
+    options = ["--workers", "2", "--preload", "--bind", "127.0.0.1:0", "--pythonpath", str(ROOT)]
+    command = [sys.executable, "-m", "gunicorn", *options, "wsgi"]
+    with subprocess.Popen(command, cwd=tmp_path) as server:
+        try:
+            until(lambda: len(node.client.workers().workers) == 2)
+            handle = node.client.start(on_workers.wait_for_file.run, str(tmp_path / "go"))
+            until((tmp_path / "go.begun").exists)
+            server.terminate()
+            until(lambda: [each.is_draining for each in node.client.workers().workers] == [True])
+            (tmp_path / "go").touch()
+            assert handle.result(timeout=60) not in {os.getpid(), server.pid}
+            assert server.wait(60) == 0
+        finally:
+            (tmp_path / "go").touch()
+            server.terminate()
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_each_side_reads_values_with_its_own_classes(tmp_path):
+    """Unknown fields are dropped in both directions, and a missing required field is an error."""
+    ours = create_model("Scene", __module__="on_nodes", name=(str, ...), quality=(str, "low"))
+    theirs = create_model("Scene", __module__="on_gpus", name=(str, ...), frames=(int, 1))
+    stricter = create_model("Scene", __module__="on_new_gpus", camera=(int, ...))
+
+    def app_for(model):
+        def echo(scene):
+            return scene
+
+        echo.__annotations__ = {"scene": model, "return": model}
+        return fa.App([fa.step(on="gpu")(echo)])
+
+    declared, scene = app_for(ours), ours(name="chase", quality="high")
+    config = fa.NodeConfig(data=tmp_path / "data", listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(declared, config) as node:
+        with fa.sync.Worker(app_for(theirs), node.address):
+            assert node.client.execute(declared.steps[0].run, scene) == ours(name="chase")
+        with (
+            fa.sync.Worker(app_for(stricter), node.address),
+            pytest.raises(fa.WorkflowFailed, match="'camera' is missing"),
+        ):
+            node.client.execute(declared.steps[0].run, scene)
 
 
 @pytest.mark.parametrize(

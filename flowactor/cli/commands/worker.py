@@ -163,6 +163,12 @@ async def _serve(worker: Worker, drain: float, output: Output, forced_end: Force
                 with suppress(BrokenPipeError, Unavailable):  # it keeps working without stdout
                     _announce(worker, output)
                 await stop.wait()
+                logging.getLogger("flowactor").info(
+                    "worker %s is stopping, and waits up to %g s for its running steps."
+                    " A second signal cancels them",
+                    worker.name,
+                    drain,
+                )
                 await worker.drain()
             nursery.cancel_scope.cancel()
     return Exit.OK
@@ -175,4 +181,6 @@ def _announce(worker: Worker, output: Output) -> None:
             {"event": "ready", "worker": worker.name, "labels": labels, "pid": os.getpid()}
         )
     else:
-        output.text(f"worker {worker.name} takes steps with the labels {', '.join(worker.labels)}")
+        state = "takes steps" if worker.nodes else "is not connected yet, and will take steps"
+        noun = "label" if len(worker.labels) == 1 else "labels"
+        output.text(f"worker {worker.name} {state} with the {noun} {', '.join(worker.labels)}")

@@ -49,10 +49,10 @@ def script(first: str = "other()", *, in_process: bool = False) -> str:
 class Dev:
     """A running ``flowactor dev app.py``. Its node inherits the pipe of its output."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *options: str) -> None:
         ports = ["--listen", "127.0.0.1:0", "--web", "127.0.0.1:0"]
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "flowactor", "dev", "app.py", *ports],
+            [sys.executable, "-m", "flowactor", "dev", "app.py", *ports, *options],
             cwd=folder,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -144,3 +144,26 @@ def test_bytecode_of_a_changed_file_is_discarded(tmp_path):
     py_compile.compile(str(source))
     discard_bytecode([source, tmp_path / "missing.py"])
     assert not Path(cache_from_source(str(source))).exists()
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_dev_executes_only_the_labels_that_it_is_given(tmp_path):
+    """A step with another label waits for a worker."""
+    (tmp_path / "app.py").write_text(
+        "import flowactor as fa\n"
+        "@fa.step(on='gpu')\n"
+        "async def render() -> str: return 'rendered'\n"
+        "@fa.step(on='web')\n"
+        "async def notify() -> None: ...\n"
+        "app = fa.App([render, notify], loop='asyncio')\n"
+    )
+    dev = Dev(tmp_path, "--label", "gpu")
+    with dev.process:
+        try:
+            with fa.sync.connect(dev.address()) as client:
+                waiting = client.start("notify")
+                assert client.execute("render") == "rendered"
+                assert [step.state for step in waiting.describe().steps] == ["waiting for a worker"]
+        finally:
+            dev.process.terminate()
