@@ -31,6 +31,9 @@ from simulations.workflows import Computed, Declined, Receipt, Tally
 RACE_SECONDS: Final = 0.001
 """Time between signals that race with the end of a run. Shorter than a commit."""
 
+UNKEYED: Final = ("calls", "contexts", "questions", "answers")
+"""Ledgers that may have several entries for one step. Other invariants check them."""
+
 Deeds = Mapping[str, tuple[Any, ...]]
 """Ledger -> entries that one run adds to it."""
 
@@ -293,7 +296,7 @@ def check_deeds(world: World) -> None:
     """
     done: dict[tuple[str, str], list[Any]] = {}
     for name, ledger in world.ledgers.items():
-        if name not in ("calls", "contexts", "tables"):
+        if name not in (*UNKEYED, "tables"):
             for whose, what in ledger.values:
                 done.setdefault((whose, name), []).append(what)
     for workflow_id in {whose: None for whose, _ in done} | dict.fromkeys(world.results):
@@ -320,7 +323,7 @@ def _is_part(deeds: list[Any], wanted: list[Any], *, in_order: bool, whole: bool
 def check_one_effect_a_step(world: World) -> None:
     """No step with an idempotency key has an effect twice."""
     for name, ledger in world.ledgers.items():
-        if name not in ("calls", "contexts"):
+        if name not in UNKEYED:
             ledger.check_each_step_once()
 
 
