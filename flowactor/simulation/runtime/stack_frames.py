@@ -16,6 +16,7 @@ HARMLESS: Final = frozenset(
         "_frozen_importlib",
         "_frozen_importlib_external",
         "bdb",
+        "coverage",
         "importlib",
         "linecache",
         "logging",

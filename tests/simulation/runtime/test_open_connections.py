@@ -64,6 +64,14 @@ def test_a_refusal_does_not_name_generated_code(database):
     assert failure_of(select).message.startswith(f"{__file__}:{select.__code__.co_firstlineno + 1}")
 
 
+def test_coverage_may_open_its_data_file_during_a_step(tmp_path):
+    """With dynamic contexts, coverage.py writes to SQLite from its trace function."""
+    names = {"__name__": "coverage.sqlitedb", "sqlite3": sqlite3, "path": tmp_path / ".coverage"}
+    source = "def flush():\n    sqlite3.connect(path).execute('select 1').connection.close()"
+    exec(compile(source, "/site-packages/coverage/sqlitedb.py", "exec"), names)
+    assert failure_of(names["flush"]) is None
+
+
 def test_a_step_that_retries_by_itself_is_refused_each_time(database):
     """Python removes a profile hook that raises, which must not let the second call through."""
 
