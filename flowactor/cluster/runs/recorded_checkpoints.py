@@ -3,7 +3,7 @@
 from typing import Final
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.errors import Refused
+from flowactor.errors import InvalidInput, Refused
 from flowactor.machine.level import STEP_CHECKPOINTS
 from flowactor.machine.state import PendingStep, RunState
 from flowactor.steps.reports import CheckpointPage
@@ -35,6 +35,7 @@ class RecordedCheckpoints:
         Raises:
             Refused: the group's level is too low for checkpoints.
             Cancelled: the step has ended, or its run has left this group.
+            InvalidInput: the cursor is not from an earlier page. It may come from a worker.
         """
         machine = self._group.machine
         if machine.level < STEP_CHECKPOINTS:
@@ -45,6 +46,8 @@ class RecordedCheckpoints:
         run = machine.runs.get(self._run_id)
         if run is None or self._call.step not in run.steps:
             raise Cancelled("the step has ended")
+        if cursor and not machine.checkpoints.has_row(self._run_id, self._call, cursor):
+            raise InvalidInput(f"{cursor} is not a valid cursor for the checkpoints of this step")
         row = machine.checkpoints.last_row(self._run_id, self._call) if cursor is None else cursor
         values, size = dict[str, bytes](), 0
         while row and size < _PAGE_BYTES:

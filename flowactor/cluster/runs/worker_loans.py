@@ -298,6 +298,8 @@ class Loan:
         """
         outcome = ended.outcome
         if isinstance(outcome, OutOfTime):
+            if math.isinf(self._seconds):
+                raise MalformedDataError("OutOfTime for an attempt that has no time limit")
             info.stopped_at[:] = outcome.frames[: FRAMES_OUTER_MAX + FRAMES_INNER_MAX + 1]
             self._answer.set(None)
         elif isinstance(outcome, Raised | Failure):

@@ -13,10 +13,13 @@ from flowactor.cluster.protocol.workers import (
     Beat,
     Ended,
     Join,
+    LoadCheckpoints,
     Logged,
     Nothing,
+    OutOfTime,
     Raised,
     Report,
+    SaveCheckpoint,
     Stop,
     Take,
     Unknown,
@@ -129,8 +132,9 @@ async def test_a_malformed_start_closes_the_connection_with_the_reason(
         (Report(1, lines=(Logged(-1, "info", ""),)), "time of a log line"),
         (Unknown(1), "Unknown is only for an adoption"),
         ((1283, 1, 5), "Ended"),
+        (Ended(1, OutOfTime()), "has no time limit"),
     ],
-    ids=["size", "line", "time", "unknown", "type"],
+    ids=["size", "line", "time", "unknown", "type", "no limit"],
 )
 @pytest.mark.long
 async def test_a_malformed_message_loses_the_attempts_of_its_worker(
@@ -146,6 +150,19 @@ async def test_a_malformed_message_loses_the_attempts_of_its_worker(
             await raw.receive()
         assert (await (await site.raw(JOIN_JSON)).take()).attempt == 2
         assert reason in (await handle.describe()).steps[0].last_failure.message
+
+
+async def test_an_invalid_cursor_is_refused(sites, autojump_clock):
+    """A worker cannot make the node read a history row that is not a checkpoint."""
+    async with sites() as site:
+        raw = await site.raw(JOIN_JSON)
+        await site.client.start(ship.run, PARCEL)
+        await raw.take()
+        await raw.send(SaveCheckpoint(1, 1, "key", b"\x01"))
+        assert (await raw.receive()).error is None
+        for cursor in (-1, 1, 2**64 - 1):
+            await raw.send(LoadCheckpoints(1, 2, cursor))
+            assert "not a valid cursor" in (await raw.receive()).error.message
 
 
 async def test_messages_that_cross_are_ignored(sites, autojump_clock):
