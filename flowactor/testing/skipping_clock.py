@@ -164,9 +164,9 @@ def _for_tests(app: App) -> App:
 class SkippingClock:
     """The clock of the node in a block of ``skipping_time``. It also advances in real time."""
 
-    def __init__(self, nodes: _TestNodes, busy_seconds: float) -> None:
+    def __init__(self, nodes: _TestNodes, busy_seconds: float | timedelta) -> None:
         self._nodes: Final = nodes
-        self._busy_seconds: Final = busy_seconds
+        self._busy_seconds: Final = to_seconds(busy_seconds)
 
     @property
     def now(self) -> datetime:

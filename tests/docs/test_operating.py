@@ -310,12 +310,18 @@ def test_the_dashboard_and_its_certificates(operator):
     assert (operator.folder / "certs/admin/browser.p12").exists()
 
 
-@follows("security.md#security", "security.md#tokens", "security.md#renew", "security.md#revoke")
+@follows(
+    "security.md#security",
+    "security.md#tokens",
+    "security.md#renew",
+    "security.md#revoke",
+    "deploy.md#workers",
+)
 def test_the_life_of_certificates(operator):
     """A running node accepts renewed certificates and a new authority, and refuses revoked ones."""
     folder, address = operator.folder, "10.0.0.1:7400"
     operator.environment["FLOWACTOR_CONNECT"] = operator.local(address)
-    for kind in ("authority", "node", "client"):
+    for kind in ("authority", "node", "client certs/alice", "client certs/worker"):
         operator.run(f"cert {kind}")
     operator.start("--tls certs/n1").stop()
     token = re.search(r"flowactor_\w+", operator.run("cert token"))[0]

@@ -560,6 +560,13 @@ def test_the_library_uses_public_names_only():
         "flow_context": {"ISOLATED_NODES", "has_level"},
         "flow_run": {"ISOLATED_NODES", "has_level"},
         "graph_workflow": {"must_await"},
-        "saga": {"ContinuedAsNew", "SagaMarks", "noting_at_most_once", "must_await", "undoing"},
+        "saga": {
+            "ContinuedAsNew",
+            "SagaMarks",
+            "noting_at_most_once",
+            "must_await",
+            "undoing",
+            "resuming_context",
+        },
         "supervisor": {"must_await"},
     }

@@ -35,7 +35,9 @@ SCENARIO_ID = re.compile(
 )
 """An id from somebody's list of test cases, which a reader of the project cannot look up."""
 
-CLOCKS = re.compile(r"\bmark\.processes\b|\bMockClock\b|\bautojump_clock\b|\bsimulated_cluster\b")
+CLOCKS = re.compile(
+    r"\b(mark\.processes|MockClock|autojump_clock|simulated_cluster|simulate_test)\b"
+)
 """The words of a test whose time is virtual, or that of real processes."""
 
 

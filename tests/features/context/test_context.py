@@ -60,7 +60,7 @@ async def parent() -> list[Context]:
 
 
 @fa.workflow
-class Desk:
+class TenantDesk:
     def __init__(self) -> None:
         self.seen = [fa.current_context()]
         self.is_done = False
@@ -92,7 +92,7 @@ class Desk:
 @fa.workflow
 async def asker(desk: str) -> Context:
     with fa.context(part=PART[0]):
-        return await fa.get_handle(desk).query(Desk.who)
+        return await fa.get_handle(desk).query(TenantDesk.who)
 
 
 @fa.actor
@@ -120,7 +120,7 @@ class Porter:
 
 
 JOBS = fa.Queue("jobs", concurrency=1)
-APP = fa.App([look, relay, child, parent, Desk, asker, Porter], queues=[JOBS])
+APP = fa.App([look, relay, child, parent, TenantDesk, asker, Porter], queues=[JOBS])
 
 
 def test_blocks_nest_and_restore_the_context():
@@ -197,22 +197,22 @@ async def test_handlers_see_the_run_and_their_caller_after_a_restart(nodes, auto
     """A caller's values do not stay in the run, and a repeated start ignores its context."""
     async with nodes(app=APP) as c:
         with fa.context(ACME):
-            first = await c.client(1).start(Desk.run, Item("tea"), id="desk")
+            first = await c.client(1).start(TenantDesk.run, Item("tea"), id="desk")
         await c.stop(1)
         await c.start(1)
         with fa.context(tenant="other"):
-            desk = await c.client(1).start(Desk.run, Item("tea"), id="desk")
+            desk = await c.client(1).start(TenantDesk.run, Item("tea"), id="desk")
             with pytest.raises(fa.AlreadyExists):
-                await c.client(1).start(Desk.run, Item("rum"), id="desk")
+                await c.client(1).start(TenantDesk.run, Item("rum"), id="desk")
         assert desk.run_id == first.run_id
         with pytest.raises(fa.UpdateFailed, match="who asks"):
-            await desk.update(Desk.ask)
+            await desk.update(TenantDesk.ask)
         with fa.context(user="ann"):
-            assert await desk.update(Desk.ask) == await desk.query(Desk.who) == ANN
+            assert await desk.update(TenantDesk.ask) == await desk.query(TenantDesk.who) == ANN
             assert await c.client(1).execute(asker, "desk") == ANN | {"part": "first"}
-        assert await desk.query(Desk.who) == ACME
+        assert await desk.query(TenantDesk.who) == ACME
         with fa.context(user="ann"):
-            await desk.signal(Desk.finish)
+            await desk.signal(TenantDesk.finish)
         assert await desk.result() == [ACME, ANN, ACME]
         assert await (await desk.fork(before=look)).result() == [ACME, ANN, ACME]
         inputs = [event.value for event in await desk.history() if event.kind == "input"]
@@ -228,13 +228,13 @@ async def test_json_requests_carry_the_context(nodes, autojump_clock):
     async with nodes(app=APP) as c:
         client = c.client(1)
         with fa.context(ACME):
-            await client.start_json("Desk", '{"name": "tea"}', id="desk")
+            await client.start_json("TenantDesk", '{"name": "tea"}', id="desk")
             call = await client.call_json("child", "[false]")
         assert envelope.context_of(call.arguments) == ACME
         desk = client.get_handle("desk")
         with fa.context(user="ann"):
             assert await desk.update_json("ask", "[]") == await desk.query_json("who", "[]") == ANN
-            await (await client.select(type=Desk).begin("signal", name="finish")).wait()
+            await (await client.select(type=TenantDesk).begin("signal", name="finish")).wait()
         assert await desk.result() == [ACME, ANN, ACME]
         with pytest.raises(fa.InvalidInput, match="not JSON"):
             await client.start_json("child", '\x1e{"tenant": "acme"}\n\x1e[false]')
@@ -277,8 +277,8 @@ async def test_the_context_of_a_node_does_not_leak_into_runs(nodes, autojump_clo
     with fa.context(tenant="host"):
         async with nodes(app=APP) as c:
             with fa.context(tenant=None):
-                desk = await c.client(1).start(Desk.run, Item("tea"))
-                await desk.signal(Desk.finish)
+                desk = await c.client(1).start(TenantDesk.run, Item("tea"))
+                await desk.signal(TenantDesk.finish)
                 assert await desk.result() == [{}, {}, {}]
 
 
@@ -286,7 +286,7 @@ async def test_a_replay_does_not_compare_contexts(nodes, autojump_clock, monkeyp
     """A deployment may change the values that workflow code sends."""
     async with nodes(app=APP) as c:
         client = c.client(1)
-        await client.start(Desk.run, Item("tea"), id="desk")
+        await client.start(TenantDesk.run, Item("tea"), id="desk")
         runs = [await client.start(parent), await client.start(asker, "desk")]
         for run in runs:
             await run.result()

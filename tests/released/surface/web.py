@@ -12,14 +12,21 @@ from tests.released.surface.session import Record, form_of_lines
 
 Document = dict[str, dict[str, Any]]
 
+OPTIONAL_LABELS = {("flowactor_steps_waiting", "label")}
+"""Only programs that use a later feature get series with these labels, beside the released series."""
+
 
 def describe() -> Document:
     """Each route with the role that it needs, and each metric with its kind and labels."""
     pages = {f"{page.method} {page.path}": page.needs and page.needs.value for page in PAGES}
     return {
         "route": pages | {f"GET {route.path}": None for route in routes(None)},
-        "metric": {name: [each.kind, *each.labels] for name, each in CATALOG.items()},
+        "metric": {name: [each.kind, *labels_of(name)] for name, each in CATALOG.items()},
     }
+
+
+def labels_of(metric):
+    return [label for label in CATALOG[metric].labels if (metric, label) not in OPTIONAL_LABELS]
 
 
 def breaks(old: Document, new: Document) -> Iterator[str]:
