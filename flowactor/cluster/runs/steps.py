@@ -377,10 +377,11 @@ class StepRunner:
                 if (current := due()) is None:
                     return None
                 if loan.is_adoption or self.large_values.has_room_for_results:
-                    execute = self._execute
+                    given = (call, *current, loan, None, reports)
                     if is_once:
-                        execute = partial(self._execute_once, starts(), due)
-                    outcome = await execute(call, *current, loan, None, reports)
+                        outcome = await self._execute_once(starts(), due, *given)
+                    else:
+                        outcome = await self._execute(*given)
                     if isinstance(outcome, Failure):
                         workers.expect_retry(key, attempt + 1)
                     return outcome

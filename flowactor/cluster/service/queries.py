@@ -130,7 +130,8 @@ class RunQueries:
         return actor_view(view, self._group.machine.actors) if is_actor else view
 
     def _with_worker(self, run: RunState, step: StepKey, view: StepView) -> StepView:
-        loan = self._workers and self._workers.loan_of(idempotency_key(run, step))
+        workers = self._workers
+        loan = None if workers is None else workers.loan_of(idempotency_key(run, step))
         if loan is None:
             return view
         state = view.state if loan.granted.done else WAITING_FOR_A_WORKER

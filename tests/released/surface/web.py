@@ -13,7 +13,7 @@ from tests.released.surface.session import Record, form_of_lines
 Document = dict[str, dict[str, Any]]
 
 OPTIONAL_LABELS = {("flowactor_steps_waiting", "label")}
-"""Only programs that use a later feature get series with these labels, beside the released series."""
+"""Only programs that use a later feature get series with these labels."""
 
 
 def describe() -> Document:
