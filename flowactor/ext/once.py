@@ -8,9 +8,11 @@ An integration runs the step's function in one transaction, in this order:
 """
 
 import hashlib
+import inspect
+import struct
 import typing
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, Final
@@ -21,6 +23,8 @@ import flowactor as fa
 
 _USED: Final[weakref.WeakValueDictionary[int, fa.StepInfo]] = weakref.WeakValueDictionary()
 """The attempts that have made their transactional call, by the ``id`` of their ``StepInfo``."""
+_HEADER: Final = struct.Struct(">32sQ")
+"""What precedes a stored result: the digest of the arguments, and the number of the attempt."""
 
 
 class Once:
@@ -43,9 +47,13 @@ class Once:
         """Resolved on first use, because it may name a class that is defined further down."""
         return typing.get_type_hints(self._function, include_extras=True).get("return", Any)
 
+    @cached_property
+    def _signature(self) -> inspect.Signature:
+        return inspect.signature(self._function)
+
     @contextmanager
-    def call(self) -> Iterator["OnceCall"]:
-        """Enter this around the transaction.
+    def call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Iterator["OnceCall"]:
+        """Enter this around the transaction, with the arguments that the function was given.
 
         Raises:
             WorkflowMisuse: no step is running.
@@ -59,13 +67,27 @@ class Once:
                 " once. A step has only one such transaction: do all its writes in one function,"
                 " or make each function a step"
             )
+        given = self._signature.bind(*args, **kwargs).arguments
         _USED[id(info)] = info
         key = hashlib.sha256(info.original_key.encode()).hexdigest()
         try:
-            yield OnceCall(key, info.workflow_id, info.name, self)
+            yield OnceCall(
+                key, info.workflow_id, info.run_id, info.name, self, info, _digest(given)
+            )
         except BaseException:
             del _USED[id(info)]  # a wrapper may try again, for example after a deadlock
             raise
+
+
+def _digest(arguments: Mapping[str, object]) -> bytes:
+    """A hash of the arguments. A step may also pass objects that flowactor cannot store."""
+    digest = hashlib.sha256()
+    for value in arguments.values():
+        try:
+            digest.update(fa.encode_value(value))
+        except fa.InvalidInput:
+            digest.update(repr(value).encode(errors="replace"))
+    return digest.digest()
 
 
 @frozen
@@ -74,30 +96,49 @@ class OnceCall:
 
     Attributes:
         key: 64 characters that are the same in all attempts, and in forks that resume the step.
-        workflow_id, step: stored with the key, so that pruning can tell whether it is still needed.
+        workflow_id, run_id, step: stored with the key, so that pruning can tell whether it is still
+            needed. A fork with another workflow id replaces both ids with its own.
     """
 
     key: str
     workflow_id: str
+    run_id: str
     step: str
     _once: Once
+    _info: fa.StepInfo
+    _arguments: bytes
 
     def dump(self, result: object) -> bytes:
         """Encode the function's result. If that fails, the transaction must be rolled back."""
         try:
-            return fa.encode_value(result, self._once.result_type)
+            value = fa.encode_value(result, self._once.result_type)
         except fa.InvalidInput as error:
             raise fa.NonRetryableError(
                 f"the result of {self._once.name} cannot be stored, so its transaction is rolled"
                 f" back: {error}"
             ) from error
+        return _HEADER.pack(self._arguments, self._info.attempt) + value
 
     def load(self, data: bytes | memoryview | None) -> Any:
-        """Decode the result that an earlier attempt has committed."""
+        """Decode the result that an earlier attempt has committed.
+
+        Raises:
+            NonRetryableError: the result belongs to other arguments, in a fork or after a restore
+                from a backup. A retry is the same call even if it passes, say, the current time.
+        """
         if data is None:
             raise fa.NonRetryableError(
                 f"an earlier attempt of step {self.step} committed its connection before"
                 f" {self._once.name} returned, so only some of its writes may exist. Check them,"
                 f" delete the bookkeeping row with the key {self.key}, and fork the run"
             )
-        return fa.decode_value(bytes(data), self._once.result_type)
+        info, (arguments, attempt) = self._info, _HEADER.unpack_from(data)
+        is_retry = info.original_key == info.idempotency_key and info.attempt > attempt
+        if arguments != self._arguments and not is_retry:
+            raise fa.NonRetryableError(
+                f"step {self.step} has already committed {self._once.name} with other arguments,"
+                " so it was not called again. To keep those writes, pass the original arguments."
+                " To replace them, undo them and delete the bookkeeping row with the key"
+                f" {self.key}. Then fork the run"
+            )
+        return fa.decode_value(bytes(data[_HEADER.size :]), self._once.result_type)

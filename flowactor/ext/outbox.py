@@ -2,11 +2,13 @@
 
 The application inserts a ``Start`` in its own transaction. The relay, a scheduled step, starts the
 run and then deletes the row. If it dies in between, it repeats the start, and the workflow id makes
-that harmless. The relay also prunes the rows that ``once`` leaves behind.
+that harmless for as long as the run is retained. So the relay first notes the time in the row, and
+never repeats a start whose run may have expired since. It also prunes the rows of ``once``.
 """
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Final, Literal, Protocol, TypeVar
 
@@ -30,6 +32,10 @@ ID_BYTES_MAX: Final = 1024
 """The cluster's limit. It is checked before the commit, while the caller can still react."""
 KEEP: Final = timedelta(days=7)
 """The default age at which the row of a step may be pruned."""
+_RETENTION_SECONDS_MIN: Final = 1
+"""The shortest retention period that the cluster accepts."""
+_PROBE_DELAY_SECONDS: Final = 1e9
+"""About 30 years: the run that ``_retention_of`` creates must never begin."""
 
 
 @frozen
@@ -40,6 +46,7 @@ class Start:
         key: the row's primary key. Several rows may have the same workflow ``id``.
         call: the result of ``fa.Call.to_bytes``.
         created, not_before: seconds since 1970. ``not_before`` is 0 if the run has no delay.
+        attempted: the time of the first start whose outcome is unknown, or 0.
     """
 
     key: str
@@ -47,6 +54,7 @@ class Start:
     call: bytes
     created: float
     not_before: float = 0.0
+    attempted: float = 0.0
 
     @staticmethod
     def of(call: object, workflow_id: object, delay: float | timedelta | None = None) -> "Start":
@@ -75,11 +83,12 @@ class Start:
 
 @frozen
 class Refusal:
-    """A start that has failed. Its row gets this ``error``, and is skipped until ``due``."""
+    """A start that has failed. Its row gets these values, and is skipped until ``due``."""
 
     key: str
     error: str
     due: float
+    attempted: float
 
 
 @frozen
@@ -88,6 +97,7 @@ class StepRow:
 
     key: str
     workflow_id: str
+    run_id: str
     step: str
 
 
@@ -98,6 +108,9 @@ class Tables(Protocol):
         """The rows with ``due <= now``, ordered by ``due`` and ``created``. New rows have ``due``
         0, so they come before refused rows, whatever the clock of their writer says.
         """
+
+    def mark_starts(self, keys: Sequence[str], now: float) -> None:
+        """Set ``attempted`` in those of these rows where it is 0."""
 
     def settle_starts(self, started: Sequence[str], refused: Sequence[Refusal]) -> None:
         """Delete the rows whose keys are in ``started``, and update the refused rows."""
@@ -162,16 +175,20 @@ async def send_batch(client: fa.Client, use_tables: UseTables) -> bool:
     async def send(row: Start) -> Refusal | None:
         try:
             with fa.context(dict.fromkeys(fa.current_context())):  # only the row's own context
-                await row.send(client)
+                if not row.attempted or await _should_repeat(client, row):
+                    await row.send(client)
         except fa.FlowactorError as error:  # one row must not hold up the others
             reason, now = f"{type(error).__name__}: {error}", system.now()
             fa.logger.warning("the outbox could not start %r, and will retry: %s", row.id, reason)
             wait = min(max((now - row.created) / 4, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)
-            return Refusal(row.key, reason.replace("\0", ""), now + wait)
+            attempted = row.attempted or (began if error.outcome_unknown else 0.0)
+            return Refusal(row.key, reason.replace("\0", ""), now + wait, attempted)
         return None
 
-    rows = await use_tables(lambda tables: tables.due_starts(system.now(), BATCH_ROWS))
+    began = system.now()
+    rows = await use_tables(lambda tables: tables.due_starts(began, BATCH_ROWS))
     if rows:
+        await use_tables(lambda tables: tables.mark_starts([row.key for row in rows], began))
         refusals = await _for_each(rows, send)
         started = [row.key for row in rows if refusals[row] is None]
         refused = [refusal for refusal in refusals.values() if refusal is not None]
@@ -179,31 +196,85 @@ async def send_batch(client: fa.Client, use_tables: UseTables) -> bool:
     return len(rows) == BATCH_ROWS
 
 
+async def _should_repeat(client: fa.Client, row: Start) -> bool:
+    """Decide about a row whose earlier start has an unknown outcome. False if it has succeeded.
+
+    Raises:
+        Refused: there is no run, but there may have been one that has expired.
+    """
+    with suppress(fa.NotFound):
+        run = await client.get_handle(row.id).describe()
+        may_expire_first = 0 < run.expires_ns / 1e9 < system.now() + RETRY_SECONDS_MAX
+        return not (may_expire_first and run.started_ns / 1e9 >= row.attempted)
+    if system.now() - row.attempted < _RETENTION_SECONDS_MIN:
+        return True
+    retention = await _retention_of(client, row)
+    if system.now() - max(row.attempted, row.not_before) >= retention:
+        raise fa.Refused(
+            f"an earlier start of {row.id!r} was interrupted, and its run may have finished and"
+            f" been deleted since, because its retention is {retention:g} s. If it has run, delete"
+            " this row of the outbox. Otherwise, set the row's column 'attempted' to 0"
+        )
+    return True
+
+
+async def _retention_of(client: fa.Client, row: Start) -> float:
+    """The shorter retention period that the row's run gets. Only the cluster knows the defaults of
+    the nodes, so this creates a run of the same call, and deletes it before it begins.
+    """
+    call, probe_id = fa.Call.from_bytes(row.call), f"outbox-probe-{row.key}"
+    probe = await client.start(call, id=probe_id, delay=_PROBE_DELAY_SECONDS)
+    filing = (await probe.describe()).filing
+    await probe.terminate("the outbox has only looked up the retention period")
+    await probe.delete()
+    keep = filing and filing.keep
+    spans_ns = (keep.completed_ns, keep.failed_ns) if keep else ()
+    return min((span_ns / 1e9 for span_ns in spans_ns if span_ns), default=math.inf)
+
+
 async def prune_batch(client: fa.Client, use_tables: UseTables, keep_seconds: float) -> bool:
     """Delete old rows of steps that cannot run again. Returns True if there may be more."""
 
-    async def needed_keys(workflow_id: str) -> list[str]:
-        own = [row for row in rows if row.workflow_id == workflow_id]
-        try:
-            run = await client.get_handle(workflow_id).describe()
-        except fa.NotFound:
-            return []
-        except fa.WorldError:
-            return [row.key for row in own]
-        if run.status.is_open:
-            pending = {step.key for step in run.steps}
-            return [row.key for row in own if row.step in pending]
-        may_be_forked = run.status is not fa.RunStatus.COMPLETED
-        return [row.key for row in own if may_be_forked]
+    async def needed_keys(run: tuple[str, str]) -> list[str]:
+        own = [row for row in rows if (row.workflow_id, row.run_id) == run]
+        steps = {row.step for row in own}
+        needed = await _needed_steps(client.get_handle(*run), steps)
+        if needed != steps:  # a fork may have taken over the workflow id
+            needed |= await _needed_steps(client.get_handle(run[0]), steps, except_run=run[1])
+        return [row.key for row in own if row.step in needed]
 
     before = system.now() - keep_seconds
     rows = await use_tables(lambda tables: tables.old_steps(before, BATCH_ROWS))
     if rows:
-        found = await _for_each(sorted({row.workflow_id for row in rows}), needed_keys)
+        runs = sorted({(row.workflow_id, row.run_id) for row in rows})
+        found = await _for_each(runs, needed_keys)
         needed = [key for keys in found.values() for key in keys]
         obsolete = [row.key for row in rows if row.key not in needed]
         await use_tables(lambda tables: tables.settle_steps(obsolete, needed, system.now()))
     return len(rows) == BATCH_ROWS
+
+
+async def _needed_steps(
+    handle: fa.WorkflowHandle[Any], steps: set[str], except_run: str = ""
+) -> set[str]:
+    """Those of the steps that the run, or a fork of it, may attempt again."""
+    try:
+        run = await handle.describe()
+        is_fork = run.repair.forked_from is not None
+        is_unrelated = except_run and (run.run_id == except_run or not is_fork)
+        if run.status is fa.RunStatus.COMPLETED or is_unrelated:
+            return set()
+        if not run.status.is_open:
+            return steps
+        events = await handle.history()
+    except fa.NotFound:
+        return set()
+    except fa.WorldError:
+        return steps
+    called = {event.detail for event in events if event.kind == "step_scheduled"}
+    called.update(step.key for step in run.steps)
+    completed = {event.detail for event in events if event.kind == "step_completed"}
+    return (steps if is_fork else steps & called) - completed  # a fork may not be there yet
 
 
 def seconds_of(name: str, span: object, *, may_be_infinite: bool = False) -> float:

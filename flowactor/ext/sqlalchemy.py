@@ -169,7 +169,7 @@ class Database:
 
     def _plain_step(self, function: Callable[..., Any]) -> Callable[..., Any]:
         def step(*args: Any, **kwargs: Any) -> Any:
-            with once.call() as call, self._engine.connect() as connection:
+            with once.call(args, kwargs) as call, self._engine.connect() as connection:
                 if (earlier := self._claim(connection, call)) is not None:
                     return call.load(earlier.result)
                 with self._new_session(bind=connection, **_IN_SAVEPOINT) as session:
@@ -185,7 +185,7 @@ class Database:
     def _async_step(self, function: Callable[..., Any]) -> Callable[..., Any]:
         async def step(*args: Any, **kwargs: Any) -> Any:
             _check_asyncio(function.__name__)
-            with once.call() as call:
+            with once.call(args, kwargs) as call:
                 async with self._engine.connect() as connection:
                     if (earlier := await connection.run_sync(self._claim, call)) is not None:
                         return call.load(earlier.result)
@@ -203,12 +203,18 @@ class Database:
         """Begin the transaction with the step's row, or return the row that already exists."""
         _disable_autocommit(connection)
         table = self.steps
-        row = {"key": call.key, "workflow_id": call.workflow_id, "step": call.step}
+        ids = {"workflow_id": call.workflow_id, "run_id": call.run_id}
         try:
-            connection.execute(table.insert().values(**row, at=system.now()))
+            connection.execute(
+                table.insert().values(**ids, key=call.key, step=call.step, at=system.now())
+            )
         except sql.exc.IntegrityError:
             connection.rollback()
-            return connection.execute(sql.select(table).where(table.c.key == call.key)).one()
+            earlier = connection.execute(sql.select(table).where(table.c.key == call.key)).one()
+            if earlier.workflow_id != call.workflow_id:
+                connection.execute(table.update().where(table.c.key == call.key).values(ids))
+                connection.commit()
+            return earlier
         return None
 
     def _commit(self, connection: sql.Connection, call: OnceCall, result: bytes) -> None:
@@ -249,16 +255,22 @@ class _Tables:
         query = query.where(columns.due <= now).order_by(columns.due, columns.created)
         return [outbox.Start(*row) for row in self.connection.execute(query.limit(limit))]
 
+    def mark_starts(self, keys: Sequence[str], now: float) -> None:
+        columns, update = self.starts.c, self.starts.update().values(attempted=now)
+        self.connection.execute(update.where(columns.key.in_(keys), columns.attempted == 0))
+
     def settle_starts(self, started: Sequence[str], refused: Sequence[outbox.Refusal]) -> None:
         table = self.starts
         self.connection.execute(table.delete().where(table.c.key.in_(started)))
         for refusal in refused:
-            update = table.update().values(error=refusal.error, due=refusal.due)
+            update = table.update().values(
+                error=refusal.error, due=refusal.due, attempted=refusal.attempted
+            )
             self.connection.execute(update.where(table.c.key == refusal.key))
 
     def old_steps(self, before: float, limit: int) -> list[outbox.StepRow]:
         columns = self.steps.c
-        query = sql.select(columns.key, columns.workflow_id, columns.step)
+        query = sql.select(columns.key, columns.workflow_id, columns.run_id, columns.step)
         query = query.where(columns.at < before).order_by(columns.at)
         return [outbox.StepRow(*row) for row in self.connection.execute(query.limit(limit))]
 
@@ -285,6 +297,7 @@ def _steps_table(metadata: sql.MetaData) -> sql.Table:
         metadata,
         sql.Column("key", sql.String(64), primary_key=True),
         sql.Column("workflow_id", sql.Text, nullable=False),
+        sql.Column("run_id", sql.Text, nullable=False),
         sql.Column("step", sql.Text, nullable=False),
         sql.Column("result", _PAYLOAD),
         sql.Column("at", sql.Double, nullable=False, index=True),
@@ -301,6 +314,7 @@ def _starts_table(metadata: sql.MetaData) -> sql.Table:
         sql.Column("call", _PAYLOAD, nullable=False),
         sql.Column("created", sql.Double, nullable=False),
         sql.Column("not_before", sql.Double, nullable=False),
+        sql.Column("attempted", sql.Double, nullable=False, default=0),
         sql.Column("due", sql.Double, nullable=False, default=0),
         sql.Column("error", sql.Text),
         sql.Index("ix_flowactor_starts_due", "due", "created"),

@@ -31,3 +31,19 @@ def test_a_stopping_node_cancels_leftover_tasks(tmp_path):
     with fa.sync.Node(fa.App([leave_a_task]), config) as node:
         node.client.execute(leave_a_task.run)
     assert CANCELLED.wait(30)
+
+
+@pytest.mark.long
+def test_an_embedded_node_leaves_the_tasks_of_its_program_alone(tmp_path):
+    """The loop belongs to the program, so even a task that a step has started keeps running."""
+
+    async def program() -> None:
+        own = asyncio.create_task(asyncio.Event().wait())
+        config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+        async with fa.Node(fa.App([leave_a_task]), config) as node:
+            await node.client.execute(leave_a_task.run)
+        assert TASKS[-1].get_loop() is asyncio.get_running_loop()
+        assert not any(task.done() or task.cancelling() for task in (own, TASKS[-1]))
+
+    asyncio.run(program())
+    CANCELLED.clear()

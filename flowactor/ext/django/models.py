@@ -8,6 +8,7 @@ class Step(models.Model):
 
     key = models.CharField(max_length=64, primary_key=True)
     workflow_id = models.TextField()
+    run_id = models.TextField()
     step = models.TextField()
     result = models.BinaryField(null=True)
     at = models.FloatField(db_index=True)
@@ -27,6 +28,7 @@ class Start(models.Model):
     call = models.BinaryField()
     created = models.FloatField()
     not_before = models.FloatField(default=0)
+    attempted = models.FloatField(default=0)
     due = models.FloatField(default=0)
     error = models.TextField(default="")
 

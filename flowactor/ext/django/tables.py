@@ -65,6 +65,7 @@ class Tables:
             call=row.call,
             created=row.created,
             not_before=row.not_before,
+            attempted=row.attempted,
         )
 
     def call_of(self, key: str) -> bytes | None:
@@ -74,12 +75,12 @@ class Tables:
 
     def claim(self, call: OnceCall) -> bool:
         """Insert the row of a step. Returns False if an earlier attempt has committed it."""
+        ids = {"workflow_id": call.workflow_id, "run_id": call.run_id}
         try:
             with transaction.atomic(self.alias):
-                self.steps.create(
-                    key=call.key, workflow_id=call.workflow_id, step=call.step, at=system.now()
-                )
+                self.steps.create(**ids, key=call.key, step=call.step, at=system.now())
         except IntegrityError:
+            self.steps.filter(key=call.key).exclude(workflow_id=call.workflow_id).update(**ids)
             return False
         return True
 
@@ -88,15 +89,28 @@ class Tables:
         if not self.exist():
             return []
         return [
-            outbox.Start(row.key, row.workflow_id, bytes(row.call), row.created, row.not_before)
+            outbox.Start(
+                row.key,
+                row.workflow_id,
+                bytes(row.call),
+                row.created,
+                row.not_before,
+                row.attempted,
+            )
             for row in self.starts.filter(due__lte=now).order_by("due", "created")[:limit]
         ]
+
+    def mark_starts(self, keys: Sequence[str], now: float) -> None:
+        """See ``outbox.Tables``."""
+        self.starts.filter(key__in=keys, attempted=0).update(attempted=now)
 
     def settle_starts(self, started: Sequence[str], refused: Sequence[outbox.Refusal]) -> None:
         """See ``outbox.Tables``."""
         self.starts.filter(key__in=started).delete()
         for refusal in refused:
-            self.starts.filter(key=refusal.key).update(error=refusal.error, due=refusal.due)
+            self.starts.filter(key=refusal.key).update(
+                error=refusal.error, due=refusal.due, attempted=refusal.attempted
+            )
 
     def old_steps(self, before: float, limit: int) -> list[outbox.StepRow]:
         """See ``outbox.Tables``."""
@@ -104,7 +118,8 @@ class Tables:
             return []
         old = self.steps.filter(at__lt=before).order_by("at")
         return [
-            outbox.StepRow(*row) for row in old.values_list("key", "workflow_id", "step")[:limit]
+            outbox.StepRow(*row)
+            for row in old.values_list("key", "workflow_id", "run_id", "step")[:limit]
         ]
 
     def settle_steps(self, obsolete: Sequence[str], needed: Sequence[str], now: float) -> None:

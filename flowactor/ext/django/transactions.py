@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import Any, Final, ParamSpec, Protocol, TypeVar, overload
 
 from asgiref.sync import sync_to_async
+from attrs import evolve
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.utils.asyncio import async_unsafe
@@ -62,7 +63,7 @@ def once(function: Callable[..., Any] | None = None, /, *, using: str = DEFAULT_
         if not _is_in_step():
             with transaction.atomic(using):
                 return function(*args, **kwargs)
-        with transactional.call() as call:
+        with transactional.call([_comparable(each) for each in args], kwargs) as call:
             return _transact(tables, call, functools.partial(function, *args, **kwargs))
 
     return call_once
@@ -79,6 +80,11 @@ def _check_function(function: Any) -> None:
             f"@once needs a plain function, because Django has no async transactions: write 'def"
             f" {function.__name__}'"
         )
+
+
+def _comparable(argument: object) -> object:
+    """A task's context is different in each run, so it does not count as an argument."""
+    return None if type(argument).__module__.startswith("django.tasks.") else argument
 
 
 def _is_in_step() -> bool:
@@ -151,9 +157,9 @@ def send(row: outbox.Start, using: str | None = None) -> None:
         _tables(using)
     candidates = (*config.databases, *connections) if using is None else (using,)
     alias = next(filter(_is_in_transaction, candidates), None)
-    if alias is None and _send_directly(config, row):
-        return
-    _tables(alias or using or config.databases[0]).add_start(row)
+    unsent = row if alias else _send_directly(config, row)
+    if unsent is not None:
+        _tables(alias or using or config.databases[0]).add_start(unsent)
 
 
 def _is_in_transaction(alias: str) -> bool:
@@ -163,28 +169,28 @@ def _is_in_transaction(alias: str) -> bool:
     return connection.in_atomic_block or not connection.autocommit
 
 
-def _send_directly(config: conf.Config, row: outbox.Start) -> bool:
-    """Returns False if the outbox has to take over. If the start has arrived after all, its id
-    keeps the relay from starting a second run.
+def _send_directly(config: conf.Config, row: outbox.Start) -> outbox.Start | None:
+    """Returns the row to insert if the outbox has to take over. If the start may have arrived after
+    all, the row says so, which keeps the relay from starting a second run.
     """
     if under_test.is_testing():
         if config.databases:
-            return False  # only a node on the test database will find the row
+            return row  # only a node on the test database will find the row
         if under_test.NODES:
             row.send(conf.get_client())
-            return True
+            return None
     since_outage = system.now() - _LAST_OUTAGE.get(config.connect, 0)
     if config.databases and 0 <= since_outage < _BYPASS_SECONDS:
-        return False
+        return row
     timeouts = dict.fromkeys(("connect_timeout", "request_timeout"), _PATIENCE_SECONDS)
     try:
         row.send(conf.connect(config.connect, config.tls, config.token, **timeouts))
-    except fa.WorldError:
+    except fa.WorldError as error:
         if not config.databases:
             raise
         _LAST_OUTAGE[config.connect] = system.now()
-        return False
-    return True
+        return evolve(row, attempted=row.created) if error.outcome_unknown else row
+    return None
 
 
 def _tables(alias: str) -> Tables:

@@ -171,7 +171,8 @@ def test_a_row_does_not_get_the_context_of_the_relay(client):
         transaction.set_rollback(True)
 
     async def use(function):
-        return function(SimpleNamespace(due_starts=lambda *_: [row], settle_starts=lambda *_: None))
+        writes = dict.fromkeys(("mark_starts", "settle_starts"), lambda *_: None)
+        return function(SimpleNamespace(due_starts=lambda *_: [row], **writes))
 
     async def relay():
         async with fa.connect(conf.load().connect) as other:

@@ -77,6 +77,31 @@ def test_refused_starts_stay_and_block_nothing(small_shop, monkeypatch):
     assert client.get_handle("taken").result() == "2 for None"
 
 
+def test_an_interrupted_start_never_runs_twice(shop, monkeypatch):
+    """A relay dies before it deletes the rows. An hour later, two runs are missing. The one that
+    cannot have expired is started, and the other waits for an operator.
+    """
+    client, starts = shop.client(ship, retention=fa.Retention(completed=600)), shop.db.starts
+    start(shop, fa.call(ship, 1), "expired")
+    start(shop, fa.call(ship, 2), "retained")
+    start(shop, fa.call(ship, 3, retention=fa.Retention(completed=86_400)), "lost")
+    with monkeypatch.context() as patch:
+        patch.setattr("flowactor.ext.sqlalchemy._Tables.settle_starts", None)
+        assert client.start(shop.db.relay.run).wait().status is fa.RunStatus.FAILED
+    for name in ("expired", "lost"):
+        client.get_handle(name).result()
+        client.get_handle(name).delete()
+    with shop.engine.begin() as connection:
+        connection.execute(starts.update().values(attempted=starts.c.attempted - 3600))
+    assert relay(client, shop) == ["expired"]
+    assert "its retention is 600 s" in shop.column(starts.c.error)[0]
+    assert client.select(type=ship).count() == 2
+    with shop.engine.begin() as connection:
+        connection.execute(starts.update().values(attempted=0, due=0))
+    assert relay(client, shop) == []
+    assert client.get_handle("expired").result() == "1 for None"
+
+
 def test_a_delay_reaches_the_run(small_shop):
     """The run exists at once, and begins only when its delay is ended."""
     start(small_shop, fa.call(ship, 1), "later", delay=3600)
@@ -178,3 +203,15 @@ def test_an_app_with_a_relay_can_be_crash_tested(small_shop):
     options = {"real_steps": True, "setup": reset, "state": shop.entries}
     assert check_every_crash(app, book.run, ("a",), **options) > 0
     assert app.declarations == declared
+
+
+def test_the_relay_can_be_crash_tested(small_shop):
+    """Run as the simulated workflow, it empties the outbox at every crash point."""
+    shop = small_shop
+    app = fa.App([ship, shop.db.relay], schedules=[shop.db.schedule])
+    options = {
+        "setup": lambda: start(shop, fa.call(ship, 1), "order-1"),
+        "state": lambda: shop.column(shop.db.starts.c.id),
+    }
+    assert check_every_crash(app, shop.db.relay.run, (), real_steps=True, **options) > 0
+    assert shop.column(shop.db.starts.c.id) == []

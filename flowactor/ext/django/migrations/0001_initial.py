@@ -12,6 +12,7 @@ class Migration(migrations.Migration):
             fields=[
                 ("key", models.CharField(max_length=64, primary_key=True, serialize=False)),
                 ("workflow_id", models.TextField()),
+                ("run_id", models.TextField()),
                 ("step", models.TextField()),
                 ("result", models.BinaryField(null=True)),
                 ("at", models.FloatField(db_index=True)),
@@ -26,6 +27,7 @@ class Migration(migrations.Migration):
                 ("call", models.BinaryField()),
                 ("created", models.FloatField()),
                 ("not_before", models.FloatField(default=0)),
+                ("attempted", models.FloatField(default=0)),
                 ("due", models.FloatField(default=0)),
                 ("error", models.TextField(default="")),
             ],
