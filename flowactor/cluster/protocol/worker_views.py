@@ -33,7 +33,8 @@ class WorkerView:
 
     Attributes:
         address: the address from which it has connected to the first of its ``nodes``.
-        labels, steps: the labels and the names of the steps that it executes.
+        labels: the labels that it serves.
+        steps: the names of the steps that it executes.
         running: how many steps it is running. They use ``slots_taken`` of its ``slots``.
         is_draining: it is stopping, and takes no new steps.
         connected_ms: the age of its oldest connection.
