@@ -73,5 +73,7 @@ def worker_lends_busy_slots(
 
 
 @mutant(Offers.refill, rule="idle_worker_gets_work", workload=CROWDED, without=(Offers.widen,))
-def waiting_steps_are_not_offered_again(original: Original, *_: Any) -> None:
+def waiting_steps_are_not_offered_again(
+    original: Original, offers: Any, taker: Any, now: float
+) -> None:
     """A step that finds all workers busy is never offered to them later."""
