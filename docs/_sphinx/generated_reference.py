@@ -34,6 +34,8 @@ TOPICS = {
 """The pages of the top-level names, with the modules whose names they show."""
 
 MODULES = ("errors", "flows", "sync", "testing", "web", "metrics")
+INTEGRATIONS = ("ext.sqlalchemy", "ext.django", "ext.pydantic_ai", "ext.langgraph")
+"""Importing these needs the extra ``integration-tests``."""
 INTERNAL = {"errors.by_code", "web.bind_dashboard", "web.bind_metrics", "metrics.NodeMetrics"}
 """Names that these modules export only for other parts of flowactor."""
 
@@ -62,6 +64,8 @@ def entry(module: str, name: str) -> str:
             kind, option = "exception", ":show-inheritance:"
         elif issubclass(value, Enum) or typing.is_typeddict(value):
             option = ":undoc-members:"
+        elif module.startswith("flowactor.ext."):  # the other library documents its base classes
+            option = ":show-inheritance:"
         return f".. auto{kind}:: {module}.{name}\n   :members:\n   {option}\n\n"
     if inspect.isroutine(value):
         return f".. autofunction:: {module}.{name}\n\n"
@@ -123,7 +127,7 @@ def api_pages() -> dict[str, str]:
             pages[topic] += entry("flowactor", name)
         public.append(value)
     supporting = supporting_classes(public)
-    for short in MODULES:
+    for short in (*MODULES, *INTEGRATIONS):
         module = import_module(f"flowactor.{short}")
         names = [name for name in module.__all__ if f"{short}.{name}" not in INTERNAL]
         entries = [entry(module.__name__, name) for name in sorted(names, key=str.lower)]
