@@ -7,6 +7,7 @@ enclosing call: ``plan``, ``plan#1``, ``plan#1/search``.
 import inspect
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, Protocol, cast
 
@@ -68,8 +69,8 @@ class _Name:
     """The calls with one name in one scope.
 
     Attributes:
-        count: how many of them have a result.
-        failed: the arguments of the last call, if it has failed.
+        count: how many of them have returned a result.
+        failed: the inputs of the last call, if it failed or was cancelled.
     """
 
     __slots__ = ("count", "failed", "is_running")
@@ -102,7 +103,7 @@ class Checkpoints:
 
         ``info`` describes the caller, and ``returns`` is the type hint of the result.
         """
-        calls = self._begin(name, args)
+        calls = self._begin(name, function, args)
         key = self._prefix + name.translate(_ESCAPES) + (f"#{calls.count}" if calls.count else "")
         where = f"result of compute {key}"
         try:
@@ -110,20 +111,22 @@ class Checkpoints:
             if key not in results.values:
                 inner = Checkpoints(f"{key}/", results)
                 own_key = _idempotency_key(info.idempotency_key, key)
-                calls.failed = args
                 with described_by(evolve(info, idempotency_key=own_key, checkpoints=inner)):
                     value = function(*args)
                     if inspect.isawaitable(value):
                         value = await value
                 results.add(key, payloads.encode_payload(value, returns, where))
-            calls.count, calls.failed = calls.count + 1, None
             if key in results.uncommitted:
                 await results.commit(key)
+            calls.count, calls.failed = calls.count + 1, None
+        except BaseException:
+            calls.failed = _inputs(function, args)
+            raise
         finally:
             calls.is_running = False
         return payloads.decode_payload(results.values[key], returns, where)
 
-    def _begin(self, name: str, args: tuple[Any, ...]) -> _Name:
+    def _begin(self, name: str, function: object, args: tuple[Any, ...]) -> _Name:
         """Refuse a call that a later attempt could mistake for another one."""
         calls = self._names.get(name) or self._names.setdefault(name, _Name())
         if calls.is_running:
@@ -132,7 +135,7 @@ class Checkpoints:
                 " could swap their results. Give each call its own name, such as"
                 f' f"{name} {{item.id}}"'
             )
-        if calls.failed is not None and _differ(calls.failed, args):
+        if calls.failed is not None and _differ(calls.failed, _inputs(function, args)):
             raise WorkflowMisuse(
                 f"fa.compute({name!r}, ...) has failed, and is now called with other arguments."
                 " Errors are not recorded, so a later attempt would mix up the two calls. Give"
@@ -184,6 +187,21 @@ def _idempotency_key(outer: str, key: str) -> str:
     step, _, rest = outer.rpartition("#")
     digest = blake2b(key.encode(), digest_size=12).hexdigest()
     return f"{step}#{rest.partition(':')[0]}:{digest}"
+
+
+def _inputs(function: object, args: tuple[Any, ...]) -> tuple[Any, ...]:
+    """The arguments of a call, including those that a partial, a method or a lambda has bound."""
+    if isinstance(function, partial):
+        return _inputs(function.func, (*function.args, *args, *function.keywords.values()))
+    if inspect.ismethod(function):
+        return (*args, function.__self__)
+    if not inspect.isfunction(function):
+        return args
+    bound = list(function.__defaults__ or ())
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # the variable has no value yet
+            bound.append(cell.cell_contents)
+    return (*args, *bound)
 
 
 def _differ(before: tuple[Any, ...], now: tuple[Any, ...]) -> bool:

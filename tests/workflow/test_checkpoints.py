@@ -3,6 +3,7 @@
 import re
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 import trio
@@ -16,6 +17,9 @@ from flowactor.workflow.step_calls import StepInfo
 @dataclass
 class Plan:
     stops: tuple[str, ...]
+
+    def book(self):
+        fail()
 
 
 def fail(*_):
@@ -95,6 +99,47 @@ async def test_calls_that_a_later_attempt_could_confuse_are_refused():
                 await fa.compute("send", fail, "ann", object())
         with pytest.raises(fa.WorkflowMisuse, match="other arguments"):
             await fa.compute("send", never, "bob", object())
+
+
+@pytest.mark.parametrize("form", ["closure", "default", "partial", "keyword", "method"])
+async def test_arguments_count_wherever_they_are(form):
+    """A loop that skips a failed item must not record the next item's result in its place."""
+
+    async def send(*names):
+        for name in names:
+            functions = {
+                "closure": lambda: fail(name),  # noqa: B023
+                "default": lambda to=name: fail(to),
+                "partial": partial(fail, name),
+                "keyword": partial(lambda to: fail(to), to=name),  # noqa: PLW0108
+                "method": Plan((name,)).book,
+            }
+            with suppress(ConnectionError):
+                await fa.compute("send", functions[form])
+
+    with step_attempt():
+        await send("ann", "ann")
+        with pytest.raises(fa.WorkflowMisuse, match="other arguments"):
+            await send("bob")
+
+
+@pytest.mark.parametrize("method", ["load_checkpoints", "save_checkpoint"])
+async def test_a_cancelled_call_keeps_its_place(monkeypatch, method):
+    """A timeout may strike while the call waits for the node. Its retry is the same call."""
+    answers = iter(["for ann", "for bob"])
+
+    def ask(_):
+        return next(answers)
+
+    with step_attempt() as attempt:
+        with monkeypatch.context() as patch, trio.move_on_after(0):
+            patch.setattr(fa.step_info().reporter, method, lambda *_: trio.sleep_forever())
+            await fa.compute("ask", ask, "ann")
+        with pytest.raises(fa.WorkflowMisuse, match="other arguments"):
+            await fa.compute("ask", never, "bob")
+        for name in ("ann", "bob"):
+            await fa.compute("ask", ask, name)
+    assert attempt.checkpoints == {"ask": "for ann", "ask#1": "for bob"}
 
 
 @pytest.mark.parametrize(
