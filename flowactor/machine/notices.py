@@ -12,6 +12,7 @@ from flowactor.identity import NodeId, RunId, SessionId, Slot, StepKey, TimerKey
 from flowactor.machine.commands import Send
 from flowactor.machine.events import RunEvent
 from flowactor.machine.forks.plan import ForkPlan
+from flowactor.machine.history import Checkpoint
 from flowactor.machine.messages.operations import Delivered, Lane
 from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
@@ -56,11 +57,11 @@ class StepsDue:
 
 @frozen
 class ProgressRecorded:
-    """A step has recorded so many stream values and checkpoints, or new heartbeat details."""
+    """A step has recorded stream values, checkpoints or new heartbeat details."""
 
     run_id: RunId
     values: int
-    checkpoints: int = 0
+    checkpoints: tuple[Checkpoint, ...] = ()
 
 
 @frozen

@@ -101,10 +101,12 @@ def report_progress(live: LiveState, report: ReportProgress) -> None:
         live.refuse(report.run_id, "ReportProgress", "it is repeated, or its attempt is over")
         return
     live.progress.apply(report, live.clock_ns)
+    recorded = []
     for key, value in report.checkpoints:
         previous = live.checkpoints.last_row(run.run_id, run.steps[report.step].command)
-        live.record_checkpoint(run, Checkpoint(report.step, key, value, report.attempt, previous))
-    live.notices.append(ProgressRecorded(run.run_id, len(report.values), len(report.checkpoints)))
+        recorded.append(Checkpoint(report.step, key, value, report.attempt, previous))
+        live.record_checkpoint(run, recorded[-1])
+    live.notices.append(ProgressRecorded(run.run_id, len(report.values), tuple(recorded)))
 
 
 def retry(live: LiveState, run: RunState, key: StepKey) -> None:

@@ -25,6 +25,8 @@ MOVING_RESEARCHES: Final = Workload(
     lambda seed: _only_researches(Scenario(app=app, nodes=3, seed=seed, seconds=6.0), Depth.NODE),
     Depth.NODE,
 )
+ANY_APP: Final = Workload(lambda seed: evolve(RESEARCHES.draw(seed), invariants=()))
+"""Without the workload's own check, as in the simulation of a user's app."""
 
 
 def _lonely_nodes(seed: int) -> Scenario:
@@ -47,7 +49,7 @@ async def call_returns_before_its_commit(
     reports._queue(lambda _: None, reports.values_sent, key, value)
 
 
-@mutant(StepCheckpoints.read, rule="checkpoint_is_final", workload=RESEARCHES)
+@mutant(StepCheckpoints.read, rule="checkpoint_is_final", workload=ANY_APP)
 def only_the_last_checkpoint_is_read(
     original: Original, checkpoints: StepCheckpoints, run_id: Any, row: int
 ) -> Any:
@@ -55,6 +57,6 @@ def only_the_last_checkpoint_is_read(
     return evolve(original(checkpoints, run_id, row), previous=0)
 
 
-@mutant(fork._inherit_checkpoints, rule="checkpoint_is_final", workload=RESEARCHES)
+@mutant(fork._inherit_checkpoints, rule="checkpoint_is_final", workload=ANY_APP)
 def fork_forgets_checkpoints(original: Original, live: Any, run: Any, plan: Any) -> None:
     """A fork executes the recorded calls of the failed step again."""

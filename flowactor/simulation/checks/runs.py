@@ -4,7 +4,7 @@ Each entry is checked when the first node applies it, and compared when the othe
 I27 refer to the list of invariants in ``docs/internals/packages/simulation.md``.
 """
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final, assert_never
 
 from attrs import Factory, define, evolve, frozen
@@ -313,14 +313,12 @@ class RunsChecker:
             case notices.RunResumed(run_id=run_id):
                 self.runs[run_id].status = RunStatus.RUNNING
             case notices.StepsDue(run_id=run_id, steps=steps):
-                pending = machine.runs[run_id].steps if run_id in machine.runs else {}
-                for key in steps:
-                    failure = pending[key].last_failure if key in pending else None
-                    self.books.steps.due(run_id, key, failure)
+                self._steps_due(run_id, steps, machine)
+            case notices.ProgressRecorded():
+                self.books.steps.progressed(notice)
             case (
                 notices.InboxGrew()
                 | notices.VariableChanged()
-                | notices.ProgressRecorded()
                 | notices.SlotsLeft()
                 | notices.MoveWentOn()
                 | notices.ActorHandled()
@@ -331,6 +329,12 @@ class RunsChecker:
                 pass
             case _:
                 assert_never(notice)
+
+    def _steps_due(self, run_id: RunId, steps: Iterable[StepKey], machine: Machine) -> None:
+        pending = machine.runs[run_id].steps if run_id in machine.runs else {}
+        for key in steps:
+            failure = pending[key].last_failure if key in pending else None
+            self.books.steps.due(run_id, key, failure)
 
     def _opened(self, node: int, index: int, run_id: RunId, machine: Machine) -> None:
         run = machine.find("", run_id)
@@ -397,6 +401,8 @@ class RunsChecker:
             self._asked_for(fork.run_id, Advance(fork.run_id, 0, 0, 0, (), kept.commands), book)
         book.position = plan.position + len(plan.kept)
         book.timers = dict(fork.timers)
+        for checkpoint in plan.checkpoints:
+            self.books.steps.inherited(fork.run_id, checkpoint)
         for event in plan.events:
             if isinstance(event, StepCompleted | StepEnded):
                 book.steps.discard(event.step)

@@ -9,6 +9,9 @@ from flowactor.identity import NodeId, RunId, StepKey, describe_key
 from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.events import StepCompleted, StepEnded
 from flowactor.machine.failures import Failure
+from flowactor.machine.history import Checkpoint
+from flowactor.machine.interaction.checkpoints import digest_of_arguments
+from flowactor.machine.notices import ProgressRecorded
 from flowactor.machine.state import RunState, StepState
 from flowactor.simulation.checks.workers import WorkersChecker
 from flowactor.simulation.failure import CheckFailed
@@ -28,6 +31,8 @@ class _StepBook:
         retries: number of attempts made after a back-off.
         ended: True once the log records its outcome.
         is_remote: workers execute it.
+        call: the command that requested it.
+        checkpoints: the recorded calls of ``fa.compute``, by key.
     """
 
     rule: RetryRule | None = None
@@ -35,6 +40,8 @@ class _StepBook:
     retries: int = 0
     ended: bool = False
     is_remote: bool = False
+    call: ScheduleStep | None = None
+    checkpoints: dict[str, Checkpoint] = Factory(dict)
 
     @property
     def failures(self) -> int:
@@ -104,6 +111,37 @@ class StepsChecker:
         if book.rule is not None:
             raise CheckFailed("I22", f"step {name} is requested twice")
         book.rule, book.is_remote = command.retry, command.name in self.workers.steps
+        book.call = command
+
+    def inherited(self, run_id: RunId, checkpoint: Checkpoint) -> None:
+        """A fork has this checkpoint from its origin."""
+        self._book(run_id, describe_key(checkpoint.step)).checkpoints[checkpoint.key] = checkpoint
+
+    def progressed(self, notice: ProgressRecorded) -> None:
+        """The log records a report of a running attempt."""
+        for checkpoint in notice.checkpoints:
+            self._checkpointed(notice.run_id, checkpoint)
+
+    def _checkpointed(self, run_id: RunId, checkpoint: Checkpoint) -> None:
+        """The log records a call of ``fa.compute``, so that call was executed. It must not have a
+        result already, but a body may send its result again, for example after an adoption.
+        """
+        name = describe_key(checkpoint.step)
+        book = self._book(run_id, name)
+        earlier = book.checkpoints.get(checkpoint.key)
+        book.checkpoints[checkpoint.key] = checkpoint
+        if earlier is None or book.call is None:
+            return
+        may_be_adopted = book.is_remote and earlier.attempt > 0
+        may_be_same_body = may_be_adopted or earlier.attempt == checkpoint.attempt
+        is_resent = may_be_same_body and earlier.value == checkpoint.value
+        if not is_resent and earlier.arguments in (b"", digest_of_arguments(book.call)):
+            source = f"attempt {earlier.attempt}" if earlier.attempt else "the origin of this fork"
+            raise CheckFailed(
+                "checkpoints",
+                f"attempt {checkpoint.attempt} of step {name} of run {run_id} executed compute"
+                f" {checkpoint.key} again, although {source} had recorded its result",
+            )
 
     def due(self, run_id: RunId, key: StepKey, last_failure: Failure | None) -> None:
         """A back-off has ended. Each retry must follow a failed attempt and respect the retry
