@@ -52,6 +52,7 @@ from pydantic_ai.messages import (
     PartStartEvent,
     TextPart,
     TextPartDelta,
+    UserContent,
 )
 from pydantic_ai.models import Model
 
@@ -61,6 +62,7 @@ __all__ = ["TEXT", "AgentWorkflow", "Approval", "Durable", "Text", "agent_workfl
 
 DepsT = TypeVar("DepsT")
 OutputT = TypeVar("OutputT")
+_Prompt = str | Sequence[UserContent]
 
 _RETRY_AFTER_SECONDS_MAX: Final = 3600.0
 """The longest wait that a provider can ask for with ``Retry-After``."""
@@ -98,6 +100,7 @@ class _Runs:
 
     started: int = 0
     active: set[str] = field(default_factory=set)
+    failed: set[str] = field(default_factory=set)
 
 
 _RUNS: Final[dict[int, _Runs]] = {}
@@ -261,22 +264,27 @@ class Durable(BaseDurabilityCapability[Any]):
     async def wrap_run(
         self, ctx: RunContext[Any], *, handler: WrapRunHandler
     ) -> AgentRunResult[Any]:
-        """Keep recorded work out of traces, and refuse concurrent runs."""
+        """Keep recorded work out of traces, and refuse runs that a later attempt could mix up."""
         if not fa.in_step():
             return await handler()
-        active = _runs_here().active
-        if self.name in active:
+        runs = _runs_here()
+        if self.name in runs.active | runs.failed:
+            again = "runs again after a failed or cancelled run"
+            what = again if self.name in runs.failed else "runs twice at the same time"
             raise fa.WorkflowMisuse(
-                f"agent {self.name} runs twice at the same time in one step, so a later attempt"
-                " could mix up the two runs. Use a step for each run, or start each run inside"
-                " fa.compute with a name of its own"
+                f"agent {self.name} {what} in one step, so a later attempt could mix up the two"
+                " runs. Use a step for each run, or start each run inside fa.compute with a name"
+                " of its own"
             )
-        active.add(self.name)
+        runs.active.add(self.name)
         try:
             with replay_scope():
                 return await super().wrap_run(ctx, handler=handler)
+        except BaseException:
+            runs.failed.add(self.name)
+            raise
         finally:
-            active.discard(self.name)
+            runs.active.discard(self.name)
 
     async def on_run_error(
         self,
@@ -317,11 +325,11 @@ class Approval:
 class AgentWorkflow(Generic[DepsT, OutputT]):
     """The interface of the workflow types that ``agent_workflow`` returns."""
 
-    async def run(self, prompt: str, deps: DepsT | None = None, messages: str = "") -> OutputT:
+    async def run(self, prompt: _Prompt, deps: DepsT | None = None, messages: str = "") -> OutputT:
         """Run the agent and return its output.
 
         Args:
-            prompt: the user's prompt.
+            prompt: the user's prompt: a string, or a list of strings, images and other files.
             deps: the agent's dependencies. They are stored, so they must be data.
             messages: the earlier conversation, as the query ``messages`` returns it.
         """
@@ -381,7 +389,7 @@ def agent_workflow(
     deps_hint: Any = Any if agent.deps_type is object else agent.deps_type
 
     async def turn(
-        prompt: str | None, deps: Any, messages: str, answers: dict[str, bool]
+        prompt: _Prompt | None, deps: Any, messages: str, answers: dict[str, bool]
     ) -> tuple[Any, str, list[_Call]]:
         return await _run_agent(agent, usage_limits, prompt, deps, messages, answers)
 
@@ -409,7 +417,7 @@ def _workflow_class(
             self.conversation = ""
             self.asked: list[tuple[fa.Promise[bool], Approval]] = []
 
-        async def run(self, prompt: str, deps: Any = None, messages: str = "") -> Any:
+        async def run(self, prompt: _Prompt, deps: Any = None, messages: str = "") -> Any:
             self.conversation = messages
             output, self.conversation, calls = await turn(prompt, deps, messages, {})
             while calls:
@@ -447,7 +455,7 @@ def _ask(call: _Call) -> tuple[fa.Promise[bool], Approval]:
 async def _run_agent(
     agent: Agent[Any, Any],
     usage_limits: UsageLimits | None,
-    prompt: str | None,
+    prompt: _Prompt | None,
     deps: object,
     messages: str,
     answers: dict[str, bool],

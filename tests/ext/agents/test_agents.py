@@ -5,6 +5,7 @@ import json
 import queue
 import sys
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass
 
 import httpx
@@ -14,7 +15,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from pydantic import BaseModel
-from pydantic_ai import Agent, CallDeferred, RunContext, ToolOutput, UsageLimits
+from pydantic_ai import Agent, BinaryContent, CallDeferred, RunContext, ToolOutput, UsageLimits
 from pydantic_ai.capabilities import Instrumentation
 from pydantic_ai.exceptions import ModelHTTPError
 from pydantic_ai.mcp import MCPToolset
@@ -253,6 +254,15 @@ def test_a_run_continues_an_earlier_conversation(node):
         node.client.execute(Chat.run, "two", None, "one")
 
 
+def test_a_prompt_may_contain_files(node):
+    """The model receives the same objects, and they stay in the conversation."""
+    prompt = ["What is this?", BinaryContent(b"\xff\x00", media_type="application/pdf")]
+    first = node.client.start(Chat.run, prompt)
+    assert first.result(30) == str(prompt)
+    said = node.client.execute(Chat.run, "two", None, first.query(Chat.messages))
+    assert said == f"{prompt} | two"
+
+
 def test_an_mcp_tool_is_called_once(node):
     """A later tool fails the first attempt."""
     BROKEN.add("once")
@@ -316,6 +326,34 @@ def test_several_runs_in_one_step_keep_their_own_records():
     assert (len({run_id for _, run_id in results}), DONE["request 0"]) == (4, 4)
     with step_attempt(), pytest.raises(fa.WorkflowMisuse, match="runs twice at the same time"):
         asyncio.run(bare())
+
+
+def test_a_run_cannot_take_the_place_of_a_failed_run():
+    """A later attempt would give its answer to the first prompt. ``fa.compute`` separates them."""
+
+    async def ask(prompt: str) -> str:
+        return (await shop.run(prompt)).output
+
+    async def body(run):
+        with suppress(ConnectionError):
+            yield await run("ann")
+        BROKEN.clear()
+        yield await run("bob")
+
+    async def answers(run):
+        return [answer[:3] async for answer in body(run)]
+
+    def separately(prompt):
+        return fa.compute(prompt, ask, prompt)
+
+    BROKEN.add("always")
+    with step_attempt(), pytest.raises(fa.WorkflowMisuse, match="after a failed"):
+        asyncio.run(answers(ask))
+    BROKEN.add("always")
+    with step_attempt() as first:
+        assert asyncio.run(answers(separately)) == ["bob"]
+    with step_attempt(attempt=2, checkpoints=first.checkpoints):
+        assert asyncio.run(answers(separately)) == ["ann", "bob"]
 
 
 def test_recorded_requests_are_not_traced_again():
