@@ -117,10 +117,13 @@ def fork_request(
     plan = _with_answers(_plan(origin, before, forked), origin, answers)
     check_repeats(origin.rows, plan, before)
     if (size := len(encode(plan))) > FORK_BYTES_MAX:
-        raise InvalidInput(
-            f"the fork would keep {size} bytes of history, {FORK_BYTES_MAX} are allowed: fork"
-            " before an earlier step"
-        )
+        problem = f"the fork would keep {size} bytes of history, {FORK_BYTES_MAX} are allowed"
+        if recorded := sum(len(each.value) for each in plan.checkpoints):
+            raise InvalidInput(
+                f"{problem}. The results of fa.compute in unfinished steps take {recorded} bytes."
+                " Fork before an earlier step or start a new run, which both repeat those calls"
+            )
+        raise InvalidInput(f"{problem}: fork before an earlier step")
     first = plan.events[0]
     assert isinstance(first, events.RunStarted), "every history begins with this record"
     code = (info.workflow_type, version or info.version)

@@ -131,9 +131,12 @@ async def test_a_cancelled_call_keeps_its_place(monkeypatch, method):
     def ask(_):
         return next(answers)
 
+    async def hang(*_):
+        await trio.sleep_forever()
+
     with step_attempt() as attempt:
         with monkeypatch.context() as patch, trio.move_on_after(0):
-            patch.setattr(fa.step_info().reporter, method, lambda *_: trio.sleep_forever())
+            patch.setattr(fa.step_info().reporter, method, hang)
             await fa.compute("ask", ask, "ann")
         with pytest.raises(fa.WorkflowMisuse, match="other arguments"):
             await fa.compute("ask", never, "bob")

@@ -4,14 +4,18 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.client import forks
 from flowactor.cluster.protocol.old_clients import serve_old_client
 from flowactor.cluster.protocol.requests import ExportHistory, Request
 from flowactor.identity import SessionId
 from flowactor.limits import LEVEL
+from flowactor.stores import MemoryStore
 from flowactor.testing.replay import assert_replays
+from flowactor.transport import MemoryNetwork
 from flowactor.workflow import checkpoints
+from tests.backups.test_restore import new_node, restore
 from tests.cli.conftest import Commands
-from tests.cluster.harness import cluster
+from tests.cluster.harness import InlineDisk, cluster
 from tests.features.calls.checkpointed import (
     BROKEN,
     CALLS,
@@ -131,6 +135,52 @@ async def test_checkpoints_survive_an_import_and_several_forks(simulated_cluster
     await fork.wait()
     BROKEN.clear()
     assert await (await fork.fork(id="other")).result() == ["a1", "b1", "c1", "d1", "e1"]
+
+
+@pytest.mark.long
+@ONE
+async def test_a_fork_is_refused_if_its_checkpoints_do_not_fit(simulated_cluster, monkeypatch):
+    """None of them is dropped to make room, and the error names them."""
+    monkeypatch.setattr(checkpoints, "CHECKPOINTS_BYTES_MAX", 16_000)
+    monkeypatch.setattr(forks, "FORK_BYTES_MAX", 12_000)
+    run = await simulated_cluster.client.start(hoard.run, 4, 5000)
+    await run.wait()
+    with pytest.raises(fa.InvalidInput, match=r"fa\.compute in unfinished steps take 15\d{3} "):
+        await run.fork()
+    assert len(CALLS) == 4
+
+
+@pytest.mark.long
+@ONE
+async def test_retention_deletes_only_the_checkpoints_of_its_run(simulated_cluster):
+    """A fork has its own copy, and a new run with the same id starts from scratch."""
+    client = simulated_cluster.client
+    BROKEN.add("c")
+    run = await client.start(spell.run, "abc", id="run", retention=fa.Retention(failed=60))
+    await run.wait()
+    await simulated_cluster.sleep(40)
+    fork = await run.fork(id="fork")
+    await fork.wait()
+    await simulated_cluster.sleep(40)
+    with pytest.raises(fa.NotFound):
+        await run.describe()
+    BROKEN.clear()
+    assert await (await fork.fork()).result() == ["a1", "b1", "c1"]
+    assert await client.execute(spell.run, "abc", id="run") == ["a2", "b2", "c2"]
+
+
+@pytest.mark.long
+async def test_a_restored_step_continues_from_its_backup(tmp_path, autojump_clock):
+    """The calls that were recorded before the backup are not executed again."""
+    store = MemoryStore()
+    async with cluster(tmp_path / "old", app, 1) as c:
+        await c.client(1).start(slowly.run, "abcd", id="run")
+        await trio.sleep(1.5)
+        backup = await c.client(1).backup(store)
+    assert list("ab") == CALLS
+    restore(store, backup, InlineDisk(tmp_path / "1"))
+    async with new_node(MemoryNetwork(), tmp_path, 1, app) as node:
+        assert await node.client.get_handle("run").result() == ["a1", "b1", "c1", "d1"]
 
 
 @pytest.mark.long
