@@ -124,7 +124,7 @@ def shared_by(nodeid):
     path = nodeid.partition("::")[0].removeprefix("tests/")
     if path.partition("/")[0] in STARTING_PROCESSES:
         return "processes"
-    return path if path in SHARING else nodeid
+    return path if path in SHARING or path.startswith("ext/") else nodeid
 
 
 def pytest_collection_finish():

@@ -4,7 +4,7 @@ import flowactor as fa
 from flowactor.ext.langgraph import GraphThread
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def address(tmp_path_factory):
     """A node that stores threads."""
     config = fa.NodeConfig(
