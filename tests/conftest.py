@@ -49,8 +49,8 @@ LONG_SECONDS_MAX = 400
 # A shell starts background jobs with Ctrl-C ignored, and processes of tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Tests start pytest, too, and each of these plugins takes seconds to import.
-os.environ.setdefault("PYTEST_ADDOPTS", "-pno:langsmith_plugin -pno:schemathesis")
+# Tests start pytest, too, and these plugins take seconds to import, or print warnings.
+os.environ.setdefault("PYTEST_ADDOPTS", "-pno:asyncio -pno:langsmith_plugin -pno:schemathesis")
 
 gc.disable()  # until all is collected: what that makes stays, and to look for garbage took a fifth
 

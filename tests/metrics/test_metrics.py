@@ -16,6 +16,7 @@ from flowactor.metrics.exposition import Counter, Durations, Metric, histogram_l
 from flowactor.metrics.step_metrics import StepTotals
 from flowactor.workflow import StepCall, StepInfo
 from tests.cluster.harness import Cluster, cluster
+from tests.released.surface.web import labels_of
 
 
 @fa.step(retry=fa.RetryPolicy(initial_interval=0.01, maximum_attempts=3))
@@ -224,7 +225,7 @@ def test_a_real_node_answers_over_http(tmp_path):
         if name.startswith("flowactor_"):
             metric = CATALOG.get(name) or CATALOG[f"{name}_total"]
             labels = {label for sample in family.samples for label in sample.labels} - {"le"}
-            assert (family.type, labels) == (metric.kind, set(metric.labels)), name
+            assert (family.type, labels) == (metric.kind, set(labels_of(metric.name))), name
 
 
 def test_labels_are_bounded_and_escaped():

@@ -67,6 +67,7 @@ async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock
     """Each kind is tried, by workflow id and by run id, on a node that must relay it."""
     filtered = {"FollowEvents", "SelectRuns"}
     harmless = {"OpenSession", "DescribeCluster", "DescribeHosts", "CheckReady", "CheckSafeToStop"}
+    harmless.add("DescribeWorkers")  # counts and names of steps, but no runs
     async with cluster(tmp_path, APP, 4) as group:
         admin = group.client(1)
         target = await admin.cluster.create([1, 3, 4])

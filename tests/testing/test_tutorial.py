@@ -79,8 +79,6 @@ def run(command, folder):
     installed = any(found.name == "flowactor" for found in entry_points(group="pytest11"))
     plugins = {} if installed else {"PYTEST_PLUGINS": "flowactor.testing.pytest_entry"}
     environment = os.environ | plugins | {"PYTHONPATH": str(DOCS.parent), "COLUMNS": "100"}
-    # pytest-asyncio warns about its defaults on stderr, and the guide does not need it.
-    environment["PYTEST_ADDOPTS"] = f"{environment.get('PYTEST_ADDOPTS', '')} -pno:asyncio"
     done = subprocess.run(
         [sys.executable, "-m", *words],
         cwd=folder,
