@@ -123,6 +123,7 @@ BAD_INPUT = [
     ("Order/start", b"[" * 50_000, "nested"),
     ("Order/start?delay=soon", b'{"items": []}', "delay"),
     ("Order/start?if_running=no", b'{"items": []}', "if_running"),
+    ("Order/start?timout=5", b'{"items": []}', "timout"),
     ("Order/start?id=", b'{"items": []}', "parameter id"),
     ("Order/updates/add?id=a&id=b", b"{}", "parameter id"),
     ("Order/updates/add", b"{}", "parameter id"),
@@ -135,7 +136,8 @@ BAD_INPUT = [
 
 def test_bad_input_names_its_field(http):
     """And it starts nothing."""
-    before, http.params = http.get("/runs").json()["total"], {}
+    http.params = {}
+    before = http.get("/runs").json()["total"]
     for path, body, named in BAD_INPUT:
         sent = http.post(
             f"/workflows/{path}", content=body, headers={"content-type": "application/json"}
@@ -165,9 +167,9 @@ def test_errors_of_the_workflow_s_code(http):
     assert "a negative price" in problem(refused, 422, "UpdateFailed")
     failed = http.post(f"{ORDER}/queries/share", json={"people": 0})
     assert "ZeroDivisionError" in problem(failed, 422, "QueryFailed")
-    http.params = {"id": "nobody", "wait": 30}
+    http.params = {"id": "nobody"}
     http.post("/workflows/register/start", json={"customer": {"name": "nobody"}})
-    ended = http.get("/workflows/register/result").json()
+    ended = http.get("/workflows/register/result", params={"wait": 30}).json()
     assert (ended["status"], ended["failure"]["message"]) == ("failed", "no such person")
     assert http.get("/run").json()["failure"] == ended["failure"]
 
@@ -306,10 +308,10 @@ def test_a_service_mounts_the_api(tmp_path):
                 transport=httpx.ASGITransport(service),
                 base_url="http://shop.test/v1",
                 headers=headers,
-                params={"id": "a", "wait": 30},
+                params={"id": "a"},
             ) as http:
                 await http.post("/workflows/tenant/start", json={})
-                ended = (await http.get("/workflows/tenant/result")).json()
+                ended = (await http.get("/workflows/tenant/result", params={"wait": 30})).json()
                 assert ended["result"] == {"tenant": "acme", "request": "7"}
                 assert "event: end" in (await http.get("/stream", params={"name": "news"})).text
                 assert (await http.get("/openapi.json")).json()["servers"] == [{"url": "/v1"}]

@@ -22,7 +22,7 @@ from flowactor.web.http_api import problems
 from flowactor.web.http_api.document import document_of
 from flowactor.web.http_api.exchange import Exchange
 from flowactor.web.http_api.operations import PROMISE_PATH, Operation, operations_of
-from flowactor.web.http_api.parameters import CONTEXT
+from flowactor.web.http_api.parameters import CONTEXT, refuse_unknown
 from flowactor.web.visitors import TrustedVisitors, Visitors, remote_of
 from flowactor.workflow import App
 from flowactor.workflow.contexts import context, current_context, in_context
@@ -104,6 +104,9 @@ class Api:
         if operation is None:
             servers = {"servers": [{"url": root or "/"}]}
             return problems.json_response(self._documents(account.types) | servers)
+        # Webhooks add parameters of their own, and an EventSource can send a login only that way.
+        if path != PROMISE_PATH and operation.media_type == problems.JSON_TYPE:
+            refuse_unknown(request, operation.parameters)
         values = {each: each.read(request) for each in operation.parameters}
         body = await _read_body(request) if operation.body else ""
         check_rights = partial(self._check_unchanged, request, path, account)

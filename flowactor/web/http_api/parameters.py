@@ -1,7 +1,7 @@
 """The parameters of operations: each one has its schema, and the code that reads it."""
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Literal, get_args
 
 from attrs import frozen
@@ -75,6 +75,17 @@ class Parameter:
         if value is None:
             raise InvalidInput(f"{where} must be {wanted}, not {text!r:.80}")
         return value
+
+
+def refuse_unknown(request: Request, parameters: Iterable[Parameter]) -> None:
+    """Raise ``InvalidInput`` for any other name in the query string. With a mistyped ``id``, for
+    example, a repeated start would create a second run.
+    """
+    known = [each.name for each in parameters if each.place == "query"]
+    for name in request.query_params:
+        if name not in known:
+            listed = f"the parameters are: {', '.join(known)}" if known else "this route has none"
+            raise InvalidInput(f"the address has the unknown parameter {name!r:.80}; {listed}")
 
 
 def _range(kind: str, maximum: float, minimum: float = 0, **more: Any) -> dict[str, Any]:

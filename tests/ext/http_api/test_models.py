@@ -139,7 +139,7 @@ def http(tmp_path_factory):
     data, address = tmp_path_factory.mktemp("models"), "127.0.0.1:0"
     config = fa.NodeConfig(data=data, listen=address, bootstrap=True, web=address, api=True)
     with fa.sync.Node(app, config) as node:
-        url, params = f"http://{node.web_address}/api", {"id": "a", "wait": 30}
+        url, params = f"http://{node.web_address}/api", {"id": "a"}
         with httpx.Client(base_url=url, params=params, timeout=40, verify=False) as client:
             yield client
 
@@ -148,7 +148,8 @@ def call(http, path, body=None):
     """Return the answer, after checking it and the request against the document."""
     document = http.get("/openapi.json").json()
     [(method, operation)] = document["paths"][path].items()
-    response = http.request(method, path, json=body)
+    wait = {"wait": 30} if path.endswith("/result") else {}
+    response = http.request(method, path, json=body, params=wait)
     assert response.is_success, response.text
     checked = [(operation["responses"][str(response.status_code)], response.json())]
     for part, value in checked + ([(operation["requestBody"], body)] if body else []):
