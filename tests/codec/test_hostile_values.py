@@ -39,11 +39,16 @@ RANGE = CBORTag(27, ("range", undefined, [0, MANY, 1]))
 
 
 def refused_cheaply(error: type[Exception], call: Callable[[], object]) -> None:
+    """A second try leaves out one-time costs, such as the growth of Python's table of names."""
+    assert any(peak_bytes(error, call) < 3_000_000 for _ in range(2))
+
+
+def peak_bytes(error: type[Exception], call: Callable[[], object]) -> int:
     tracemalloc.start()
     try:
         with pytest.raises(error):
             call()
-        assert tracemalloc.get_traced_memory()[1] < 3_000_000
+        return tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
 

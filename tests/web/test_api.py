@@ -134,6 +134,14 @@ BAD_INPUT = [
 ]
 
 
+def test_a_refused_request_is_read_to_its_end(site):
+    """Otherwise its connection would be closed while the caller still sends, or sends again."""
+    with site.caller(Role.READER) as reader:
+        sent = [reader.post(f"{ORDER}/start", json={"items": "x" * 1_000_000}) for _ in range(3)]
+    assert [each.status_code for each in sent] == [403] * 3
+    assert len({each.extensions["network_stream"] for each in sent}) == 1
+
+
 def test_bad_input_names_its_field(http):
     """And it starts nothing."""
     http.params = {}

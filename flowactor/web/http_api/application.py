@@ -32,6 +32,7 @@ _DOCUMENT_PATH: Final = "/openapi.json"
 _WEBHOOK: Final = Account("webhook", Role.OPERATOR)
 """Whoever has the token of a promise. It is used for that one route."""
 _DOCUMENTS_MAX: Final = 16
+_DISCARD_SECONDS: Final = 2
 
 
 class Api:
@@ -82,6 +83,8 @@ class Api:
             return
         except FlowactorError as error:
             response = problems.problem_response(error)
+            if request.method != "GET":
+                await _discard_body(request)
         except Exception:  # noqa: BLE001  # it is logged
             _log.exception("the HTTP API failed to answer %r", request.scope["path"])
             failed = InternalError("the request failed; the server's log has the details")
@@ -195,6 +198,17 @@ async def _read_body(request: Request) -> str:
                 raise problems.TooLarge(f"the body has more than {API_BODY_BYTES_MAX} bytes")
             body += chunk
     return _text_of(body, "the body")
+
+
+async def _discard_body(request: Request) -> None:
+    """The server closes a connection whose request was not read to its end. The caller might then
+    see a reset instead of the answer.
+    """
+    # Starlette raises RuntimeError if the body has been read.
+    with anyio.move_on_after(_DISCARD_SECONDS), suppress(ClientDisconnect, RuntimeError):
+        async with aclosing(request.stream()) as chunks:
+            async for _ in chunks:
+                pass
 
 
 def _text_of(data: bytes | bytearray, where: str) -> str:

@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 import trio
 from attrs import evolve
-from hypothesis import given, settings
+from hypothesis import Phase, given, settings
 
 import flowactor as fa
 from flowactor.errors import ConfigurationError, InvalidInput
@@ -508,7 +508,7 @@ def test_mistakes_in_the_test_code_are_explained(options, message):
 
 
 @pytest.mark.long
-@settings(deadline=None, database=None, max_examples=1, phases=["generate"])
+@settings(deadline=None, database=None, max_examples=1, phases=[Phase.generate])
 @given(
     scenarios(
         scenario_of(logging_step("plain", 20.0)).app,

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
-from hypothesis import find, settings
+from hypothesis import Phase, find, settings
 
 import flowactor as fa
 from flowactor.cli.commands.simulate_plan import SimulationPlan
@@ -190,7 +190,7 @@ def test_hypothesis_draws_faults_of_workers():
     found = find(
         strategy,
         lambda drawn: WorkerPause in map(type, drawn.faults),
-        settings=settings(phases=["generate"], derandomize=True),
+        settings=settings(phases=[Phase.generate], derandomize=True),
     )
     assert found.worker_app is films.gpu
 
