@@ -64,6 +64,12 @@ def copies(c):
     return [path for n in c.running for path in c.members[n].data.glob("copy-*")]
 
 
+async def copies_left(c):
+    """A node deletes a copy just after it has answered the request to drop it."""
+    await trio.sleep(0.1)
+    return copies(c)
+
+
 def ends(backup):
     return {copy.group: copy.last_index for copy in backup.groups}
 
@@ -112,7 +118,7 @@ async def test_backup_has_all_groups_and_leaves_no_copy(tmp_path, autojump_clock
         assert backup.deleted == (first.name,)
         assert reports == sorted(reports)
         assert reports[-1][0] == reports[-1][1] > 600_000
-        assert copies(c) == []
+        assert await copies_left(c) == []
         assert not any(c.node(n).group.kept_logs for n in c.running)
 
 
@@ -178,7 +184,7 @@ async def test_copy_whose_log_is_gone_is_made_again(tmp_path, autojump_clock):
 
         tap = Tap(c, 1, once(protocol.CutGroups, work))
         assert (await tap.backup()).groups[1].start.index > 40
-        assert copies(c) == []
+        assert await copies_left(c) == []
 
 
 @pytest.mark.long
@@ -213,7 +219,7 @@ async def test_backup_survives_the_loss_of_a_leader(tmp_path, autojump_clock, mo
         backup = await Tap(c, follower(c), once(getattr(protocol, moment), kill)).backup(store)
         assert trio.current_time() - began < 10
         assert {found.key.split("/")[0] for found in store.list("")} == {backup.name}
-        assert copies(c) == []
+        assert await copies_left(c) == []
 
 
 @pytest.mark.long
@@ -254,7 +260,7 @@ async def test_cuts_are_limited(tmp_path, autojump_clock, monkeypatch):
         with pytest.raises(fa.Unavailable, match=r"no consistent instant .*group 1: its leader"):
             await tap.backup()
         assert len(tap.sent(protocol.CutGroups)) == BACKUP_CUTS_MAX
-        assert copies(c) == []
+        assert await copies_left(c) == []
 
 
 async def test_copies_are_limited_and_expire(tmp_path, autojump_clock):
