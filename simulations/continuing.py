@@ -12,6 +12,9 @@ from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, AskQuery, Start
 from flowactor.simulation.world import World
 
+PATIENCE: Final = 7 * 86_400
+"""Seconds to wait for a message. A leader whose clock jumps three days ahead must not end the wait."""
+
 
 @fa.workflow
 class Tally:
@@ -28,7 +31,7 @@ class Tally:
         if count == sum(bursts):
             assert await fa.get_handle(child).result() == count
             return
-        assert await fa.wait_condition(lambda: self.count > count, 86_400), "a message is lost"
+        assert await fa.wait_condition(lambda: self.count > count, PATIENCE), "a message is lost"
         try:
             fa.continue_as_new(self.run, bursts, self.count, child)
         finally:
@@ -56,7 +59,7 @@ class MovingTally(Tally):
         self.count = count
         if not child:
             child = (await fa.start_child(Teller.run, fa.workflow_info().workflow_id, bursts)).id
-        assert await fa.wait_condition(lambda: self.count > count, 86_400), "a message is lost"
+        assert await fa.wait_condition(lambda: self.count > count, PATIENCE), "a message is lost"
         try:
             if 2 * self.count >= sum(bursts):
                 fa.continue_as_new(MovedTally.run, child, sum(bursts), self.count)
@@ -72,7 +75,7 @@ class MovedTally(Tally):
     async def run(self, child: str, total: int, count: int) -> None:  # type: ignore[override]
         self.count = count
         assert fa.workflow_info().version == 2
-        assert await fa.wait_condition(lambda: self.count == total, 86_400), "a message is lost"
+        assert await fa.wait_condition(lambda: self.count == total, PATIENCE), "a message is lost"
         assert await fa.get_handle(child).result() == total
 
 
