@@ -13,7 +13,7 @@ from flowactor.simulation.scenario import Act, AskQuery, Start
 from flowactor.simulation.world import World
 
 PATIENCE: Final = 7 * 86_400
-"""Seconds to wait for a message. A leader whose clock jumps three days ahead must not end the wait."""
+"""Seconds to wait for a message. It is longer than any jump of a clock in the swarm."""
 
 
 @fa.workflow
