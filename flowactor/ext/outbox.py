@@ -110,7 +110,7 @@ class Tables(Protocol):
         """
 
     def mark_starts(self, keys: Sequence[str], now: float) -> None:
-        """Set ``attempted`` in those of these rows where it is 0."""
+        """Set ``attempted`` in each of these rows, unless it is already set."""
 
     def settle_starts(self, started: Sequence[str], refused: Sequence[Refusal]) -> None:
         """Delete the rows whose keys are in ``started``, and update the refused rows."""
@@ -257,7 +257,7 @@ async def prune_batch(client: fa.Client, use_tables: UseTables, keep_seconds: fl
 async def _needed_steps(
     handle: fa.WorkflowHandle[Any], steps: set[str], except_run: str = ""
 ) -> set[str]:
-    """Those of the steps that the run, or a fork of it, may attempt again."""
+    """Select the steps that the run, or a fork of it, may attempt again."""
     try:
         run = await handle.describe()
         is_fork = run.repair.forked_from is not None

@@ -2,7 +2,7 @@
 
 It needs ``pip install 'flowactor[pydantic-ai]'``. The model is a script, so it needs no API key,
 and a SQLite file stands in for the payment provider. This command crashes the node at every point
-of a run, and compares the refunds with those of a run without a crash:
+of a run, and checks that the refunds are the same as without a crash:
 
     flowactor simulate refunds:app --input '"Please refund order 7"' --resolve true \\
         --real-steps --setup refunds:reset --state refunds:refunds --exhaustive owner-crash

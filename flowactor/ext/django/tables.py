@@ -46,7 +46,7 @@ class Tables:
         return models.Step.objects.using(self.alias)
 
     def exist(self) -> bool:
-        """False for a database that is never migrated, such as that of another system."""
+        """False for a database that is never migrated, such as another system's database."""
         connection = connections[self.alias]
         table = self.starts.model._meta.db_table  # noqa: SLF001  # Django's public API
         if connection not in _MIGRATED and table in connection.introspection.table_names():
