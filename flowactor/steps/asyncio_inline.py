@@ -44,6 +44,23 @@ class _InlineLoop(asyncio.BaseEventLoop):
         heapq.heappush(self._times, when)
         return super().call_at(when, callback, *args, context=context)
 
+    def call_soon_threadsafe(
+        self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
+    ) -> asyncio.Handle:
+        """Drop a callback that arrives after the body has ended.
+
+        A node's real loop outlives its steps, so libraries rely on that: aiosqlite, for example,
+        confirms from its own thread that it has closed a connection.
+        """
+        try:
+            return super().call_soon_threadsafe(callback, *args, context=context)
+        except RuntimeError:
+            if not self.is_closed():
+                raise
+        dropped = asyncio.Handle(callback, args, self, context)
+        dropped.cancel()
+        return dropped
+
     def select(self, timeout: float | None) -> list[Any]:
         if timeout != 0:
             self.stop()
