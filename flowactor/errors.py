@@ -24,6 +24,8 @@
     |   |-- SessionExpired         this request can no longer be guaranteed to run at most once
     |   |-- Refused                the other side rejects this node (cluster, version, identity)
     |   |-- MalformedDataError     bytes from outside that cannot be decoded
+    |   |-- UnsealError            an encrypted or compressed value cannot be opened
+    |   |   `-- KeyMissing         its key is not in the key file
     |   `-- StorageError
     |       |-- StoragePoisoned    a sync failed: this process acknowledges nothing more
     |       |-- StorageCorrupt     damage other than a torn tail: this node cannot continue
@@ -72,6 +74,7 @@ __all__ = [
     "ForeignAwait",
     "InternalError",
     "InvalidInput",
+    "KeyMissing",
     "MalformedDataError",
     "NonRetryableError",
     "NotFound",
@@ -96,6 +99,7 @@ __all__ = [
     "Unavailable",
     "UnencodableValue",
     "UnknownWorkflowType",
+    "UnsealError",
     "UpdateFailed",
     "VersionMismatch",
     "WorkflowCancelled",
@@ -235,6 +239,26 @@ class MalformedDataError(WorldError):
     """Data received from outside cannot be decoded."""
 
     retry_is_safe = False
+
+
+class UnsealError(WorldError):
+    """A stored value cannot be decrypted or decompressed. The message says why.
+
+    Attributes:
+        key_id: the key that encrypted the value. Empty if the error came from another process.
+    """
+
+    retry_is_safe = False
+
+    def __init__(self, message: str, key_id: str = "") -> None:
+        super().__init__(message)
+        self.key_id = key_id
+
+
+class KeyMissing(UnsealError):
+    """A stored value is encrypted with a key that is not in the key file. The message names the
+    key. Nothing is lost: the value can be read again as soon as the key is added.
+    """
 
 
 class StorageError(WorldError):

@@ -27,6 +27,21 @@ class CertificateProblem:
 
 
 @frozen
+class KeysChanged:
+    """The node has loaded these encryption keys. ``active`` encrypts new values."""
+
+    keys: tuple[str, ...]
+    active: str
+
+
+@frozen
+class KeysProblem:
+    """The key file cannot be used, is not private, or has no key in use."""
+
+    reason: str
+
+
+@frozen
 class RequestFailed:
     """A bug struck while this node answered a request, named by its type; the node keeps
     running.

@@ -21,6 +21,8 @@ from flowactor.observability.background import BackgroundQueue
 from flowactor.observability.connection_events import (
     CertificateProblem,
     ConnectionRefused,
+    KeysChanged,
+    KeysProblem,
     RequestFailed,
     ignore,
 )
@@ -64,6 +66,8 @@ EVENT_LEVELS: Final[dict[type[ObservedEvent], str]] = {
     ConnectionRefused: "warning",
     AccountRefused: "warning",
     CertificateProblem: "warning",
+    KeysChanged: "info",
+    KeysProblem: "warning",
     DeclarationIgnored: "warning",
     JoinIgnored: "warning",
     SetOrderNotGuaranteed: "warning",

@@ -18,6 +18,8 @@ from flowactor.observability.connection_events import (
     CertificateChanged,
     CertificateProblem,
     ConnectionRefused,
+    KeysChanged,
+    KeysProblem,
     RequestFailed,
 )
 
@@ -377,6 +379,8 @@ ObservedEvent = (
     | DeclarationIgnored
     | CertificateChanged
     | CertificateProblem
+    | KeysChanged
+    | KeysProblem
     | ForeignCluster
     | OwnerChanged
     | RunDiverged
