@@ -168,6 +168,17 @@ class Transport(Protocol):
 
 
 @attrs.frozen
+class PartialIndex:
+    """An index of the rows that meet the SQL condition ``where``. Its ``terms`` are SQL
+    expressions. It is called ``TABLE_by_NAME``, and needs a new ``name`` whenever it changes.
+    """
+
+    name: str
+    terms: tuple[str, ...]
+    where: str
+
+
+@attrs.frozen
 class Table:
     """A table of replicated state. The state machine declares it, a store persists it.
 
@@ -185,6 +196,7 @@ class Table:
     tallies: tuple[tuple[str, ...], ...] = ()
     rare: tuple[str, ...] = ()
     large: str = ""
+    partial_indexes: tuple[PartialIndex, ...] = ()
 
 
 @fast_frozen

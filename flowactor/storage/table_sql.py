@@ -102,6 +102,7 @@ def conversion(
 ) -> Conversion:
     """How to give a rowid to a table with large rows that an older version has created."""
     assert not table.rare, "these indexes would stay with the old table"
+    assert not table.partial_indexes, "these indexes would stay with the old table"
     assert not table.tallies, "their triggers would stay with the old table"
 
     def create_new(name: str) -> None:
@@ -140,15 +141,22 @@ def _create_indexes(connection: apsw.Connection, table: Table) -> None:
     own.
     """
     wanted = _indexes(table)
+    partial = {f"{table.name}_by_{index.name}": index for index in table.partial_indexes}
     found: list[Any] = connection.execute(
         "SELECT name FROM pragma_index_list(?)", (table.name,)
     ).fetchall()
     for (name,) in found:
-        if name.startswith(f"{table.name}_by_") and name.removesuffix(_CONVERTED) not in wanted:
+        is_wanted = name.removesuffix(_CONVERTED) in wanted or name in partial
+        if name.startswith(f"{table.name}_by_") and not is_wanted:
             connection.execute(f"DROP INDEX {_name(name)}")
     for name, index in wanted.items():
         if (name + _CONVERTED,) not in found:
             _create_index(connection, name, table.name, index)
+    for name, each in partial.items():
+        connection.execute(
+            f"CREATE INDEX IF NOT EXISTS {_name(name)} ON {_name(table.name)}"
+            f" ({', '.join(each.terms)}) WHERE {each.where}"
+        )
 
 
 def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str, ...]) -> None:

@@ -43,7 +43,7 @@ _HIDDEN: Final = """
 """The runs that are not ``LISTED``. Such runs exist only while hash slots move."""
 _BY_START: Final = "runs INDEXED BY runs_by_type_status_started_ns"
 _BY_ID: Final = "runs INDEXED BY runs_by_type_status_workflow_id"
-_BY_END: Final = "runs INDEXED BY runs_by_type_status_closed_ns"
+_BY_END: Final = "runs INDEXED BY runs_by_type_status_closed_ns_started_ns"
 _DELETED: Final = (
     f"SELECT count(*) FROM {_BY_END} WHERE type = :type AND status = :status AND closed_ns > 0"
 )

@@ -16,6 +16,7 @@ from flowactor.machine.state import (
     RunState,
     RunSummary,
 )
+from flowactor.ports import PartialIndex
 
 META_KEY: Final = ("machine",)
 
@@ -27,6 +28,25 @@ LISTED: Final = """(
 ) IN ('served', 'leaving')"""
 """An SQL condition for rows of ``runs`` that may be shown: their slot is neither being imported nor
 being deleted.
+"""
+
+
+def _byte(place: int) -> str:
+    """An SQL expression for the value of one byte of ``failure``. The first place is 1."""
+    return f"(instr(x'{bytes(range(256)).hex()}', substr(failure, {place}, 1)) - 1)"
+
+
+ERROR_TYPE: Final = f"""CAST(CASE substr(failure, 3, 1)
+    WHEN x'78' THEN substr(failure, 5, {_byte(4)})
+    WHEN x'79' THEN substr(failure, 6, 256 * {_byte(4)} + {_byte(5)})
+    WHEN x'7a' THEN substr(failure, 8, 65535)
+    ELSE substr(failure, 4, {_byte(3)} - 0x60)
+END AS TEXT)"""
+"""An SQL expression for the ``error_type`` of a failed run, which is never encrypted.
+
+An encoded ``Failure`` is a CBOR array. One byte for its length and one for the record's tag are
+followed by this string. The string's first byte is its length, or says how many bytes the length
+has. Since the type is derived in SQL, it can be indexed for runs that any version has written.
 """
 
 RUN_COLUMNS: Final = (
@@ -71,7 +91,15 @@ RUNS: Final = declare_table(
     "runs",
     (RUN_ID,),
     RUN_COLUMNS,
-    indexes=tuple(("type", "status", by) for by in ("started_ns", "closed_ns", "workflow_id")),
+    indexes=(
+        ("type", "status", "started_ns"),
+        ("type", "status", "closed_ns", "started_ns"),
+        ("type", "status", "workflow_id"),
+    ),
+    partial_indexes=tuple(
+        PartialIndex(f"error_{by}", ("type", "status", ERROR_TYPE, by), "failure IS NOT NULL")
+        for by in ("started_ns", "closed_ns")
+    ),
     tallies=(("type", "status"), ("slot", "type", "status")),
     order=13,
 )
