@@ -70,7 +70,7 @@ class Waiting:
 APP = fa.App([Errand, Waiting])
 
 
-class Errands:
+class Load:
     """One client's requests, over and over. What the cluster acknowledged is noted as a fact:
 
     ``started ID``, ``told ID WORD``, ``cancelled ID``, ``terminated ID``, ``added``; and ``maybe``

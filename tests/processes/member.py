@@ -3,6 +3,7 @@
 Both versions run this file, so it uses only what the first release has. ``versions.py`` starts it.
 """
 
+import importlib
 import json
 import signal
 import sys
@@ -16,7 +17,6 @@ import trio
 
 import flowactor as fa
 from flowactor.cli import main as command_line
-from tests.processes.errands import APP, Errands
 from tests.processes.warm import become, serve
 
 DIGEST_ENTRIES = 4
@@ -75,6 +75,7 @@ def say(text: str, stream: IO[str] = sys.stdout) -> None:
 
 async def be_node(options: dict[str, str]) -> None:
     """Serve until SIGTERM."""
+    app = importlib.import_module(options["--load"]).APP
     config = fa.NodeConfig(
         listen=options["--listen"],
         peers=tuple(options["--peers"].split(",")),
@@ -87,7 +88,7 @@ async def be_node(options: dict[str, str]) -> None:
             compaction=attrs.evolve(fa.World().compaction, **SHORT_LOG),
         )
         with trio.open_signal_receiver(signal.SIGTERM) as signals:
-            async with fa.Node(APP, config, world) as node:
+            async with fa.Node(app, config, world) as node:
                 said = {"address": node.address, "code": str(Path(fa.__file__).parent)}
                 say(json.dumps(said))
                 await anext(signals)
@@ -97,11 +98,11 @@ async def be_client(options: dict[str, str]) -> None:
     """Run errands until SIGTERM, and end when all that were begun have ended."""
     with trio.open_signal_receiver(signal.SIGTERM) as signals:
         async with fa.connect(options["--connect"]) as client:
-            errands = Errands(client, options["--name"], say)
+            load = importlib.import_module(options["--load"]).Load(client, options["--name"], say)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(errands.repeat)
+                nursery.start_soon(load.repeat)
                 await anext(signals)
-                errands.is_over = True
+                load.is_over = True
 
 
 def main(arguments: Sequence[str]) -> None:

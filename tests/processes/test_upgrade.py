@@ -10,9 +10,14 @@ from flowactor.cli.exit_codes import Exit
 from flowactor.limits import LEVEL, SLOTS
 from tests.processes.cluster import Cluster
 from tests.processes.flows import expected_total
-from tests.processes.nodes import NodeProcess
 from tests.processes.outside import FOLDER
-from tests.processes.upgrading import MISSED_ENTRIES, Upgrade, account, account_additions
+from tests.processes.upgrading import (
+    MISSED_ENTRIES,
+    Upgrade,
+    account,
+    account_additions,
+    upgrade_of,
+)
 from tests.processes.versions import versions
 
 pytestmark = pytest.mark.processes
@@ -33,22 +38,8 @@ def both(tmp_path_factory):
 @pytest.fixture
 def upgrade(tmp_path, both, starter):
     """A cluster, and a client of each version; nothing has been started."""
-    cluster = Cluster(tmp_path, starter)
-    everybody = ",".join(cluster.addresses.values())
-    clients = {
-        version.name: NodeProcess(
-            ["--connect", everybody, "--name", version.name],
-            tmp_path / f"client-{version.name}.log",
-            starter=version.client,
-        )
-        for version in both
-    }
-    try:
-        yield Upgrade(tmp_path, cluster, clients)
-    finally:
-        for client in clients.values():
-            client.close()
-        cluster.close()
+    with upgrade_of(tmp_path, starter, both) as upgrade:
+        yield upgrade
 
 
 @pytest.mark.long
@@ -98,15 +89,7 @@ async def test_a_whole_upgrade(upgrade, both, leader_first):
 async def risen(upgrade, both):
     """All groups rise, and all that was acknowledged on the way is there."""
     old, new = both
-    await upgrade.until(
-        "all groups have risen",
-        lambda: upgrade.digests().replicas(LEVEL) == upgrade.digests().replicas(1),
-    )
-    since = upgrade.facts()
-    await upgrade.until(
-        "work at the new level",
-        lambda: upgrade.digests().compared(LEVEL, new.name) > 20 and upgrade.has_gone_on(since),
-    )
+    since = await upgrade.work_at(LEVEL, new)
     upgrade.finish()
     await upgrade.cluster.settle()
     digests, facts = upgrade.digests(), upgrade.facts()

@@ -2,8 +2,8 @@
 
 import signal
 from collections import defaultdict
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,7 +13,7 @@ import flowactor as fa
 from flowactor.codec.payloads import payload_to_json
 from tests.processes.cluster import ASK_SECONDS, Cluster, assert_recorded_once
 from tests.processes.errands import COUNTER
-from tests.processes.nodes import NodeProcess
+from tests.processes.nodes import NodeProcess, Starter
 from tests.processes.outside import moment
 from tests.processes.versions import Version
 
@@ -149,6 +149,21 @@ class Upgrade:
                         return
                     await moment(ASK_SECONDS)
 
+    async def work_at(self, level: int, version: Version) -> dict[str, list[str]]:
+        """Wait until all groups have reached this level and have done some work there. Returns what
+        had been acknowledged when they reached it.
+        """
+        await self.until(
+            "all groups have reached the new level",
+            lambda: self.digests().replicas(level) == self.digests().replicas(*range(1, level + 1)),
+        )
+        since = self.facts()
+        await self.until(
+            "work at the new level",
+            lambda: self.digests().compared(level, version.name) > 20 and self.has_gone_on(since),
+        )
+        return since
+
     def finish(self) -> None:
         """Let the clients end what they have begun."""
         for client in self.clients.values():
@@ -180,6 +195,27 @@ class Upgrade:
         with self.cluster.awaiting(what, PATIENCE_SECONDS):
             while not condition():
                 await moment(ASK_SECONDS)
+
+
+@contextmanager
+def upgrade_of(folder: Path, starter: Starter, both: Sequence[Version]) -> Iterator[Upgrade]:
+    """A cluster, and a client of each version; nothing has been started."""
+    cluster = Cluster(folder, starter)
+    everybody = ",".join(cluster.addresses.values())
+    clients = {
+        version.name: NodeProcess(
+            ["--connect", everybody, "--name", version.name],
+            folder / f"client-{version.name}.log",
+            starter=version.client,
+        )
+        for version in both
+    }
+    try:
+        yield Upgrade(folder, cluster, clients)
+    finally:
+        for client in clients.values():
+            client.close()
+        cluster.close()
 
 
 async def account(cluster: Cluster, client: fa.Client, facts: list[str], risen: int) -> None:

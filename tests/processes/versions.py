@@ -1,4 +1,4 @@
-"""Two versions of flowactor side by side: that of the checkout, and the one that was released."""
+"""Two versions of flowactor side by side: that of the checkout, and one that was released."""
 
 import lzma
 import os
@@ -14,18 +14,17 @@ from attrs import frozen
 from tests.processes.nodes import ROOT, Process, Start
 from tests.processes.warm import WarmStarter, warm_starter
 
-RELEASED = "9954ed2"
-ARCHIVE = ROOT / "tests" / "released" / f"flowactor-{RELEASED}.tar.xz"
 COMMAND_SECONDS_MAX = 60
 
 
 @frozen
 class Version:
-    """Starts processes with the code in ``folder``."""
+    """Starts processes with the code in ``folder``, and the app and clients in module ``load``."""
 
     name: str
     folder: Path
     warm: WarmStarter
+    load: str
 
     @property
     def code(self) -> str:
@@ -36,12 +35,13 @@ class Version:
         """A node that notes digests of its states beside its data directory."""
         options = start.arguments[2:]  # after: node --json
         data = options[options.index("--data") + 1]
-        digests = ("--digests", f"{data}.{self.name}")
-        return self.warm(attrs.evolve(start, arguments=["be-node", *options, *digests]))
+        more = ("--digests", f"{data}.{self.name}", "--load", self.load)
+        return self.warm(attrs.evolve(start, arguments=["be-node", *options, *more]))
 
     def client(self, start: Start) -> Process:
         """A client that runs errands, with its facts on stdout."""
-        return self.warm(attrs.evolve(start, arguments=["be-client", *start.arguments[2:]]))
+        arguments = ["be-client", *start.arguments[2:], "--load", self.load]
+        return self.warm(attrs.evolve(start, arguments=arguments))
 
     def run(self, folder: Path, *arguments: str) -> tuple[int, str, str]:
         """Run a command line to its end: exit code, stdout and stderr."""
@@ -57,11 +57,14 @@ class Version:
 
 
 @contextmanager
-def versions(folder: Path) -> Iterator[tuple[Version, Version]]:
+def versions(
+    folder: Path, commit: str = "9954ed2", load: str = "tests.processes.errands"
+) -> Iterator[tuple[Version, Version]]:
     """The released version, unpacked into ``folder``, and today's."""
-    with lzma.open(ARCHIVE) as packed, tarfile.open(fileobj=packed) as archive:
-        assert archive.pax_headers["comment"].startswith(RELEASED), "git notes the commit there"
+    path = ROOT / "tests" / "released" / f"flowactor-{commit}.tar.xz"
+    with lzma.open(path) as packed, tarfile.open(fileobj=packed) as archive:
+        assert archive.pax_headers["comment"].startswith(commit), "git notes the commit there"
         archive.extractall(folder, filter="data")
     member = "tests.processes.member"
     with warm_starter(ROOT, member, folder) as old, warm_starter(ROOT, member) as new:
-        yield Version("released", folder, old), Version("today", ROOT, new)
+        yield Version("released", folder, old, load), Version("today", ROOT, new, load)

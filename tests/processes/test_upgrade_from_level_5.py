@@ -1,0 +1,77 @@
+"""A cluster of release 2c508785 is upgraded node by node while it takes orders."""
+
+import signal
+
+import pytest
+
+import flowactor as fa
+from flowactor.limits import LEVEL, SLOTS
+from tests.processes.cluster import assert_recorded_once
+from tests.processes.orders import QUEUE, RETRIED, Fulfil, Ledger, order_of, retry
+from tests.processes.upgrading import MISSED_ENTRIES, PATIENCE_SECONDS, upgrade_of
+from tests.processes.versions import versions
+
+pytestmark = [pytest.mark.processes, pytest.mark.long]
+
+RELEASED_LEVEL = 5
+
+
+@pytest.fixture(scope="module")
+def both(tmp_path_factory):
+    """The released version, and today's."""
+    folder = tmp_path_factory.mktemp("released")
+    with versions(folder, "2c508785", load="tests.processes.orders") as pair:
+        yield pair
+
+
+@pytest.mark.parametrize("leader_first", [False, True])
+async def test_queues_actors_children_and_forks_survive(tmp_path, starter, both, leader_first):
+    """Clients of both versions keep working, replicas agree, and no order is lost or doubled."""
+    old, new = both
+    with upgrade_of(tmp_path, starter, both) as upgrade:
+        cluster = upgrade.cluster
+        upgrade.start(old)
+        async with cluster.client() as client:
+            second = await client.cluster.create(cluster.nodes)
+        await upgrade.move(range(0, SLOTS, 2), second)
+        leader = await cluster.leader()
+        order = sorted(cluster.nodes, key=lambda number: (number == leader) != leader_first)
+        for number, how in zip(order, (signal.SIGKILL, signal.SIGTERM) * 2, strict=False):
+            await upgrade.restart(number, new, how, missing=MISSED_ENTRIES)
+            await upgrade.lead(number if leader_first else order[-1])
+        await upgrade.work_at(LEVEL, new)
+        upgrade.finish()
+
+        await cluster.settle()
+        facts = [fact.split() for said in upgrade.facts().values() for fact in said]
+        async with cluster.client() as client:
+            await account(cluster, client, facts)
+        digests = upgrade.digests()
+        assert digests.differing() == []
+        assert digests.compared(RELEASED_LEVEL, old.name, new.name) > 20
+
+
+async def account(cluster, client, facts):
+    """Finish the orders that either version left open or failed, and find each in the ledger."""
+    orders = {order_id: order_of(order_id) for _, order_id in facts}
+    for order_id, order in orders.items():
+        run = client.get_handle(order_id, workflow=Fulfil.run)
+        if ["held", order_id] in facts:
+            await run.signal(Fulfil.release)
+        if order.is_fragile:
+            with pytest.raises(fa.WorkflowFailed, match=f"{order_id} is fragile"):
+                await run.result(PATIENCE_SECONDS)
+            if ["retried", order_id] not in facts:
+                await retry(client, order_id)
+            run = client.get_handle(order_id + RETRIED, workflow=Fulfil.run)
+        assert await run.result(PATIENCE_SECONDS) == (order, sum(order.prices))
+        if order.is_fragile:
+            executed = {each.step for each in cluster.outside.executions(run.id)}
+            assert not any(step.startswith("pack") for step in executed), "a fork keeps results"
+        else:
+            await assert_recorded_once(cluster, run)
+
+    total, booked = await client.get_actor(Ledger, "sales").query(Ledger.content)
+    assert sorted(booked) == sorted(orders)
+    assert total == sum(sum(order.prices) for order in orders.values())
+    assert (await client.queues.describe(QUEUE)).waiting == 0
