@@ -7,10 +7,11 @@ from flowactor.client import updates
 from flowactor.client.client import Client
 from flowactor.client.connection.request_sender import expect, request_span
 from flowactor.client.start_policy import start_fields
+from flowactor.cluster.protocol.call_types import CallType, ReadCallType, ReadPromiseType
 from flowactor.cluster.protocol.calls import ReadStream, StreamPage
 from flowactor.cluster.protocol.requests import Ended, GetResult, PayloadAnswer, Query
-from flowactor.machine.replies import Started
-from flowactor.machine.requests import SignalRun, UpdateRun
+from flowactor.machine.replies import Done, Started
+from flowactor.machine.requests import SettlePromise, SignalRun, UpdateRun
 from flowactor.workflow import Call
 from flowactor.workflow.names import checked_signal_id
 
@@ -51,6 +52,13 @@ class EncodedCalls:
 
     async def query(self, run: Run, name: str, arguments: bytes) -> bytes:
         return expect(await self._sender.read(Query(*run, name, arguments)), PayloadAnswer).payload
+
+    async def resolve(self, run: Run, key: str, value: bytes) -> bool:
+        return expect(await self._sender.change(SettlePromise(*run, key, value)), Done).changed
+
+    async def type_of(self, asked: ReadCallType | ReadPromiseType) -> CallType:
+        """Ask a node that has the code for a declared type, and let it convert JSON to it."""
+        return expect(await self._sender.read(asked), CallType)
 
     async def status(self, run: Run, seconds: float) -> Ended:
         """How the run has ended, or after ``seconds`` that it is still open."""

@@ -195,11 +195,16 @@ def from_api_json(value: Any, hint: Any, where: str, path: str = "$") -> Any:
     Raises:
         InvalidInput: it does not match the type. The message has the path of the field.
     """
-    declare(hint)
     try:
-        return from_caller("json", _decode, value, hint)
+        return decode_api_json(value, hint)
     except TypeMismatch as error:
         raise InvalidInput(f"{where}: {path}{error.path}: {error.text}") from error.__cause__
+
+
+def decode_api_json(value: Any, hint: Any) -> Any:
+    """Like ``from_api_json``, but raises ``TypeMismatch``, which names each invalid field."""
+    declare(hint)
+    return from_caller("json", _decode, value, hint)
 
 
 def _decode(value: Any, hint: Any) -> Any:

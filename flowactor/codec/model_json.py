@@ -208,6 +208,14 @@ def _generated(cls: Any, *, is_output: bool) -> tuple[dict[str, Any], list[Any]]
                 del found["propertyNames"]
             return found
 
+        def decimal_schema(self, schema: Any) -> dict[str, Any]:
+            """Name the format, so that a reader can tell a decimal from ``float | str``."""
+            found = super().decimal_schema(schema)
+            for choice in found.get("anyOf", [found]):
+                if choice.get("type") == "string":
+                    choice["format"] = "decimal"
+            return found
+
         def float_schema(self, schema: Any) -> dict[str, Any]:
             return super().float_schema(schema) | (
                 {"type": ["number", "null"]} if is_output else {}

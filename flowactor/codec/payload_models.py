@@ -205,5 +205,10 @@ def model_from_input(cls: Any, value: Any) -> Any:
         details: list[Any] = getattr(error, "errors", list)()
         if not details:
             raise TypeMismatch(str(error)) from error
-        path = "".join(f"[{x}]" if isinstance(x, int) else f".{x}" for x in details[0]["loc"])
-        raise TypeMismatch(details[0]["msg"], path) from error
+        found = (TypeMismatch(each["msg"], _path_of(each["loc"])) for each in details)
+        first = next(found)
+        raise TypeMismatch(first.text, first.path, others=found) from error
+
+
+def _path_of(location: tuple[int | str, ...]) -> str:
+    return "".join(f"[{x}]" if isinstance(x, int) else f".{x}" for x in location)

@@ -131,10 +131,12 @@ class Schemas:
 
     Attributes:
         definitions: the schema of each class that was referred to so far, by a unique name.
+        classes: the class that a definition describes, by the same name.
     """
 
     def __init__(self, prefix: str = "#/$defs/") -> None:
         self.definitions: Final[dict[str, Schema]] = {}
+        self.classes: Final[dict[str, type]] = {}
         self._prefix: Final = prefix
         self._names: Final[dict[tuple[Any, str, bool], str]] = {}
 
@@ -159,7 +161,9 @@ class Schemas:
         """Refer to the definition of a class. ``define`` is called the first time."""
         differs = is_output and any(map(_has_two_schemas, classes_in(hint)))
         key = (origin_of(hint), repr(hint), differs)  # its arguments need not be hashable
-        return self.named(key, _name_of(hint) + "-Output" * differs, define)
+        found = self.named(key, _name_of(hint) + "-Output" * differs, define)
+        self.classes[self._names[key]] = origin_of(hint)
+        return found
 
     def named(self, key: tuple[Any, str, bool], first: str, define: Callable[[], Schema]) -> Schema:
         """Refer to the definition with this key. Its name is ``first``, unless that is taken."""

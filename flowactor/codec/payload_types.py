@@ -32,6 +32,7 @@ import typing
 import uuid
 from collections import abc
 from collections.abc import Callable
+from itertools import islice
 from typing import Any, Final
 
 import attrs
@@ -44,19 +45,34 @@ from flowactor.codec.payload_forms import ARRAYS, OBJECT_TAG, is_annotated
 from flowactor.codec.truncation import shown
 from flowactor.lazy_names import import_everything
 
+_OTHERS_MAX: Final = 50
+"""A form shows all its errors at once, but nobody reads thousands of them."""
+
 
 class TypeMismatch(ValueError):
     """A value does not match its declared type. ``path`` is its position (``.order.amount``,
     ``[3]``).
 
-    ``unencodable`` is true if the value cannot be stored with any hint.
+    ``unencodable`` is true if the value cannot be stored with any hint. ``others`` are further
+    mismatches that the reader has found in a caller's JSON.
     """
 
-    def __init__(self, text: str, path: str = "", *, unencodable: bool = False) -> None:
+    others: "tuple[TypeMismatch, ...]" = ()
+
+    def __init__(
+        self,
+        text: str,
+        path: str = "",
+        *,
+        unencodable: bool = False,
+        others: "abc.Iterable[TypeMismatch]" = (),
+    ) -> None:
         super().__init__(text)
         self.text = text
         self.path = path
         self.unencodable = unencodable
+        if CALL.source == "json":  # a run records the attributes of its errors, so it gets none
+            self.others = tuple(islice(others, _OTHERS_MAX))
 
 
 def type_name(cls: Any) -> str:
@@ -77,7 +93,9 @@ def expected(what: str, value: Any) -> TypeMismatch:
 def inside(segment: str, error: Exception) -> TypeMismatch:
     """The same error with ``segment`` prepended to its path."""
     inner = first_mismatch(error)
-    return TypeMismatch(inner.text, segment + inner.path, unencodable=inner.unencodable)
+    others = (TypeMismatch(other.text, segment + other.path) for other in inner.others)
+    path = segment + inner.path
+    return TypeMismatch(inner.text, path, unencodable=inner.unencodable, others=others)
 
 
 def first_mismatch(error: BaseException) -> TypeMismatch:
@@ -91,17 +109,28 @@ def first_mismatch(error: BaseException) -> TypeMismatch:
         )
         return TypeMismatch(f"{type_name(error.cl)} has no field {extra}")
     if isinstance(error, cattrs.BaseValidationError):
-        first = error.exceptions[0]
-        inner = first_mismatch(first)
-        for note in getattr(first, "__notes__", ()):
-            if isinstance(note, cattrs.AttributeValidationNote):
-                return TypeMismatch(inner.text, f".{note.name}{inner.path}")
-            if isinstance(note, cattrs.IterableValidationNote):
-                return TypeMismatch(inner.text, f"[{note.index}]{inner.path}")
-        return inner
+        count = 1 + _OTHERS_MAX * (CALL.source == "json")
+        first, *rest = map(_located, error.exceptions[:count])
+        if not rest:
+            return first
+        others = (*first.others, *(x for each in rest for x in (each, *each.others)))
+        return TypeMismatch(first.text, first.path, unencodable=first.unencodable, others=others)
     if isinstance(error, KeyError):
         return TypeMismatch(f"the field {shown(error.args[0])} is missing")
     return TypeMismatch(str(error) or type(error).__name__)
+
+
+def _located(error: Exception) -> TypeMismatch:
+    """A member of a group that cattrs has raised, with the path that cattrs has noted."""
+    for note in getattr(error, "__notes__", ()):
+        if isinstance(note, cattrs.AttributeValidationNote):
+            found = inside(f".{note.name}", error)
+        elif isinstance(note, cattrs.IterableValidationNote):
+            found = inside(f"[{note.index}]", error)
+        else:
+            continue
+        return TypeMismatch(found.text, found.path, others=found.others)
+    return first_mismatch(error)
 
 
 _DURATION: Final = re.compile(r"(-?)(\d+)(?:\.(\d{1,6}))?s")

@@ -258,6 +258,8 @@ RESUMED_STEPS: Final = 6
 """From this level on, a fork records which unfinished steps of its origin it resumes."""
 NODE_CHECKS: Final = 6
 """A node of this level can check whether it has caught up, and whether it is safe to stop."""
+CALL_TYPES: Final = 6
+"""A node of this level describes the types of calls and promises, for the dashboard's forms."""
 
 
 def version_in_reply(version: int, level: int) -> str:

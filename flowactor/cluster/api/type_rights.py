@@ -13,6 +13,7 @@ from attrs import evolve
 
 from flowactor.cluster.api.run_lists import join_pages
 from flowactor.cluster.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
+from flowactor.cluster.protocol.call_types import ReadCallType
 from flowactor.cluster.protocol.calls import CheckCall, GetUpdate
 from flowactor.cluster.protocol.findings import Cause, Finding
 from flowactor.cluster.protocol.inspection import DescribeHosts, ReadLogs
@@ -57,7 +58,7 @@ _OF_NO_TYPE: Final = (
     CheckSafeToStop,
 )
 """Requests that concern no workflow type, and that every account may send."""
-_BY_TYPE: Final = (SelectRuns, ListRuns, CheckCall, FollowEvents)
+_BY_TYPE: Final = (SelectRuns, ListRuns, CheckCall, ReadCallType, FollowEvents)
 """Requests without a run's ids that ``TypeRights.request`` checks or filters by type."""
 
 
@@ -101,7 +102,7 @@ class TypeRights:
             case ListRuns() if not body.workflow_type:
                 parts = [evolve(request, body=evolve(body, workflow_type=name)) for name in types]
                 return await join_pages(body, parts, self._serve)
-            case ListRuns() | StartRun() | StartJson() | CheckCall() | ImportRun():
+            case ListRuns() | StartRun() | StartJson() | CheckCall() | ReadCallType() | ImportRun():
                 self._check(request, body.workflow_type)
             case ForkRun():
                 self._check_fork(request, body)

@@ -15,6 +15,7 @@ from attrs import evolve, frozen
 
 from flowactor.cluster.protocol.backups import BackupAnswer, BackupRequest
 from flowactor.cluster.protocol.bulk import StartBulk
+from flowactor.cluster.protocol.call_types import CallType, ReadCallType, ReadPromiseType
 from flowactor.cluster.protocol.calls import (
     CallAnswer,
     CallRead,
@@ -347,6 +348,8 @@ Read = (
     | QueryJson
     | GetResult
     | CallRead
+    | ReadCallType
+    | ReadPromiseType
     | DescribeRun
     | ListRuns
     | SelectRuns
@@ -594,6 +597,7 @@ Answer = (
     | PayloadAnswer
     | Ended
     | CallAnswer
+    | CallType
     | RunView
     | RunPage
     | SelectedRuns

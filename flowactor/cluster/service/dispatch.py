@@ -11,6 +11,7 @@ import trio
 from flowactor.cluster.protocol.requests import Answer, Body, ClusterRequest, Read, Request
 from flowactor.cluster.service import (
     actors,
+    call_types,
     interaction,
     other_groups,
     repair,
@@ -31,6 +32,7 @@ HANDLERS: Final = handler_table(
     *run_reads.HANDLERS,
     *interaction.HANDLERS,
     *actors.HANDLERS,
+    *call_types.HANDLERS,
     *variables.HANDLERS,
     *repair.HANDLERS,
     *other_groups.HANDLERS,

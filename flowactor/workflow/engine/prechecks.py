@@ -10,6 +10,7 @@ from attrs import frozen
 
 from flowactor.codec import payloads, records
 from flowactor.codec.record_layouts import record
+from flowactor.codec.typed_input import typed_input
 from flowactor.errors import NotFound
 from flowactor.workflow.definition import WorkflowDefinition
 from flowactor.workflow.engine.run_updates import refusal_of
@@ -37,6 +38,15 @@ class CheckPromise:
     json: str
 
 
+@record(1484)
+@frozen
+class DescribePromise:
+    """Answered with an encoded ``TypedInput``. ``json`` is empty, or an object with ``value``."""
+
+    key: str
+    json: str
+
+
 def precheck(
     definition: WorkflowDefinition, scheduler: Scheduler, instance: Any, encoded: bytes
 ) -> bytes:
@@ -46,7 +56,7 @@ def precheck(
         NotFound: the code has no such update or open promise.
         InvalidInput: the value does not have the type of the promise.
     """
-    check: CheckUpdate | CheckPromise = records.decode(encoded)
+    check: CheckUpdate | CheckPromise | DescribePromise = records.decode(encoded)
     if isinstance(check, CheckUpdate):
         handler = definition.update_named(check.name)
         refusal = (
@@ -57,11 +67,17 @@ def precheck(
     if waiting is None:
         raise NotFound(f"run {scheduler.info.workflow_id!r} does not wait for this promise")
     where = "value of the promise"
+    hints = {"value": waiting.type}
+    if isinstance(check, DescribePromise):
+
+        def encode(values: dict[str, Any]) -> bytes:
+            return payloads.encode_exact(values["value"], waiting.type, where)
+
+        return records.encode(typed_input(hints, {}, check.json, encode))
     if check.value:
         payloads.decode_payload(check.value, waiting.type, where, is_from_caller=True)
         return check.value
     plain = payloads.parse_json(check.json, where)
-    hints = {"value": waiting.type}
     arguments = payloads.payload_from_json([plain], hints, where, required=1)
     (value,) = payloads.decode_arguments(arguments, hints, 1, where)
     return payloads.encode_exact(value, waiting.type, where)
