@@ -13,6 +13,8 @@ from flowactor.lazy_names import import_on_first_use
 if TYPE_CHECKING:
     from flowactor import flows, sync, web
     from flowactor.backups.manifest import Backup
+    from flowactor.blobs.blobs import Blobs
+    from flowactor.blobs.reference import Blob
     from flowactor.client import (
         ActorHandle,
         BulkOperation,
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
     from flowactor.errors import (
         AlreadyClosed,
         AlreadyExists,
+        BlobLost,
         CallerError,
         ConfigurationError,
         DeadlineExceeded,
@@ -173,6 +176,9 @@ __all__ = [
     "App",
     "Backup",
     "Backups",
+    "Blob",
+    "BlobLost",
+    "Blobs",
     "BulkOperation",
     "BulkReport",
     "Call",

@@ -42,6 +42,7 @@
     |   |-- StepOutcomeUnknown     an at-most-once step was interrupted, and is not run again
     |   `-- StepTimedOut           ``kind`` names the timeout that expired
     |-- NonRetryableError          for users to raise or subclass in a step: no more attempts
+    |   `-- BlobLost               a blob is missing from its store, or damaged
     |-- RetryAfter                 for users to raise or subclass in a step: sets the next delay
     |-- PromiseRejected            a person rejected a promise by command or in the dashboard
     |-- TooSlowError               a block of workflow code exceeded its ``fail_after``
@@ -63,6 +64,7 @@ from typing import Any, ClassVar
 __all__ = [
     "AlreadyClosed",
     "AlreadyExists",
+    "BlobLost",
     "CallerError",
     "ConfigurationError",
     "DeadlineExceeded",
@@ -374,6 +376,10 @@ class NonRetryableError(FlowactorError):
 
     This also works if it is raised inside a nursery in the step.
     """
+
+
+class BlobLost(NonRetryableError):
+    """A blob is missing from its store, or damaged. A step that raises this is not retried."""
 
 
 class RetryAfter(FlowactorError):

@@ -198,6 +198,10 @@ FRAME_BYTES_TARGET: Final = 512 * 1024
 """A link adds no more messages to a frame beyond this size, so that heartbeats never wait long."""
 PAYLOAD_BYTES_MAX: Final = 4 * 1024 * 1024
 """One input, result, signal or variable value."""
+BLOB_BYTES_MAX: Final = 1024**3
+"""One blob. A step that fails must transfer its blobs again from the beginning."""
+BLOB_GRACE_SECONDS: Final = 7 * 24 * 3600
+"""By default, younger blobs are never collected: their references may not be recorded yet."""
 CONTEXT_BYTES_MAX: Final = 2048
 """The context that ``fa.context`` may build. It is stored with every start, signal and update."""
 MERGED_CONTEXT_BYTES_MAX: Final = 8 * CONTEXT_BYTES_MAX

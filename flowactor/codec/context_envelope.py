@@ -19,6 +19,7 @@ from typing import Any, Final
 import cbor2
 
 from flowactor.codec.cbor import load_one
+from flowactor.codec.payload_context import blob_advice
 from flowactor.errors import InvalidInput
 from flowactor.limits import MERGED_CONTEXT_BYTES_MAX, PAYLOAD_BYTES_MAX
 
@@ -84,7 +85,7 @@ def with_context(data: bytes, context: Context) -> bytes:
     if len(whole) > PAYLOAD_BYTES_MAX:
         raise InvalidInput(
             f"the arguments and their context have {len(whole)} bytes, which is more than the"
-            f" {PAYLOAD_BYTES_MAX} allowed"
+            f" {PAYLOAD_BYTES_MAX} allowed{blob_advice()}"
         )
     return whole
 

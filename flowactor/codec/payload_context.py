@@ -21,6 +21,11 @@ CONVERTER_ADVICE: Final = 6
 suggests a converter. Workflow code can observe that message, so older runs keep the earlier text.
 """
 
+BLOB_ADVICE: Final = 6
+"""In runs that start at this level or a later one, the error for a value that is too large suggests
+a blob. Older runs keep the earlier text, for the same reason.
+"""
+
 COMPACT_VALUES: Final = 6
 """Runs that start at this level or a later one record the arguments and results of their steps, and
 their own result, in the form of ``compact_form``.
@@ -67,3 +72,10 @@ def level_in_effect(otherwise: int) -> int:
     scheduler = ACTIVE.scheduler
     level: int = otherwise if scheduler is None else scheduler.level
     return level
+
+
+def blob_advice(level: int = LEVEL) -> str:
+    """The end of the message for a value that is too large."""
+    if min(level, level_in_effect(level)) < BLOB_ADVICE:
+        return ""
+    return ". Store large values with fa.Blobs, and pass the reference instead"

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar, TypeVarTuple
 import cbor2
 
 from flowactor.codec import numpy_values
+from flowactor.codec.blob_ids import BLOB_KEY_PREFIX, without_blob_keys
 from flowactor.codec.cbor import count_opening_bytes, has_too_many_collections, load_one
 from flowactor.codec.compact_form import expanded, may_have_short_models
 from flowactor.codec.context_envelope import context_of, without_context
@@ -25,6 +26,7 @@ from flowactor.codec.payload_context import (
     COMPACT_VALUES,
     FAITHFUL_VALUES,
     NUMPY_VALUES,
+    blob_advice,
 )
 from flowactor.codec.payload_decoder import from_wire
 from flowactor.codec.payload_encoder import locate, to_wire
@@ -59,7 +61,7 @@ _LEFT_OUT_BYTES: Final = cbor2.dumps(annotated(_DEFAULT, NO_FIRST_FORM))
 _TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
 _TOO_MANY: Final = (
     f"it has more than {COLLECTIONS_MAX} lists, maps and objects: pass it as bytes, or store it"
-    " elsewhere and pass a reference"
+    " with fa.Blobs and pass the reference"
 )
 _JSON_STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 _FLAT: Final = frozenset({str, int, bool, bytes, type(None)})
@@ -85,7 +87,7 @@ def encode_payload(
     """
     kind = type(value)
     if kind in _FLAT and (hint is kind or hint is None or hint is Any):
-        return _write(value, where)
+        return _write(value, where, level)
     if hint is None:
         hint = Any
     if data := _write_quickly(b"", ((value, hint),), level, compact):
@@ -98,6 +100,11 @@ def encode_exact(value: Any, hint: Any, where: str, *, level: int = LEVEL) -> by
     compared, that a node checks as input, or that an older node may have to read.
     """
     return encode_payload(value, hint, where, level=level, compact=False)
+
+
+def encode_unlimited(value: Any, where: str) -> bytes:
+    """Like ``encode_exact`` without a hint, for a value of any size that never enters the log."""
+    return _write(_encode_value(value, Any, "$", where, LEVEL), where, is_limited=False)
 
 
 def for_request(encode: Callable[[*Ts], T], /, *args: *Ts) -> T:
@@ -285,12 +292,14 @@ def _opens_too_many(text: str) -> bool:
 
 def payload_to_json(data: bytes) -> Any:
     """Convert a payload to JSON without knowing its types: times become ISO 8601 text, bytes become
-    base64, and objects of a union have their type name as ``"$type"``.
+    base64, and objects of a union have their type name as ``"$type"``. The result is for display,
+    so the keys of blobs are hidden.
 
     Raises:
         InvalidInput: the bytes are not a payload.
     """
-    return _to_json(_read_expanded(data, "payload"))
+    value = _to_json(_read_expanded(data, "payload"))
+    return without_blob_keys(value) if BLOB_KEY_PREFIX.encode() in data else value
 
 
 def _to_json(plain: Any) -> Any:
@@ -437,7 +446,7 @@ def _decode_value(
         raise InvalidInput(f"{where}: {root}{error.path}: {error.text}") from error.__cause__
 
 
-def _write(plain: Any, where: str, level: int = LEVEL) -> bytes:
+def _write(plain: Any, where: str, level: int = LEVEL, *, is_limited: bool = True) -> bytes:
     try:
         if level < EXACT_VALUES:
             plain = first_form_of(plain)
@@ -451,9 +460,10 @@ def _write(plain: Any, where: str, level: int = LEVEL) -> bytes:
             f"{where}: a value of type {error.args[0]} cannot be stored by a run that started"
             " before all nodes were upgraded"
         ) from None
-    if len(data) > PAYLOAD_BYTES_MAX:
+    if len(data) > PAYLOAD_BYTES_MAX and is_limited:
         raise InvalidInput(
             f"{where}: {len(data)} bytes are more than the {PAYLOAD_BYTES_MAX} allowed"
+            + blob_advice(level)
         )
     if len(data) > DEPTH_MAX and type(plain) not in _FLAT and _may_be_too_deep(data):
         try:

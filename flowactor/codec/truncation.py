@@ -1,5 +1,7 @@
 """Truncates texts to a size that may be recorded."""
 
+from flowactor.codec.blob_ids import without_blob_keys
+
 
 def shortened(text: str, bytes_max: int) -> str:
     """Return ``text`` if it has at most ``bytes_max`` bytes; otherwise its beginning, followed by
@@ -18,6 +20,6 @@ def shortened(text: str, bytes_max: int) -> str:
 def shown(value: object) -> str:
     """The beginning of a value's ``repr``, for an error message."""
     try:
-        return f"{value!r:.80}"
+        return f"{without_blob_keys(repr(value)[:200]):.80}"
     except ValueError:  # Python does not print integers of thousands of digits
         return f"a very large {type(value).__name__}"

@@ -55,7 +55,7 @@ class _Results:
             raise NonRetryableError(
                 f"compute {key}: the results of fa.compute in one step may have"
                 f" {CHECKPOINTS_BYTES_MAX >> 20} MiB in total, and this result does not fit. Split"
-                " the step, or store large results elsewhere and return a reference"
+                " the step, or store large results with fa.Blobs and return the reference"
             )
         self._size, self.values[key] = size, value
         self.uncommitted.add(key)

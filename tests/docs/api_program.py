@@ -241,6 +241,13 @@ class Stocktake:
 counts = fa.Queue("counts", concurrency=5, rate=fa.Rate(100, per=60))
 
 
+async def use_blobs() -> None:
+    films = fa.Blobs("films")
+    blob: fa.Blob[bytes] = await films.put(b"frames")
+    assert await films.get(blob) == b"frames"
+    assert issubclass(fa.BlobLost, fa.NonRetryableError)
+
+
 async def use_backups(client: fa.Client) -> None:
     assert fa.App([], backups=fa.Backups("backups", cron="0 * * * *", keep=48)).schedules
     backup: fa.Backup = await client.backup("backups", keep=1)
@@ -324,6 +331,7 @@ async def use_client(client: fa.Client) -> None:
     await use_updates(client)
     await use_streams(client)
     await use_queues(client)
+    await use_blobs()
     await use_backups(client)
     deleting: fa.BulkOperation = await client.select(type=Stocktake).begin("delete")
     report: fa.BulkReport = await deleting.wait()

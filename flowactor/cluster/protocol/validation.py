@@ -33,6 +33,7 @@ from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import Criteria, ListPlace
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
 from flowactor.codec.context_envelope import has_context, split_json, with_context
+from flowactor.codec.payload_context import blob_advice
 from flowactor.codec.payload_guard import from_caller
 from flowactor.codec.payload_types import TypeMismatch
 from flowactor.codec.payloads import at_level
@@ -196,11 +197,13 @@ def _check(name: str, value: Any, kind: type) -> None:
         limit = _TEXT_LIMITS.get(name, NAME_BYTES_MAX)
         size = len(value) if value.isascii() else _utf8_bytes(name, value)
         if size > limit:
-            raise InvalidInput(f"{name} has {size} bytes, {limit} are allowed")
+            advice = blob_advice() if name == "arguments" else ""
+            raise InvalidInput(f"{name} has {size} bytes, {limit} are allowed{advice}")
     elif isinstance(value, bytes):
         if len(value) > PAYLOAD_BYTES_MAX:
             raise InvalidInput(
                 f"{name}: {len(value)} bytes are more than the {PAYLOAD_BYTES_MAX} allowed"
+                + blob_advice()
             )
     elif isinstance(value, Failure):
         _check_nested(name, to_plain(value))

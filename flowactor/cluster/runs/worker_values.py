@@ -13,7 +13,7 @@ from flowactor.cluster.protocol.workers import Raised
 from flowactor.cluster.user_code.plain_types import has_plain_result
 from flowactor.codec import payloads, records
 from flowactor.codec.api_json import from_api_json, to_api_json
-from flowactor.codec.payload_context import COMPACT_VALUES
+from flowactor.codec.payload_context import COMPACT_VALUES, blob_advice
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.codec.truncation import shortened
 from flowactor.errors import InvalidInput, MalformedDataError
@@ -106,7 +106,7 @@ def reported_payload(value: bytes | str, size_max: int, where: str) -> bytes:
 
 def _check_size(data: bytes, size_max: int, where: str) -> None:
     if len(data) > size_max:
-        raise InvalidInput(f"{where}: {len(data)} bytes, {size_max} are allowed")
+        raise InvalidInput(f"{where}: {len(data)} bytes, {size_max} are allowed{blob_advice()}")
 
 
 def checked_error(error: Raised | Failure, level: int) -> Failure:

@@ -187,6 +187,12 @@ def has_mock_clock() -> bool:
     return not isinstance(trio.lowlevel.current_clock(), SystemClock)
 
 
+def has_virtual_time() -> bool:
+    """Like ``has_mock_clock``, but also true in asyncio code that such a Trio loop drives."""
+    is_in_trio = trio.lowlevel.in_trio_run()
+    return is_in_trio and not isinstance(trio.lowlevel.current_clock(), SystemClock)
+
+
 def shielded() -> AbstractContextManager[object]:
     """Protect a block from the cancel scopes around it. Under asyncio only AnyIO has such scopes;
     ``Task.cancel`` still interrupts the block.

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 import trio
 from attrs import evolve
 
+from flowactor.blobs.simulated import blobs_in_memory
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.concurrency.bridge.event_loops import current_loop
 from flowactor.errors import ConfigurationError
@@ -240,6 +241,7 @@ def outside_world(
     """
     outside = Outside(app, worker_app, fault_seconds)
     with ExitStack() as closing:
+        closing.enter_context(blobs_in_memory(has_real_steps=True))
         with blaming(f"the setup function {name_of(setup)}"):
             outside.call(setup)
         for each in dict.fromkeys((app, worker_app or app)):

@@ -12,6 +12,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.routing import Mount
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from flowactor.codec.payload_context import blob_advice
 from flowactor.codec.payloads import parse_json
 from flowactor.errors import FlowactorError, Forbidden, InternalError, InvalidInput, NotFound
 from flowactor.limits import API_BODY_BYTES_MAX
@@ -195,7 +196,9 @@ async def _read_body(request: Request) -> str:
     async with aclosing(request.stream()) as chunks:
         async for chunk in chunks:
             if len(body) + len(chunk) > API_BODY_BYTES_MAX:
-                raise problems.TooLarge(f"the body has more than {API_BODY_BYTES_MAX} bytes")
+                raise problems.TooLarge(
+                    f"the body has more than {API_BODY_BYTES_MAX} bytes{blob_advice()}"
+                )
             body += chunk
     return _text_of(body, "the body")
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from flowactor.codec import payloads
+from flowactor.codec.payload_context import blob_advice
 from flowactor.errors import InvalidInput
 from flowactor.limits import PAYLOAD_BYTES_MAX
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD
@@ -193,6 +194,7 @@ class ActorObject:
             raise InvalidInput(
                 f"one message changes {size} bytes of {self._definition.name}, {PAYLOAD_BYTES_MAX}"
                 " are allowed: keep large collections in a fa.Map, and fill it in several messages"
+                + blob_advice()
             )
         return writes, cleared
 
