@@ -256,6 +256,8 @@ replicated rule depends on it.
 
 RESUMED_STEPS: Final = 6
 """From this level on, a fork records which unfinished steps of its origin it resumes."""
+RUN_STATISTICS: Final = 6
+"""A node of this level computes statistics of its stored runs. No replicated rule depends on it."""
 NODE_CHECKS: Final = 6
 """A node of this level can check whether it has caught up, and whether it is safe to stop."""
 CALL_TYPES: Final = 6
