@@ -18,7 +18,7 @@ from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, S
 from flowactor.simulation.world import World
 from flowactor.workflow import ISOLATED_NODES, has_level
 from flowactor.workflow.starting.schedules import Overlap
-from simulations import careless, remote, workflows
+from simulations import careless, marked, remote, workflows
 from simulations.families import moves_near
 
 CONCURRENCY: Final = 2
@@ -180,9 +180,12 @@ def club(rate: int, shards: int, overlap: Overlap) -> fa.App:
 def app_path(scenario: Scenario) -> str:
     """How a script gets the app of a scenario of the swarm."""
     name = scenario.app.name
-    module = {"club": __name__, "ward": careless.__name__, "studio": remote.__name__}.get(
-        name.partition("(")[0]
-    )
+    module = {
+        "club": __name__,
+        "ward": careless.__name__,
+        "studio": remote.__name__,
+        "vault": marked.__name__,
+    }.get(name.partition("(")[0])
     return f"{module}:{name}" if module else f"{workflows.__name__}:app"
 
 

@@ -31,6 +31,7 @@ from flowactor.simulation.faults import (
     source_of,
 )
 from flowactor.simulation.scenario import Scenario, run_invariants
+from flowactor.simulation.sealing import ClusterKeys
 from flowactor.simulation.strike import Strike
 from flowactor.simulation.trace import Kind, Trace
 from flowactor.simulation.workers.labels import worker_names
@@ -85,7 +86,14 @@ class RunContext:
         self.marks: Final = Coverage()
         self.world: Final = World(self._effect)
         self.checkers: Final = Checkers(
-            scenario.app, scenario.nodes, agenda, trace, self.marks, self._point, windows
+            scenario.app,
+            scenario.nodes,
+            agenda,
+            trace,
+            self.marks,
+            self._point,
+            windows,
+            keys=ClusterKeys(scenario.sealing, scenario.seed),
         )
         self.points = 0
         self._agenda: Final = agenda
@@ -101,6 +109,7 @@ class RunContext:
         self.checkers.write(0, Kind.PHASE, "faults")
         for one in (*self.scenario.changes, *self.scenario.faults):
             self._agenda.at(_ns(one.at), partial(self._begin, one))
+        self.checkers.keys.schedule(self._agenda, self.scenario.seconds, self.marks)
 
     def heal(self) -> tuple[int, ...]:
         """End the fault phase and return the healed nodes.

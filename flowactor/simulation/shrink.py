@@ -240,6 +240,7 @@ def _key(scenario: Scenario) -> tuple[str, tuple[Invariant, ...]]:
         scenario.late_code,
         scenario.warm_seconds,
         scenario.direct_messages,
+        scenario.sealing,
         None if scenario.deviations is None else sorted(scenario.deviations),
     )
     return repr(facts), scenario.invariants
@@ -382,6 +383,11 @@ def _frame(search: _Search) -> None:
     search.keeps(idle_runs=None)
     search.keeps(late_code=False)
     search.keeps(warm_seconds=0.0)
+    search.keeps(sealing=None)
+    if sealing := search.best.sealing:
+        fewest(
+            sealing.rotations, lambda fewer: search.keeps(sealing=evolve(sealing, rotations=fewer))
+        )
     fewest(search.best.invariants, lambda fewer: search.keeps(invariants=fewer))
     while any(search.keeps(seconds=seconds) for seconds in _shorter(search.best)):
         pass

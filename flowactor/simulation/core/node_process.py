@@ -500,6 +500,8 @@ class NodeProcess:
     def write(self, rows: Sequence[RowWrite], applied_index: int) -> None:
         """See ``State``."""
         if self.alive:
+            if self._checkers.secrecy is not None:
+                self._checkers.secrecy.search_rows(rows, self.node)
             self._state.write(rows, applied_index)
 
     def flush(self, done: Callable[[], None]) -> None:

@@ -65,6 +65,7 @@ class Device:
         statistics: see ``Statistics``.
         in_use: True while a process has the device open.
         memory: mapped files by name. They survive a killed process, but no power cut.
+        watcher: called with a file's name and the data of each write. A copy has none.
     """
 
     def __init__(self, random: Random) -> None:
@@ -75,6 +76,7 @@ class Device:
         self.statistics = Statistics()
         self.in_use = False
         self.memory: Final[dict[str, bytearray]] = {}
+        self.watcher: Callable[[str, bytes], None] | None = None
         self._random = random
         self._misdirected_place: float | None = None
         self._operations_until_strike = 0
@@ -100,6 +102,9 @@ class Device:
         """
         if self.full and offset + len(data) > len(file.content):
             raise DeviceFull
+        if self.watcher is not None:
+            names = (name for name, each in self.files.items() if each is file)
+            self.watcher(next(names, "a deleted file"), bytes(data))
         if self._misdirected_place is not None and len(data) >= 2 * SECTOR_BYTES:
             self._misdirect(file, data, offset, self._misdirected_place)
         else:

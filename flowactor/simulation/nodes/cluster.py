@@ -343,6 +343,7 @@ class NodeCluster(Machines[NodeHost]):
         machine.lives += 1
         runtime, name = self._runtime, f"{node}.{machine.lives}"
         where = f"disk of node {node}"
+        self.watch_writes(node, machine.disk)
         disk = SimulatedDisk(machine.disk, runtime.time, machine.clock, where)
         life = machine.life = SimulatedProcess(node, disk)
         chance = runtime.random(f"bodies {name}")
@@ -356,6 +357,19 @@ class NodeCluster(Machines[NodeHost]):
         )
         with runtime.processes.of(node), at_place(place):
             self._nursery.start_soon(self._live, machine, life, name, name=f"node {node}")
+
+    def watch_writes(self, machine: int, device: Device) -> None:
+        """Let the checker ``secrecy`` see everything that is written to this device."""
+        secrecy = self._checkers.secrecy
+
+        def search(file: str, data: bytes) -> None:
+            assert secrecy is not None
+            try:
+                secrecy.search_write(machine, file, data)
+            except CheckFailed as failed:  # SQLite would turn it into an error of the disk
+                self._runtime.fail(failed)
+
+        device.watcher = None if secrecy is None else search
 
     async def _live(self, machine: NodeHost, life: SimulatedProcess, name: str) -> None:
         number = life.number
@@ -371,6 +385,7 @@ class NodeCluster(Machines[NodeHost]):
             peers=() if machine.seeds else self._founders,
             join=tuple(map(address_of, machine.seeds)),
             insecure=True,
+            compress=self._checkers.keys.compress,
             labels=(ALL_LABELS,) if self.fleet is None else (),
             on_event=observer.observed,
             idle_runs=IDLE_RUNS_MAX if self._idle_runs is None else self._idle_runs,
@@ -389,6 +404,7 @@ class NodeCluster(Machines[NodeHost]):
             warm_seconds=self._warm_seconds,
             idle_seconds=IDLE_SECONDS_PER_ACTIVATION if self._idle_runs is None else 0,
             code=self._open_code(f"code {name}"),
+            keys=self._checkers.keys.of(number),
         )
         try:
             with life.scope:

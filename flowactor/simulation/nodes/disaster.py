@@ -90,6 +90,9 @@ class DisasterDrill:
         except FlowactorError as error:
             checkers.write(0, Kind.ANSWERED, OPERATOR, 1, f"backup: {type(error).__name__}")
             return False
+        finally:
+            if checkers.secrecy is not None:
+                checkers.secrecy.search_backups(self._store)
         cut = {copy.group: copy.last_index for copy in backup.groups}
         checkers.write(0, Kind.ANSWERED, OPERATOR, 1, f"backup at {cut}")
         self._made.append((backup, self._history.check_cut(cut, before)))
@@ -137,6 +140,8 @@ class _RestoredCluster:
         """Restore the backup, let the cluster grow, and check it."""
         runtime, first = self._runtime, NEW_MACHINES[0]
         devices = {number: Device(runtime.random(f"disk {number}")) for number in NEW_MACHINES}
+        for number, device in devices.items():
+            self._old.watch_writes(number, device)
         disk = SimulatedDisk(devices[first], runtime.time, self._clock, "the restored disk")
         restore_backup(
             store,
@@ -164,12 +169,13 @@ class _RestoredCluster:
             raise CheckFailed(failure.checker, f"{_AFTER}, {problem}")
 
     async def _live(self, life: SimulatedProcess) -> None:
-        number, scenario = life.number, self._context.scenario
+        number, scenario, keys = life.number, self._context.scenario, self._context.checkers.keys
         config = NodeConfig(
             data=Path(f"node-{number}"),
             listen=address_of(number),
             join=() if number == NEW_MACHINES[0] else (address_of(NEW_MACHINES[0]),),
             insecure=True,
+            compress=keys.compress,
             labels=(ALL_LABELS,),
         )
         surroundings = Surroundings(
@@ -178,6 +184,7 @@ class _RestoredCluster:
             transport=transport_of(self._old.network.host(number), sockets=scenario.sockets),
             disk=lambda _: life.disk,
             watch=lambda _, group: _RestoredProbe(group, self),
+            keys=keys.of(number),
         )
         try:
             async with Node(scenario.app, config, surroundings) as node:

@@ -1,0 +1,72 @@
+"""Simulations with encryption and compression, and the workload that marks every kind of value."""
+
+import pytest
+from attrs import evolve
+
+from flowactor.errors import ConfigurationError
+from flowactor.simulation.as_python import script_of
+from flowactor.simulation.run import simulate
+from flowactor.simulation.scenario import Depth
+from flowactor.simulation.sealing import Rotation, Sealing
+from simulations.marked import only_marked
+from simulations.queued import app_path
+
+OVERWRITTEN = {"step heartbeat", "worker heartbeat", "variable value"}
+"""These values may be replaced before their rows are written."""
+KINDS = OVERWRITTEN | {
+    *("start argument", "run result", "run error", "context", "continuation argument"),
+    *("step argument", "step result", "direct result", "step error", "step attempt error"),
+    *("step checkpoint", "step stream value", "computed value", "run variable"),
+    *("worker argument", "worker result", "worker attempt error", "worker checkpoint"),
+    *("worker stream value", "run stream value"),
+    *("error attribute", "error cause", "error note", "traceback", "error before a timeout"),
+    *("compensation argument", "compensation result", "saga error"),
+    *("child argument", "child result", "run signal", "run update", "refusal for a run"),
+    *("client start argument", "client signal", "client update", "update result", "update error"),
+    *("promise value", "promise error", "compared value", "directly written value"),
+    *("actor message", "actor attribute", "map value", "log value", "actor error"),
+    *("reminder argument", "queued argument", "debounced argument", "scheduled argument"),
+    *("result kept by a fork", "inherited checkpoint", "error before a fork"),
+}
+
+
+def found_in(outcome, place):
+    suffix = f" in {place}"
+    return {mark.removesuffix(suffix) for mark in outcome.marks if mark.endswith(suffix)}
+
+
+@pytest.mark.long
+def test_without_keys_every_kind_of_value_is_found_everywhere():
+    """The workload stores each kind of value, and the checker sees each place. So a run with keys
+    in which it finds nothing proves something.
+    """
+    outcome = simulate(only_marked(Sealing(encrypt=False), backups=True), Depth.NODE)
+    assert outcome.failure is None
+    assert found_in(outcome, "the log") == KINDS
+    for place in ("a row", "a snapshot", "a backup"):
+        assert found_in(outcome, place) | OVERWRITTEN == KINDS
+
+
+@pytest.mark.long
+def test_compression_hides_no_kind_of_value():
+    """At core depth the checker also finds each kind, although the nodes compress the values."""
+    outcome = simulate(only_marked(Sealing(encrypt=False, compress=True)), Depth.CORE)
+    assert outcome.failure is None
+    assert found_in(outcome, "the log") == KINDS
+    assert found_in(outcome, "a row") | OVERWRITTEN == KINDS
+
+
+def test_a_script_repeats_the_keys():
+    """The script of a failing seed has its rotations."""
+    scenario = only_marked(Sealing(compress=True, rotations=(Rotation(1.5, late=1, until=2),)))
+    names = {"__name__": "script"}
+    exec(script_of(scenario, app=app_path(scenario), depth=Depth.NODE), names)
+    assert names["SCENARIO"] == scenario
+
+
+def test_impossible_settings_are_refused():
+    """Old nodes cannot encrypt, and there is nothing to rotate without keys."""
+    with pytest.raises(ConfigurationError, match="old nodes"):
+        evolve(only_marked(Sealing()), old=(1,))
+    with pytest.raises(ConfigurationError, match="encrypt=True"):
+        Sealing(encrypt=False, rotations=(Rotation(1),))
