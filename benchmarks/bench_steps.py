@@ -5,6 +5,7 @@ defaults take about five minutes, and twice as long with --against. It needs Lin
 
     python benchmarks/bench_steps.py
     python benchmarks/bench_steps.py --against main --setups embedded --values integer model
+    python benchmarks/bench_steps.py --encrypt --values model dict --plain
 """
 
 import argparse
@@ -61,7 +62,7 @@ def report(
                 + [results.ratio((now, case), (old, case), figure) for now, old in earlier.items()]
                 for case in cases
             ]
-            print_table("The same, as a multiple of the other version's figure", headings, rows)
+            print_table("The same, as a multiple of the figure to compare with", headings, rows)
 
 
 def main() -> None:
@@ -70,15 +71,24 @@ def main() -> None:
     add("--plain", nargs="*", choices=VALUES, default=["model"], help="values to repeat with `def`")
     add("--large-load", type=positive, default=2, help="runs at once for 100 KB and more")
     add("--against", metavar="COMMIT", help="compare with a commit, or the checkout in a folder")
+    add("--encrypt", action="store_true", help="use keys, and compare with nodes without keys")
     chosen = parser.parse_args()
     cases, plan, earlier = cases_of(chosen), {}, {}
     systems = [flowactor_system(setup) for setup in chosen.setups]
+    if chosen.encrypt:
+        systems = [
+            each._replace(
+                title=f"{each.title}, encrypted", arguments=(*each.arguments, "--encrypt")
+            )
+            for each in systems
+        ]
     with ExitStack() as stack:
         code: Path | None = chosen.against and stack.enter_context(checkout(chosen.against))
-        for system in systems:
-            plan[system] = cases
+        for setup, system in zip(chosen.setups, systems, strict=True):
+            plan[system], old = cases, flowactor_system(setup)
             if code:
-                old = system._replace(title=f"{system.title}, {chosen.against}", code=code)
+                old = old._replace(title=f"{old.title}, {chosen.against}", code=code)
+            if old != system:
                 plan[old], earlier[system] = cases, old
         results = alternate(plan, chosen)
     print(f"{describe_machine()}. Medians of {chosen.rounds} rounds of {chosen.seconds} s.")

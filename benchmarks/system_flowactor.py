@@ -1,10 +1,11 @@
-"""The workload on flowactor, with default settings: ``system_flowactor.py FOLDER NODES``.
+"""The workload on flowactor: ``system_flowactor.py FOLDER NODES [--encrypt]``.
 
 With 0 nodes, a node is embedded in the caller's process. Otherwise the caller connects to that
 many ``flowactor node`` processes. Only the public API is used, so that earlier commits work too.
 """
 
 import asyncio
+import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
@@ -47,8 +48,8 @@ async def serve_with(client: fa.Client) -> None:
     await serve(lambda name, style, value: client.execute(WORKFLOWS[name, style].run, value))
 
 
-async def embedded(folder: Path) -> None:
-    config = fa.NodeConfig(data=folder / "node", listen="127.0.0.1:0", bootstrap=True)
+async def embedded(folder: Path, settings: dict[str, Any]) -> None:
+    config = fa.NodeConfig(data=folder / "node", listen="127.0.0.1:0", bootstrap=True, **settings)
     async with fa.Node(app, config) as node:
         await serve_with(node.client)
 
@@ -70,9 +71,13 @@ async def is_complete(client: fa.Client, nodes: int) -> bool:
     return len(groups) > 1 and all(len(group.voters) == nodes for group in groups)
 
 
-def main(folder: Path, nodes: int) -> None:
+def main(folder: Path, nodes: int, encrypt: bool) -> None:
+    settings = {"keys": folder / "keys.json"} if encrypt else {}
+    for action in ("add", "use") if encrypt else ():
+        command = [sys.executable, "-m", "flowactor", "keys", action, settings["keys"], "k1"]
+        subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
     if not nodes:
-        asyncio.run(embedded(folder))
+        asyncio.run(embedded(folder, settings))
         return
     ports = free_ports(nodes)
     peers = ",".join(f"127.0.0.1:{port}" for port in ports)
@@ -81,6 +86,7 @@ def main(folder: Path, nodes: int) -> None:
             command = [sys.executable, "-m", "flowactor", "node", "--app", "system_flowactor:app"]
             command += ["--listen", f"127.0.0.1:{port}", "--data", str(folder / str(port))]
             command += ["--bootstrap", "--peers", peers]
+            command += [f"--{name}={value}" for name, value in settings.items()]
             stack.enter_context(server(command, folder / f"{port}.log", cwd=Path(__file__).parent))
         for port in ports:
             wait_for_port(port)
@@ -88,4 +94,4 @@ def main(folder: Path, nodes: int) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), int(sys.argv[2]))
+    main(Path(sys.argv[1]), int(sys.argv[2]), "--encrypt" in sys.argv)

@@ -18,13 +18,19 @@ from flowactor.workflow.names import ALL_LABELS
 
 @asynccontextmanager
 async def local_cluster(
-    app: App, *, data: str | PathLike[str], size: int = 3, on_event: Observer = ignore
+    app: App,
+    *,
+    data: str | PathLike[str],
+    size: int = 3,
+    on_event: Observer = ignore,
+    keys: str | PathLike[str] | None = None,
+    compress: bool = False,
 ) -> AsyncIterator[list[Node]]:
     """Run ``size`` nodes in this process, with in-memory connections and real files below ``data``.
     They share a thread, and steps run as in a ``Node``. That includes steps with a label.
 
     For tests and experiments. Leaving the block stops all nodes. Another call with the same
-    ``data`` continues where they stopped.
+    ``data`` continues where they stopped. ``keys`` and ``compress`` are as in ``NodeConfig``.
     """
     network = MemoryNetwork()
     addresses = tuple(f"memory:{number}" for number in range(1, size + 1))
@@ -38,6 +44,8 @@ async def local_cluster(
             insecure=True,  # there is no network
             labels=(ALL_LABELS,),  # no worker can connect
             on_event=on_event,
+            keys=keys,
+            compress=compress,
         )
         world = World(transport=MemoryTransport(network, address), warm_seconds=0)
         nodes.append(Node(app, config, world))

@@ -91,6 +91,8 @@ def run(
     app: App | None = None,
     data: str | os.PathLike[str] | None = None,
     if_running: Literal["attach", "replace"] = "attach",
+    keys: str | os.PathLike[str] | None = None,
+    compress: bool = False,
     **options: Unpack[RunOptions],
 ) -> R: ...
 @overload
@@ -102,6 +104,8 @@ def run(
     app: App | None = None,
     data: str | os.PathLike[str] | None = None,
     if_running: Literal["attach", "replace"] = "attach",
+    keys: str | os.PathLike[str] | None = None,
+    compress: bool = False,
     **options: Unpack[RunOptions],
 ) -> Any: ...
 def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
@@ -112,6 +116,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     app: App | None = None,
     data: str | os.PathLike[str] | None = None,
     if_running: Literal["attach", "replace"] = "attach",
+    keys: str | os.PathLike[str] | None = None,
+    compress: bool = False,
     **options: Unpack[RunOptions],
 ) -> Any:
     """Run a workflow in this process and return its result: ``fa.run(greet, "Ada")``.
@@ -133,6 +139,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         data: the data directory. By default each script has its own, below ``.flowactor`` in the
             current directory. Only one call can use a directory at a time.
         if_running: ``"replace"`` terminates an unfinished run and starts over.
+        keys: a key file, with which the stored values are encrypted (``flowactor keys add``).
+        compress: compress stored values of 1 KiB or more.
         options: as for ``fa.call``, for example ``timeout``.
 
     Raises:
@@ -157,7 +165,14 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         default_directory("scripts", script and Path(script)) if data is None else Path(data)
     )
     # No worker knows the port of this node, so it executes all steps itself.
-    config = NodeConfig(data=directory, listen="127.0.0.1:0", bootstrap=True, labels=(ALL_LABELS,))
+    config = NodeConfig(
+        data=directory,
+        listen="127.0.0.1:0",
+        bootstrap=True,
+        labels=(ALL_LABELS,),
+        keys=keys,
+        compress=compress,
+    )
     node = sync.Node(app, config)
     with ExitStack() as stack:
         is_shown = partial(_is_shown)  # a new object, because other calls may be in progress

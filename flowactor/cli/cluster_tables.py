@@ -11,6 +11,7 @@ from flowactor.cluster.protocol.group_health import (
     undelivered,
     warnings,
 )
+from flowactor.cluster.protocol.key_views import NodeKeys
 from flowactor.cluster.protocol.problems import Problem, problems_of_workers
 from flowactor.cluster.protocol.views import ClusterView, GroupView, NodeView, PlacementView
 from flowactor.cluster.protocol.worker_views import LabelView, WorkersView, WorkerView
@@ -61,7 +62,13 @@ def print_cluster(output: Output, view: ClusterView) -> None:
     print_moves(output, view)
     if view.workers is not None and view.workers.labels:
         output.table("workers by label", LABEL_COLUMNS, map(label_row, view.workers.labels))
+    if view.keys is not None and any(each.family for each in view.keys.nodes):
+        output.table("keys", ("node", "in use", "keys"), map(keys_row, view.keys.nodes))
     print_problems(output, view)
+
+
+def keys_row(view: NodeKeys) -> Sequence[object]:
+    return view.node, view.in_use or NOTHING, ", ".join(dict(view.keys)) or NOTHING
 
 
 def print_problems(output: Output, view: ClusterView) -> None:

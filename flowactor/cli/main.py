@@ -30,6 +30,7 @@ COMMAND_PATHS: Final = {
     "groups": "commands.groups:groups",
     "health": "commands.health:health",
     "import": "commands.import_runs:import_runs",
+    "keys": "commands.keys:keys",
     "level": "commands.level:level",
     "list": "commands.search:list_runs",
     "members": "commands.members:members",

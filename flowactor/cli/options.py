@@ -183,6 +183,18 @@ token_option = click.option(
 )
 
 
+def keys_option(purpose: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """The option ``--keys``, with this help text."""
+    return click.option(
+        "--keys",
+        type=click.Path(path_type=Path, dir_okay=False),
+        envvar="FLOWACTOR_KEYS",
+        show_envvar=True,
+        metavar="FILE",
+        help=purpose,
+    )
+
+
 def security_options(function: Callable[..., None]) -> Callable[..., None]:
     """``--tls`` and ``--token``, as the argument ``security``, for ``connect``."""
 

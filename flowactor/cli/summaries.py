@@ -22,6 +22,7 @@ SUMMARIES: Final = {
     "groups": "Show and change the groups among which runs are distributed.",
     "health": "Check that a node answers, is ready, or is safe to stop.",
     "import": "Import closed runs from exported files or folders.",
+    "keys": "Create and rotate the keys that encrypt stored values.",
     "level": "Keep the option of going back during an upgrade of flowactor.",
     "list": "List the runs that match all TERMS, newest first.",
     "members": "Show and change the nodes of the cluster.",

@@ -9,7 +9,9 @@ from attrs import evolve
 
 from flowactor.cli.options import CONNECT_SECONDS, Security
 from flowactor.client import connect
+from flowactor.client.connection.request_sender import expect
 from flowactor.cluster.protocol.group_health import GroupHealth, health_of_groups
+from flowactor.cluster.protocol.key_views import DescribeKeys, KeysView
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.errors import FlowactorError, Refused, Unavailable
 from flowactor.machine.level import WORKERS
@@ -45,7 +47,8 @@ async def survey(addresses: Sequence[str], security: Security | None = None) -> 
             ) as client:
                 view = await client.cluster.view(everywhere=True)
                 if view.level >= WORKERS:
-                    view = evolve(view, workers=await client.workers())
+                    keys = await client._sender.read(DescribeKeys())  # noqa: SLF001  # no public API
+                    view = evolve(view, workers=await client.workers(), keys=expect(keys, KeysView))
                 answers[address] = view
         except FlowactorError as error:
             answers[address] = error

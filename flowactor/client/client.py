@@ -43,6 +43,7 @@ from flowactor.client.start_policy import (
 from flowactor.client.streams import EventStream
 from flowactor.client.version_uses import VersionUse, version_uses
 from flowactor.cluster.protocol.calls import SettlePromiseJson
+from flowactor.cluster.protocol.key_views import DescribeKeys, KeysView
 from flowactor.cluster.protocol.requests import Answer, EventPlace, ListRuns, StartJson
 from flowactor.cluster.protocol.run_views import RunPage, SelectedRuns
 from flowactor.cluster.protocol.selection import Criteria, SelectRuns
@@ -496,12 +497,13 @@ class Client:
         """Return the cluster's status as the contacted node sees it.
 
         Its ``problems`` are a tuple of ``Problem``: what is wrong in the whole cluster, and what to
-        do about it. The contacted node asks the others about their workers, and about the groups
-        that it does not have. It waits at most a second for each of these answers.
+        do about it. The contacted node asks the others about their workers and keys, and about the
+        groups that it does not have. It waits at most a second for each of these answers.
         """
         view = await self.cluster.view()
         if view.level >= WORKERS:
-            view = evolve(view, workers=await self.workers())
+            keys = expect(await self._sender.read(DescribeKeys()), KeysView)
+            view = evolve(view, workers=await self.workers(), keys=keys)
         local = {each.group for each in view.groups}
         if all(each.group in local for each in view.placements):
             return view

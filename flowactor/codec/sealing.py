@@ -59,6 +59,8 @@ _ENVELOPE: Final = re.compile(
 _SALT_BYTES: Final = 16
 _SALTS_PER_DRAW: Final = 64
 """Asking the operating system for randomness releases the GIL, which is slow on a busy node."""
+_MISSED_MAX: Final = 100
+"""Missing keys that are remembered for the status. Damaged values may name any number."""
 _TAG_BYTES: Final = 16
 _NONCE: Final = bytes(12)
 _ZLIB_LEVEL: Final = 1
@@ -143,6 +145,7 @@ class Sealer:
         self.is_on: Final = keys is not None or compress
         self._token_hex: Final = token_hex
         self._salts: Final[list[bytes]] = []
+        self._missed: Final[dict[str, bytes]] = {}
         if keys is not None:
             _cryptography()  # now, so that sealing never starts an import
 
@@ -155,6 +158,15 @@ class Sealer:
     def encrypts(self) -> bool:
         """True if a key is in use for new values."""
         return self.keys is not None and self.keys.ring.active is not None
+
+    @property
+    def missing(self) -> tuple[str, ...]:
+        """The ids of the keys that ``open`` has needed, and that are still not in the ring."""
+        return tuple(
+            key_id
+            for key_id, wanted in sorted(self._missed.copy().items())
+            if (key := self._key(key_id)) is None or key.fingerprint != wanted
+        )
 
     def refresh(self) -> None:
         """Read the key file again if it has changed."""
@@ -249,6 +261,8 @@ class Sealer:
         return None if secret is None else _prepared(key_id, secret)
 
     def _missing(self, key_id: str, wanted: bytes, found: _Key | None) -> KeyMissing:
+        if len(self._missed) < _MISSED_MAX:
+            self._missed[key_id] = wanted
         if self.keys is None:
             advice = "but no keys were given: pass the key file with --keys (keys= in Python)"
         elif found is None:

@@ -66,6 +66,7 @@ from flowactor.node.redirection import REDIRECTIONS
 from flowactor.node.sharing import SharedNode, using_directory
 from flowactor.node_config import NodeConfig, World, is_seconds, open_sink, open_tokens, open_world
 from flowactor.placement import NodeState
+from flowactor.security.key_file import read_ring
 from flowactor.steps import StepExecutor
 from flowactor.storage import DirectoryDisk
 from flowactor.transport import WebSocketTransport
@@ -303,6 +304,8 @@ class Node:
             self._deliver_events_to(host)
             self._resources.share()
             if self.config.shared and not has_mock_clock():  # virtual time has only one process
+                if self.config.keys is not None:
+                    read_ring(self.config.keys)  # fail now, rather than when taking over
                 take_over = partial(self._take_over, host)
                 self._shared = SharedNode(self.config, self._world.entropy, take_over)
                 self.metrics.is_elsewhere = True

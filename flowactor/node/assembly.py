@@ -45,6 +45,7 @@ from flowactor.cluster.service.dispatch import GroupService
 from flowactor.cluster.shutdown import hand_over
 from flowactor.cluster.slot_migration import SlotMigrator
 from flowactor.cluster.user_code import UserCode
+from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import EventLoop, Home, has_mock_clock
 from flowactor.concurrency.gil import GIL_WATCH
@@ -54,7 +55,7 @@ from flowactor.limits import LOOK_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node.identity import identify_node
 from flowactor.node.membership import Membership
-from flowactor.node_config import NodeConfig, World, open_inspector
+from flowactor.node_config import NodeConfig, World, note_encryption, open_inspector, open_sealer
 from flowactor.observability import EventSink
 from flowactor.observability.events import NodeStarted, NodeStopped
 from flowactor.placement import MANAGEMENT_GROUP, NodeState, Topology
@@ -90,6 +91,7 @@ class Assembly:
     checks: NodeChecks
     steps: StepExecutor
     workers: WorkerPool
+    sealer: Sealer
     _logs: RecentLogs
     _step_client: Client
     _nursery: trio.Nursery
@@ -148,6 +150,7 @@ class Assembly:
             resources: receives the value of the app's lifespan; None if that is open already.
         """
         config, world, observe = self._config, self._world, self._observe
+        self.sealer = open_sealer(config, world, observe)
         disk = world.disk(config.data)
         with ExitStack() as closing:
             closing.callback(disk.close)
@@ -157,6 +160,7 @@ class Assembly:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 await self._identify(nursery, disk)
+                note_encryption(config, world, observe)
                 self._open_executors(nursery, host, closing)
                 if self._app.lifespan is not None and resources is not None:
                     await self.steps.open_resources(self._app.lifespan, resources, nursery)
@@ -416,6 +420,7 @@ class Assembly:
                 self.checks,
                 logs=self._logs,
                 workers=self.workers,
+                sealer=self.sealer,
                 closing=closing,
             ),
             backups=BackupService(membership.identity.cluster, self.node_id, replicas, links),

@@ -1,8 +1,4 @@
-"""Makes certificates: an authority of the cluster's own, and certificates of nodes and clients.
-
-This alone needs the package ``cryptography`` (``pip install "flowactor[tls]"``). A node or client
-uses certificates without it.
-"""
+"""Makes certificates: an authority of the cluster's own, and certificates of nodes and clients."""
 
 import ipaddress
 from collections.abc import Callable, Iterable
@@ -11,6 +7,12 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from attrs import frozen
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import pkcs12
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.limits import NANOSECONDS
@@ -25,19 +27,6 @@ from flowactor.security.certificates import (
     uris_of,
 )
 from flowactor.security.files import text_of, write_file
-
-try:
-    from cryptography import x509
-    from cryptography.exceptions import InvalidSignature
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.hazmat.primitives.serialization import pkcs12
-    from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-except ImportError as missing:
-    raise ConfigurationError(
-        'making certificates needs the package cryptography: pip install "flowactor[tls]"'
-    ) from missing
-
 
 T = TypeVar("T")
 

@@ -5,8 +5,11 @@ It is JSON, with each key as 64 hexadecimal digits::
     {"format": 1, "hmac": "5f0c...", "use": "k2", "keys": {"k1": "9a41...", "k2": "07be..."}}
 """
 
+import fcntl
 import json
+import os
 import stat
+import tempfile
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,7 +22,8 @@ from flowactor.security.keys import KEY_BYTES, KeyRing, Keys
 
 _FORMAT: Final = 1
 _FIELDS: Final = {"format", "hmac", "use", "keys"}
-_FILE_BYTES_MAX: Final = 1024 * 1024
+_MODE_MAX: Final = 0o640
+FILE_BYTES_MAX: Final = 1024 * 1024
 """Room for thousands of keys. A larger file is not a key file."""
 
 
@@ -83,7 +87,7 @@ def read_ring(path: Path) -> KeyRing:
     """
     try:
         with path.open("rb") as file:
-            data = file.read(_FILE_BYTES_MAX)
+            data = file.read(FILE_BYTES_MAX)
     except FileNotFoundError:
         raise ConfigurationError(
             f"the key file {path} does not exist: copy it from another node, or for a cluster"
@@ -173,3 +177,50 @@ class KeyFile(Keys):
             f"the key file {self.path} {change}: restore the previous file, or restart the node if"
             " the change is intended"
         )
+
+
+def change_ring(path: Path, change: Callable[[KeyRing | None], KeyRing]) -> KeyRing:
+    """Replace a key file atomically and durably, or create it. Concurrent changes take turns.
+
+    A new file can be read only by its owner. An existing file keeps its owner, its group and the
+    group's permission to read, so that the node can still read it after root has changed it. A
+    symbolic link is followed.
+
+    Args:
+        path: the key file.
+        change: gets the current ring, or None if there is no file, and returns the new ring.
+
+    Raises:
+        ConfigurationError: the file is not valid or cannot be written. It is then unchanged.
+    """
+    target = Path(os.path.realpath(path))
+    try:
+        directory = os.open(target.parent, os.O_RDONLY)
+        try:
+            fcntl.flock(directory, fcntl.LOCK_EX)
+            ring = change(read_ring(path) if target.exists() else None)
+            _replace(target, format_ring(ring))
+            os.fsync(directory)
+        finally:
+            os.close(directory)
+    except OSError as error:
+        raise ConfigurationError(
+            f"the key file {path} cannot be written: {error.strerror}"
+        ) from None
+    return ring
+
+
+def _replace(path: Path, data: bytes) -> None:
+    descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            if path.exists():
+                before = path.stat()
+                os.fchown(descriptor, before.st_uid, before.st_gid)
+                os.fchmod(descriptor, before.st_mode & _MODE_MAX)
+            file.write(data)
+            file.flush()
+            os.fsync(descriptor)
+        Path(temporary).replace(path)
+    finally:
+        Path(temporary).unlink(missing_ok=True)

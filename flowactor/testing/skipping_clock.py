@@ -100,6 +100,7 @@ class _TestNodes:
             tls=None,
             tls_optional=False,
             tokens=None,
+            keys=None,
             audit=None,
             labels=(ALL_LABELS,),
         )

@@ -438,6 +438,8 @@ async def see_errors(client: fa.Client) -> None:
 
 def what_to_do(error: fa.FlowactorError) -> str:
     match error:
+        case fa.KeyMissing() | fa.UnsealError():
+            return "check the key file"
         case fa.Unavailable() | fa.Overloaded() | fa.DeadlineExceeded():
             return "wait and retry"
         case fa.SessionExpired():

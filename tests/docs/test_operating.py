@@ -360,3 +360,39 @@ def test_the_life_of_certificates(operator):
     operator.run("cert revoke --name")
     operator.run("for node in", {"n1 n2 n3": "n1", "scp": "cp", "$node:certs/": "certs/$node/"})
     until(lambda: not is_accepted())
+
+
+@follows(
+    "encryption.md#turning-on-encryption",
+    "encryption.md#rotating-keys",
+    "encryption.md#retiring-a-key",
+    "encryption.md#if-a-key-is-missing",
+)
+def test_the_life_of_a_key(operator):
+    """Runs outlive a rotation, and a key that was removed too early only parks them."""
+    operator.run("add keys.json k1")
+    operator.run("use keys.json k1")
+    node = operator.start("--keys", {"--data data": "--data data --listen 127.0.0.1:7401"})
+    orders = place_orders(operator, count=1)
+
+    operator.step("Add a key")
+    operator.run("add keys.json k2")
+    operator.run("import node2.json")
+    operator.step("Check that every node")
+    status = operator.run("flowactor status")
+    assert re.search(r"(?m)^1 +k1 +k1, k2", status)
+    assert "problems" not in status
+    operator.step("Put the key in use")
+    operator.run("use keys.json k2")
+
+    operator.run("backup create")
+    assert re.search(r"(?m) k1(, k2)?$", operator.run("backup list"))
+    operator.run("keys remove")
+    node.stop()
+    operator.type(node.command).serving()
+    with operator.connect() as client:
+        run = client.get_handle(orders[0])
+        run.signal("approve")
+        until(lambda: "key_missing" in [each.kind for each in client.status().problems])
+        operator.run("import keys.json node2.json")
+        assert run.result(PATIENCE_SECONDS) == "confirmed"

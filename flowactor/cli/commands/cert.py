@@ -63,7 +63,7 @@ def cert() -> None:
     An authority signs the certificates of nodes and clients. Keep its directory off the nodes.
     Pass the directory of a node or client to its --tls option.
 
-    These commands need the extra flowactor[tls]. Only 'renew' replaces an existing certificate.
+    Only 'renew' replaces an existing certificate.
     """
 
 

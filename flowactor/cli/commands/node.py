@@ -34,6 +34,7 @@ from flowactor.cli.options import (
     call_to_exit,
     check_addresses,
     json_option,
+    keys_option,
 )
 from flowactor.cli.output import Output
 from flowactor.client.connection.options import parse_addresses
@@ -69,6 +70,13 @@ label_option = click.option(
     metavar="LABEL",
     help="Execute the steps that are declared with on=LABEL on this node, instead of on workers."
     " Can be repeated. '*' stands for all labels.",
+)
+node_keys_option = keys_option(
+    "Encrypt values with the keys in this file, created with 'keys add', before storing them. All"
+    " nodes need the same keys."
+)
+compress_option = click.option(
+    "--compress", is_flag=True, help="Compress values of 1 KiB or more before storing them."
 )
 log_level_option = click.option(
     "--log-level",
@@ -156,10 +164,12 @@ Example:
     metavar="FILE",
     help="Append every client change and every refused request to this file, as JSON lines.",
 )
+@node_keys_option
+@compress_option
 @click.option(
     "--insecure",
     is_flag=True,
-    help="Allow an address that other machines can reach. Nothing is encrypted.",
+    help="Allow an address that other machines can reach. Connections are not encrypted.",
 )
 @click.option(
     "--drain",

@@ -43,6 +43,8 @@ _TARGET_VARIABLE: Final = "FLOWACTOR_DEV_TARGET"
 
 
 @click.command()
+@click.option("--keys", type=click.Path(path_type=Path))
+@click.option("--compress", is_flag=True)
 @click.argument("descriptor", type=int)
 @click.argument("target")
 @click.argument("data", type=click.Path(path_type=Path))
@@ -58,6 +60,8 @@ def main(
     web: str,
     log_level: str,
     labels: tuple[str, ...],
+    keys: Path | None,
+    compress: bool,
 ) -> None:
     """Run the node. ``descriptor`` is the socket to the supervisor."""
     supervisor = socket.socket(fileno=descriptor)
@@ -79,7 +83,14 @@ def main(
         workflows = list(dict.fromkeys(name for name, _ in loaded.app.registered))
         details.update(workflows=workflows, stopped_at=loaded.stopped_at)
         return loaded.app, NodeConfig(
-            data=data, listen=listen, web=web, api=True, bootstrap=True, labels=labels
+            data=data,
+            listen=listen,
+            web=web,
+            api=True,
+            bootstrap=True,
+            labels=labels,
+            keys=keys,
+            compress=compress,
         )
 
     def announce(node: Node) -> None:

@@ -16,7 +16,13 @@ import click
 import trio
 from attrs import define, field
 
-from flowactor.cli.commands.node import HASH_SEED, label_option, log_level_option
+from flowactor.cli.commands.node import (
+    HASH_SEED,
+    compress_option,
+    label_option,
+    log_level_option,
+    node_keys_option,
+)
 from flowactor.cli.dev import child
 from flowactor.cli.dev.loader import Target
 from flowactor.cli.dev.parked import ParkedRuns
@@ -46,7 +52,7 @@ class Supervisor:
     Attributes:
         target: the command's argument, which names the app.
         listen, web: the addresses. A port 0 is replaced by the first node's actual port.
-        labels: see ``NodeConfig``.
+        labels, keys, compress: see ``NodeConfig``.
         has_served: whether any node process has been ready.
     """
 
@@ -57,6 +63,8 @@ class Supervisor:
     log_level: str
     output: Output
     labels: tuple[str, ...] = ()
+    keys: Path | None = None
+    compress: bool = False
     has_served: bool = False
     _parked: ParkedRuns = field(factory=ParkedRuns)
     _process: trio.Process | None = None
@@ -118,6 +126,8 @@ class Supervisor:
                         sys.executable,
                         "-m",
                         child.MODULE,
+                        *([f"--keys={self.keys}"] if self.keys else []),
+                        *(["--compress"] if self.compress else []),
                         "--",
                         *map(str, arguments),
                         self.log_level,
@@ -308,6 +318,8 @@ Examples:
     help="Data directory. Default: one for this app, in .flowactor/dev.",
 )
 @label_option
+@node_keys_option
+@compress_option
 @log_level_option
 def dev(
     target: str,
@@ -315,6 +327,8 @@ def dev(
     web: str | None,
     data: Path | None,
     labels: tuple[str, ...],
+    keys: Path | None,
+    compress: bool,
     log_level: str,
 ) -> None:
     """Run a development node that reloads on changes.
@@ -337,7 +351,15 @@ def dev(
         directory = data or default_directory("dev", source)
         dashboard = web or (DEFAULT_WEB_ADDRESS if is_free(DEFAULT_WEB_ADDRESS) else "127.0.0.1:0")
         supervisor = Supervisor(
-            target, directory, listen, dashboard, log_level, output, checked_labels(labels)
+            target,
+            directory,
+            listen,
+            dashboard,
+            log_level,
+            output,
+            checked_labels(labels),
+            keys,
+            compress,
         )
         return await supervisor.run()
 

@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable
 
 from flowactor.client.views.json_shapes import Json, shape
 from flowactor.cluster.protocol.group_health import GroupHealth, health_of_groups
+from flowactor.cluster.protocol.key_views import NodeKeys
 from flowactor.cluster.protocol.views import (
     ClusterView,
     GroupView,
@@ -28,8 +29,14 @@ def cluster(view: ClusterView) -> Json:
         **groups(view),
         "settings": dict(view.settings),
         **workers(view.workers or WorkersView(), without=("silent",)),
+        "keys": [keys(each) for each in (view.keys.nodes if view.keys else ()) if each.family],
         "problems": [shape(each) for each in view.problems],
     }
+
+
+def keys(view: NodeKeys) -> Json:
+    listed = [{"id": key_id, "fingerprint": each} for key_id, each in view.keys]
+    return {"node": view.node, "in_use": view.in_use or None, "keys": listed}
 
 
 def workers(view: WorkersView, without: Collection[str] = ()) -> Json:

@@ -1,4 +1,4 @@
-"""Collects what each node knows by itself: its log lines, clock, disk, workers and readiness."""
+"""Collects what each node knows by itself: its logs, clock, disk, keys, workers and readiness."""
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -16,6 +16,7 @@ from flowactor.cluster.protocol.inspection import (
     ReadLogs,
     RunLogs,
 )
+from flowactor.cluster.protocol.key_views import DescribeKeys, KeysView, NodeKeys
 from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.cluster.protocol.peers import Peers
 from flowactor.cluster.protocol.requests import Answer, Request
@@ -38,6 +39,7 @@ class Inspector:
         version: the flowactor version.
         disk: returns the bytes of the data directory, those free on its disk, and all of them. It
             blocks. None: there is no real disk.
+        keys: describes the node's encryption keys.
     """
 
     def __init__(
@@ -49,6 +51,7 @@ class Inspector:
         disk: Callable[[], tuple[int, int, int]] | None,
         checks: NodeChecks,
         workers: WorkerPool,
+        keys: Callable[[], NodeKeys],
     ) -> None:
         self._node: Final = node
         self._version: Final = version
@@ -57,6 +60,7 @@ class Inspector:
         self._disk: Final = disk
         self._checks: Final = checks
         self._workers: Final = workers
+        self._keys: Final = keys
 
     async def answer(
         self, request: Request, body: Inspection, nodes: Iterable[NodeId], peers: Peers
@@ -69,7 +73,7 @@ class Inspector:
         answers: dict[NodeId, Answer] = {}
         asked = sorted({self._node, *(nodes if body.everywhere else ())})
         onward = evolve(request, body=evolve(body, everywhere=False))
-        is_routine = isinstance(body, DescribeWorkers)
+        is_routine = isinstance(body, DescribeWorkers | DescribeKeys)
 
         async def ask(node: NodeId) -> None:
             with suppress(FlowactorError):
@@ -82,7 +86,7 @@ class Inspector:
         with trio.move_on_after(_ANSWER_SECONDS):
             async with trio.open_nursery() as nursery:
                 for node in asked:
-                    # Every status asks for the workers, and must not wait for a dead node.
+                    # Every status asks for these, and must not wait for a dead node.
                     if node == self._node or not is_routine or peers.is_alive(node):
                         nursery.start_soon(ask, node)
         found = [(node, answers.get(node)) for node in asked]
@@ -91,9 +95,13 @@ class Inspector:
         if isinstance(body, DescribeWorkers):
             views = [each for _, each in found if isinstance(each, WorkersView)]
             return joined(views, tuple(n for n, each in found if not isinstance(each, WorkersView)))
+        if isinstance(body, DescribeKeys):
+            return KeysView(tuple(k for _, a in found if isinstance(a, KeysView) for k in a.nodes))
         return Hosts(tuple(h for _, each in found if isinstance(each, Hosts) for h in each.hosts))
 
-    async def _own(self, body: ReadLogs | DescribeHosts | DescribeWorkers) -> Answer:
+    async def _own(self, body: ReadLogs | DescribeHosts | DescribeWorkers | DescribeKeys) -> Answer:
+        if isinstance(body, DescribeKeys):
+            return KeysView((self._keys(),))
         if isinstance(body, DescribeWorkers):
             return self._workers.view(self._node)
         if isinstance(body, ReadLogs):

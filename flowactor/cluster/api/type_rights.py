@@ -17,6 +17,7 @@ from flowactor.cluster.protocol.call_types import ReadCallType
 from flowactor.cluster.protocol.calls import CheckCall, GetUpdate
 from flowactor.cluster.protocol.findings import Cause, Finding
 from flowactor.cluster.protocol.inspection import DescribeHosts, ReadLogs
+from flowactor.cluster.protocol.key_views import DescribeKeys
 from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.cluster.protocol.requests import (
     Answer,
@@ -54,6 +55,7 @@ _OF_NO_TYPE: Final = (
     DescribeCluster,
     DescribeHosts,
     DescribeWorkers,
+    DescribeKeys,
     CheckReady,
     CheckSafeToStop,
 )

@@ -5,6 +5,7 @@ The node that gets one with ``everywhere`` asks all others, and joins the answer
 
 from attrs import frozen
 
+from flowactor.cluster.protocol.key_views import DescribeKeys
 from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.cluster.protocol.worker_views import DescribeWorkers
 from flowactor.codec.record_layouts import record, since
@@ -97,4 +98,6 @@ class Hosts:
     hosts: tuple[HostView, ...]
 
 
-Inspection = ReadLogs | DescribeHosts | DescribeWorkers | CheckReady | CheckSafeToStop
+Inspection = (
+    ReadLogs | DescribeHosts | DescribeWorkers | DescribeKeys | CheckReady | CheckSafeToStop
+)

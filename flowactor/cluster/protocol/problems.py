@@ -4,15 +4,17 @@ This is the list that ``flowactor status`` and ``client.status().problems`` show
 """
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal, assert_never
 
 from attrs import evolve, frozen
 
 from flowactor.cluster.protocol.findings import Cause, Finding
 from flowactor.cluster.protocol.group_health import GroupHealth, health_of_groups, named
+from flowactor.cluster.protocol.key_views import KeysView, NodeKeys
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.cluster.protocol.worker_views import WorkersView
+from flowactor.identity import NodeId
 
 
 @frozen
@@ -21,8 +23,8 @@ class Problem:
 
     Attributes:
         kind: what is wrong.
-        name: the group's number, or the name of the schedule, queue, actor type or label. It is
-            empty for parked runs.
+        name: the group's number, or the name of the schedule, queue, actor type, label or key. It
+            is empty for parked runs, and for problems of whole key files.
         count: the number of parked runs, waiting runs, waiting steps or failed messages. Otherwise
             it is 1.
         summary: what is wrong, as a sentence.
@@ -38,6 +40,10 @@ class Problem:
         "queue_stalled",
         "failed_messages",
         "no_worker",
+        "keys_differ",
+        "key_missing",
+        "key_file",
+        "not_encrypting",
     ]
     name: str
     count: int
@@ -49,7 +55,75 @@ def problems_of(view: ClusterView) -> tuple[Problem, ...]:
     """All problems in a view. Problems with the groups themselves come first."""
     view = evolve(view, groups=(*view.groups, *view.remote_groups))
     of_workers = () if view.workers is None else problems_of_workers(view.workers)
-    return (*_of_groups(view), *_unchecked(view), *map(_problem, _combined(view)), *of_workers)
+    of_keys = () if view.keys is None else problems_of_keys(view.keys)
+    found = map(_problem, _combined(view))
+    return (*_of_groups(view), *_unchecked(view), *of_keys, *found, *of_workers)
+
+
+def problems_of_keys(view: KeysView) -> Iterator[Problem]:
+    """Keys that are missing, unusable or not the same on all nodes that answered."""
+    for key_id in sorted({key_id for each in view.nodes for key_id in each.missing}):
+        nodes = named([each.node for each in view.nodes if key_id in each.missing])
+        summary = f"stored values need the key {key_id}, which is missing on {nodes}"
+        advice = (
+            "Add it with `flowactor keys import`, and start every node with --keys. Parked runs"
+            " then continue by themselves."
+        )
+        yield Problem("key_missing", key_id, 1, summary, advice)
+    for each in view.nodes:
+        if each.problem:
+            advice = "Start the node with --keys."
+            if each.family:
+                advice = "Fix the file before the node restarts. It still uses the last good keys."
+            yield Problem("key_file", "", 1, f"node {each.node}: {each.problem}", advice)
+    with_file = [each for each in view.nodes if each.family]
+    if with_file and (without := [each.node for each in view.nodes if not each.family]):
+        summary = f"{named(without)} {'has' if len(without) == 1 else 'have'} no key file"
+        advice = "Copy the file with `flowactor keys import`, and restart with --keys."
+        yield Problem("keys_differ", "", 1, summary, advice)
+    yield from _differences(with_file)
+    if unused := [each.node for each in with_file if not each.in_use]:
+        summary = f"no key is in use on {named(unused)}, so new values are stored unencrypted"
+        advice = "Once all nodes have the key file, run `flowactor keys use` on each of them."
+        yield Problem("not_encrypting", "", 1, summary, advice)
+
+
+def _differences(nodes: Sequence[NodeKeys]) -> Iterator[Problem]:
+    if found := _disagreement((each.family, each.node) for each in nodes):
+        summary = f"the key files of the nodes were created separately ({found})"
+        advice = (
+            "Choose one file, add the keys of the others with `flowactor keys import --foreign`,"
+            " copy it to all nodes, and restart them."
+        )
+        yield Problem("keys_differ", "", 1, summary, advice)
+    for key_id in sorted({key_id for each in nodes for key_id, _ in each.keys}):
+        prints = [(dict(each.keys).get(key_id, ""), each.node) for each in nodes]
+        if found := _disagreement(prints):
+            summary = f"the nodes have different keys with the id {key_id} ({found})"
+            advice = (
+                "Do not use this key. If it has never been in use, remove it on all nodes, add it"
+                " on one, and bring it to the others with `flowactor keys import`."
+            )
+            yield Problem("keys_differ", key_id, 1, summary, advice)
+        if lacking := [node for each, node in prints if not each]:
+            summary = f"the key {key_id} is missing on {named(lacking)}"
+            advice = "Add it with `flowactor keys import` before any node uses it."
+            yield Problem("keys_differ", key_id, 1, summary, advice)
+    if found := _disagreement((each.in_use, each.node) for each in nodes):
+        summary = f"the nodes encrypt with different keys ({found})"
+        advice = "Finish the rotation with `flowactor keys use` on each node."
+        yield Problem("keys_differ", "", 1, summary, advice)
+
+
+def _disagreement(values: Iterable[tuple[str, NodeId]]) -> str:
+    """Say which nodes have which value, unless all values that are not empty are equal."""
+    nodes: dict[str, list[NodeId]] = {}
+    for value, node in values:
+        if value:
+            nodes.setdefault(value, []).append(node)
+    if len(nodes) < 2:
+        return ""
+    return "; ".join(f"{value} on {named(each)}" for value, each in nodes.items())
 
 
 def problems_of_workers(view: WorkersView) -> Iterator[Problem]:

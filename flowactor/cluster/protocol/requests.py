@@ -23,6 +23,7 @@ from flowactor.cluster.protocol.calls import (
     UpdateRunJson,
 )
 from flowactor.cluster.protocol.inspection import Hosts, Inspection, RunLogs
+from flowactor.cluster.protocol.key_views import KeysView
 from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import SelectRuns
@@ -603,6 +604,7 @@ Answer = (
     | SelectedRuns
     | RunLogs
     | Hosts
+    | KeysView
     | WorkersView
     | EventPage
     | FollowedEvents

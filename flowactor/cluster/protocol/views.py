@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from flowactor.cluster.protocol.findings import Finding
+from flowactor.cluster.protocol.key_views import KeysView
 from flowactor.cluster.protocol.worker_views import WorkersView
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
@@ -147,6 +148,7 @@ class ClusterView:
             for them. Nodes leave it empty.
         workers: the result of ``client.workers()``, which ``client.status()`` adds if the cluster's
             level has workers. Nodes leave it None.
+        keys: the key ids of each node, which ``client.status()`` adds in the same way.
     """
 
     cluster: str
@@ -163,6 +165,7 @@ class ClusterView:
     level_held: bool = since(6, default=False)
     remote_groups: tuple[GroupView, ...] = since(6, default=())
     workers: WorkersView | None = since(6, default=None)  # noqa: RUF009  # a field
+    keys: KeysView | None = since(6, default=None)  # noqa: RUF009  # a field
 
     @property
     def problems(self) -> tuple["Problem", ...]:

@@ -28,6 +28,8 @@ _KINDS: Final[dict[str, tuple[Any, str]]] = {
     "tls": (str | PathLike | None, "the path of a directory"),
     "token": (str, "a string"),
     "app": (str, 'a string such as "shop.workflows:app"'),
+    "keys": (str | PathLike | None, "the path of a key file"),
+    "compress": (bool, "True or False"),
     "release": (int, "a whole number"),
     "databases": (list | tuple, "a list of aliases from DATABASES"),
     "keep": (int | float | timedelta, "seconds or a timedelta"),
@@ -51,6 +53,8 @@ class Config:
     connect: str = "127.0.0.1:7400"
     tls: str | None = None
     token: str = attrs.field(default="", repr=False)
+    keys: str | None = None
+    compress: bool = False
     app: str = ""
     release: int = 0
     keep: float | timedelta = outbox.KEEP
@@ -74,8 +78,9 @@ def load() -> Config:
                     f"{where} has another value for {name!r} than FLOWACTOR or an earlier backend."
                     " A project uses one cluster, so set each option only once"
                 )
-    if options.get("tls") is not None:
-        options["tls"] = fspath(options["tls"])
+    for name in ("tls", "keys"):
+        if options.get(name) is not None:
+            options[name] = fspath(options[name])
     try:
         queues = _queues(options.pop("concurrency", CONCURRENCY))
         config = Config(_databases(options.pop("databases", None)), queues, **options)
@@ -139,7 +144,7 @@ def _checked(where: str, given: object) -> Mapping[str, Any]:
                 f"{where} has the unknown option {name!r}. The options are: {', '.join(_KINDS)}"
             )
         kind, description = _KINDS[name]
-        if not isinstance(value, kind) or isinstance(value, bool):
+        if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
             raise ImproperlyConfigured(
                 f"{where}[{name!r}] must be {description}, but its type is {type(value).__name__}"
             )

@@ -57,6 +57,7 @@ def _defaults(command: click.Command, config: conf.Config) -> dict[str, Any]:
     """The defaults for a command and its subcommands. Options and variables take precedence."""
     names = {flag: each.name for each in command.params for flag in each.opts if each.name}
     values: dict[str, Any] = dict.fromkeys(("--app", "app_path"), _APP)
+    values |= {"--keys": config.keys, "--compress": config.compress}
     if command.name == "dev":
         values["target"] = _APP
     if "--connect" in names:  # the certificate of a node is not the client's
