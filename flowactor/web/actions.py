@@ -96,7 +96,7 @@ SIGNAL: Final = Action(
     ),
 )
 
-_UPDATE_SECONDS: Final = 5.0
+UPDATE_SECONDS: Final = 5.0
 """How long a page waits for the answer of an update."""
 
 
@@ -105,7 +105,7 @@ async def _update(handle: WorkflowHandle[Any], form: Form) -> bool:
     if not name:
         raise InvalidInput("name the update")
     try:
-        await handle.update_json(name, arguments or "[]", timeout=_UPDATE_SECONDS)
+        await handle.update_json(name, arguments or "[]", timeout=UPDATE_SECONDS)
     except DeadlineExceeded:
         return False
     return True

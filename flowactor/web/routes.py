@@ -9,6 +9,7 @@ from starlette.responses import Response
 from flowactor.security import Role
 from flowactor.web.pages import (
     apply,
+    calls,
     cluster,
     login,
     queues,
@@ -45,6 +46,12 @@ PAGES: Final = (
     Page("/run", run.show),
     Page("/run", run.act, "POST"),
     Page("/promise", run.answer_promise, "POST"),
+    Page("/start", calls.start),
+    Page("/start", calls.start, "POST"),
+    Page("/call", calls.call_handler),
+    Page("/call", calls.call_handler, "POST"),
+    Page("/answer", calls.answer),
+    Page("/answer", calls.answer, "POST"),
     Page("/history", run.history),
     Page("/apply", apply.confirm),
     Page("/apply", apply.act, "POST"),

@@ -11,6 +11,7 @@ from flowactor.errors import PromiseRejected
 from flowactor.machine.requests import DeleteRun
 from flowactor.security import Role
 from flowactor.web.actions import ACTIONS, action_named
+from flowactor.web.pages.calls import kinds_of
 from flowactor.web.panels import PANELS, RunPage
 from flowactor.web.visit import Visit
 
@@ -36,6 +37,7 @@ async def show(visit: Visit) -> Response:
             for action in ACTIONS
             if visit.user.may(action.needs, run.workflow_type) and action.fits(run)
         ],
+        call_kinds=await kinds_of(visit, run),
         said=_said(visit, run),
     )
 
@@ -68,6 +70,10 @@ def _said(visit: Visit, run: RunView) -> str:
     name, _, changed = visit.asked("did").partition(":")
     if not name:
         return ""
+    if name == "start":
+        return f"{run.workflow_id}: {'started' if changed else 'was started before'}"
+    if (name, changed) == ("promise", "closed"):
+        return f"{run.workflow_id}: the promise has an answer already, or its run has ended"
     if name == "promise":
         return f"{run.workflow_id}: promise {'answered' if changed else 'was answered before'}"
     action = action_named(name)

@@ -111,7 +111,14 @@ document.addEventListener("keydown", (event) => {
 
 document.addEventListener("change", (event) => {
   event.target.closest("form[data-submit-on-change]")?.requestSubmit();
+  // The server draws the fields of the chosen member of a union.
+  if (event.target.matches("[data-redraw]")) event.target.nextElementSibling.click();
 });
+
+if (document.querySelector("[list=zones]")) {
+  const zones = new Set([Intl.DateTimeFormat().resolvedOptions().timeZone, "UTC", ...Intl.supportedValuesOf("timeZone")]);
+  document.getElementById("zones").append(...[...zones].map((zone) => new Option(zone)));
+}
 
 document.addEventListener("click", (event) => {
   for (const menu of document.querySelectorAll(".menu[open]")) {

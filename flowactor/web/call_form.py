@@ -1,0 +1,187 @@
+"""Shows the form of a call, and sends the call once the form is valid.
+
+A form has one of three modes. ``fields`` has a control for each value. ``json`` takes the JSON of
+the HTTP API. ``untyped`` is the fallback if no node can tell the types, and takes the JSON of the
+command line.
+"""
+
+import json
+from hashlib import blake2b
+from http import HTTPStatus
+from typing import Any, Final
+
+from attrs import Factory, define
+from starlette.responses import Response
+
+from flowactor.client.encoded_calls import EncodedCalls
+from flowactor.cluster.protocol.call_types import CallType
+from flowactor.codec.payload_schema import Schema
+from flowactor.codec.typed_input import TypedInput
+from flowactor.errors import (
+    AlreadyExists,
+    DeadlineExceeded,
+    FlowactorError,
+    Forbidden,
+    NotFound,
+    UpdateFailed,
+)
+from flowactor.web.calls import Arguments, FormCall, PromiseCall, Result, StartCall
+from flowactor.web.typed_forms.fields import EDIT, Field, build_fields, focus_of
+from flowactor.web.visit import Visit
+
+_FIELDS: Final = "fields"
+_JSON: Final = "json"
+_UNTYPED: Final = "untyped"
+_NO_OPTIONS: Final[Schema] = {"properties": {}}
+
+
+@define
+class CallForm:
+    """The state of a form, as its template needs it.
+
+    Attributes:
+        options: the fields that are not arguments, such as the id of a new run.
+        once: a random text that makes sending this form twice harmless.
+        found: the declared type, if it is known. Otherwise ``unknown`` says why not.
+        arguments: the fields of the arguments, in the mode ``fields``.
+        text: the arguments in the other modes, whose errors are ``text_errors``.
+        failure: why the call has failed, if that concerns no single field.
+        is_pending: the call may have taken effect, and sending it again will tell.
+    """
+
+    visit: Visit
+    call: FormCall
+    options: Field
+    once: str
+    mode: str
+    text: str
+    found: CallType | None = None
+    unknown: str = ""
+    arguments: Field | None = None
+    text_errors: list[str] = Factory(list)
+    failure: str = ""
+    is_pending: bool = False
+    result: Result | None = None
+
+    @property
+    def groups(self) -> list[Field]:
+        return [self.options, *filter(None, [self.arguments])]
+
+    @property
+    def has_errors(self) -> bool:
+        return bool(self.text_errors) or not all(group.is_valid for group in self.groups)
+
+    @property
+    def focus(self) -> str:
+        return next(filter(None, (focus_of(x, self.visit.form) for x in self.groups)), "")
+
+    def page(self, template: str, **values: Any) -> Response:
+        """Answer with a page that shows this form."""
+        is_wrong = self.has_errors or (self.failure and not self.is_pending)
+        status = HTTPStatus.BAD_REQUEST if is_wrong else HTTPStatus.OK
+        return self.visit.page(template, status, call=self, **values)
+
+    async def load(self, arguments: str = "") -> TypedInput | None:
+        """Ask the cluster for the type, and let it convert ``arguments``."""
+        request = self.call.type_request(arguments)
+        self.found = await EncodedCalls(self.visit.client).type_of(request)
+        return self.found.input
+
+    async def submit(self) -> Response | None:
+        """Make the call. Returns None if the form has to be shown again."""
+        try:
+            arguments = await self._converted()
+            if self.has_errors:
+                return None
+            # With other values it is another call, even if the browser has restored an old form.
+            parts = json.dumps([self.once, repr(self.call), self.options.value, self.text])
+            key = blake2b(parts.encode(), digest_size=16).hexdigest()
+            outcome = await self.call.send(self.visit, arguments, self.options.value, key)
+        except Forbidden:
+            raise
+        except FlowactorError as error:
+            self._show(error)
+            return None
+        if isinstance(outcome, Response):
+            return outcome
+        self.result, self.once = outcome, _new_once(self.visit)
+        return None
+
+    async def _converted(self) -> Arguments:
+        if self.mode == _UNTYPED:
+            return self.text.strip() or ("null" if isinstance(self.call, PromiseCall) else "[]")
+        if self.arguments is not None:
+            self.text = json.dumps(self.arguments.value)
+        found = await self.load(self.text.strip() or "{}")
+        assert found is not None, "the request names a call"
+        if self.arguments is not None:
+            self.arguments.show_problems(found.problems)
+        else:
+            self.text_errors = [f"{a[1:]}: {b}" if a else b for a, b in found.problems]
+        return found.payload
+
+    def _show(self, error: FlowactorError) -> None:
+        if isinstance(error, AlreadyExists) and isinstance(self.call, StartCall):
+            self.options.show_problems([(".id", str(error))])
+            return
+        self.failure = str(error)
+        self.is_pending = error.outcome_unknown or isinstance(error, DeadlineExceeded)
+        if isinstance(error, UpdateFailed):  # its answer is final, so another try needs a new key
+            self.once = _new_once(self.visit)
+
+
+async def open_form(
+    visit: Visit, call: FormCall, options: Schema = _NO_OPTIONS, unknown: str = ""
+) -> CallForm | Response:
+    """Build a form from what the browser has sent, and make the call if that was asked for.
+
+    Args:
+        visit: the request.
+        call: what the form sends.
+        options: the schema of its fields other than the arguments.
+        unknown: why the types are unknown, if the caller has already found that out.
+
+    Returns:
+        The form to show, or else the response that leads on from a successful call.
+    """
+    sent = visit.form
+    mode = sent.get("mode") or (_JSON if visit.asked("json") else _FIELDS)
+    once, text = sent.get("once") or _new_once(visit), sent.get("arguments", "")
+    fields = build_fields(options, "option", sent)
+    form = CallForm(visit, call, fields, once, mode, text, unknown=unknown)
+    if not unknown and mode != _UNTYPED:
+        await _add_arguments(form)
+    if form.unknown and not sent.get("mode"):
+        form.mode = _UNTYPED
+    is_stalled = form.unknown and form.mode != _UNTYPED
+    if is_stalled:
+        form.failure = f"Nothing was sent, because the types cannot be read now: {form.unknown}"
+    if visit.request.method == "POST" and EDIT not in sent and not is_stalled:
+        return await form.submit() or form
+    for field in (each for group in form.groups for each in group.walk()):
+        field.errors.clear()  # nothing has been submitted yet
+    if sent.get(EDIT) == _JSON and form.arguments is not None:
+        form.text = json.dumps(form.arguments.value, ensure_ascii=False, indent=2)
+        form.mode, form.arguments = _JSON, None
+    return form
+
+
+async def _add_arguments(form: CallForm) -> None:
+    try:
+        found = await form.load()
+    except FlowactorError as error:
+        if not is_type_unknown(error):
+            raise
+        form.unknown = str(error)
+        return
+    if found is not None and form.mode == _FIELDS:
+        form.arguments = build_fields(json.loads(found.schema), "arg", form.visit.form)
+
+
+def is_type_unknown(error: FlowactorError) -> bool:
+    """True if a request for a type has failed, although the call itself may be possible."""
+    return not isinstance(error, Forbidden | NotFound)
+
+
+def _new_once(visit: Visit) -> str:
+    return visit.site.entropy.token_hex(16)

@@ -1,0 +1,145 @@
+"""The calls that a visitor can make through a form: a start, a signal, an update, a query, or the
+answer to a promise. Each can be sent with converted arguments, or as JSON if its type is unknown.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Protocol
+
+from attrs import frozen
+from starlette.responses import Response
+
+from flowactor.client.encoded_calls import EncodedCalls, Run
+from flowactor.cluster.protocol.call_types import START, ReadCallType, ReadPromiseType
+from flowactor.codec import payloads
+from flowactor.errors import AlreadyExists, Refused
+from flowactor.machine.interaction.promises import parse_token
+from flowactor.web.actions import SIGNAL, UPDATE_SECONDS
+from flowactor.web.visit import Visit
+from flowactor.workflow import Call, HandlerKind, attach_context
+
+Arguments = bytes | str
+"""A payload that a node has converted, or else JSON as the command line takes it."""
+
+
+@frozen
+class Result:
+    """What an update or a query has returned, as a payload."""
+
+    payload: bytes
+
+
+class FormCall(Protocol):
+    """What a form sends."""
+
+    def type_request(self, arguments: str, /) -> ReadCallType | ReadPromiseType:
+        """The request for its type, which also converts ``arguments``."""
+
+    async def send(
+        self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], key: str, /
+    ) -> Response | Result:
+        """Make the call. Calls with the same ``key`` take effect once."""
+
+
+@frozen
+class StartCall:
+    """Starts a run. Version 0 is the newest."""
+
+    workflow_type: str
+    version: int
+
+    def type_request(self, arguments: str, /) -> ReadCallType:
+        return ReadCallType(self.workflow_type, self.version, START, "", arguments)
+
+    async def send(
+        self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], key: str, /
+    ) -> Response:
+        others = {name: value for name, value in options.items() if name != "id"}
+        workflow_id = options.get("id") or f"{self.workflow_type:.100}-{key:.16}"
+        try:
+            if isinstance(arguments, str):
+                started = await visit.client.start_json(
+                    self.workflow_type, arguments, id=workflow_id, version=self.version, **others
+                )
+            else:
+                call = Call(self.workflow_type, attach_context(arguments), Any, self.version)
+                started = await EncodedCalls(visit.client).start(call, workflow_id, others)
+        except AlreadyExists:
+            if options.get("id"):
+                raise
+            # The same form was sent twice, and a default such as ``uuid4`` has changed the input.
+            return visit.redirect("/run", id=workflow_id, did="start:1")
+        did = f"start:{'1' if started.created or not options.get('id') else ''}"
+        return visit.redirect("/run", id=workflow_id, run=started.run_id, did=did)
+
+
+@frozen
+class HandlerCall:
+    """Calls a signal, an update or a query of a run or an actor."""
+
+    workflow_type: str
+    version: int
+    run: Run
+    kind: HandlerKind
+    name: str
+
+    def type_request(self, arguments: str, /) -> ReadCallType:
+        return ReadCallType(self.workflow_type, self.version, self.kind.value, self.name, arguments)
+
+    async def send(
+        self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], key: str, /
+    ) -> Response | Result:
+        run, name = self.run, options.get("name", self.name)
+        if "key" in options:
+            run = (visit.client.get_actor(self.workflow_type, options["key"]).id, "")
+        if self.kind is HandlerKind.SIGNAL:
+            with suppress(Refused):  # below level 6, a signal cannot have an id
+                return await _signal(visit, run, name, arguments, key)
+            return await _signal(visit, run, name, arguments, None)
+        if isinstance(arguments, bytes):
+            calls, arguments = EncodedCalls(visit.client), attach_context(arguments)
+            if self.kind is HandlerKind.QUERY:
+                return Result(await calls.query(run, name, arguments))
+            return Result(await calls.update(run, name, arguments, key, UPDATE_SECONDS))
+        handle = visit.client.get_handle(*run)
+        if self.kind is HandlerKind.QUERY:
+            value = await handle.query_json(name, arguments)
+        else:
+            value = await handle.update_json(name, arguments, id=key, timeout=UPDATE_SECONDS)
+        return Result(payloads.encode_exact(value, Any, f"result of {name}"))
+
+
+async def _signal(
+    visit: Visit, run: Run, name: str, arguments: Arguments, key: str | None
+) -> Response:
+    if isinstance(arguments, str):
+        await visit.client.get_handle(*run).signal_json(name, arguments, id=key)
+    else:
+        await EncodedCalls(visit.client).signal(run, name, attach_context(arguments), key)
+    return visit.redirect("/run", id=run[0], run=run[1], did=f"{SIGNAL.name}:1")
+
+
+@frozen
+class PromiseCall:
+    """Resolves a promise. It needs no key, because only the first answer counts."""
+
+    run: Run
+    token: str
+
+    def type_request(self, arguments: str, /) -> ReadPromiseType:
+        return ReadPromiseType(*self.run, parse_token(self.token)[1], arguments)
+
+    async def send(
+        self, visit: Visit, arguments: Arguments, _options: Mapping[str, Any], _key: str, /
+    ) -> Response:
+        if isinstance(arguments, str):
+            changed = await visit.client.resolve_json(self.token, arguments)
+        else:
+            key = parse_token(self.token)[1]
+            changed = await EncodedCalls(visit.client).resolve(self.run, key, arguments)
+        return self.answered(visit, changed=changed)
+
+    def answered(self, visit: Visit, *, changed: bool) -> Response:
+        """Go back to the page of the run."""
+        did = f"promise:{'1' if changed else ''}"
+        return visit.redirect("/run", id=self.run[0], run=self.run[1], did=did)

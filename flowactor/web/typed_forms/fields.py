@@ -1,0 +1,333 @@
+"""Builds the fields of a form from a schema and from what the browser has sent.
+
+One pass yields both the controls to show and the JSON that they stand for. The form keeps all of
+its state in its own inputs, so adding a row to a list is a request like any other.
+
+An input is named by its path, such as ``arg.order.items.0.sku``. Inputs that belong to it have a
+suffix: ``:blank`` (what it means if it is empty), ``:zone``, ``:rows`` and ``:key``.
+"""
+
+import json
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+from urllib.parse import quote
+
+from attrs import Factory, define
+
+from flowactor.codec.payload_schema import Schema
+from flowactor.codec.typed_input import NAMES_KEYWORD
+from flowactor.errors import InvalidInput
+from flowactor.web.typed_forms import scalars
+from flowactor.web.typed_forms.shapes import MISSING, Shape, name_of, shape_of, shown, title_of
+
+EDIT: Final = "edit"
+"""The name of the buttons that change the form instead of sending it. Their value is a verb and the
+name of a field: ``add:arg.items``.
+"""
+_FIELDS_MAX: Final = 2000
+"""A larger form would take too long to render, and nobody could fill it in."""
+_DEPTH_MAX: Final = 12
+"""Values that are nested more deeply are entered as JSON."""
+_NONE: Final = "null"
+_REQUIRED: Final = "This field is required."
+
+Options = list[tuple[str, str]]
+"""The values and the labels of a menu."""
+
+
+@define
+class Field:
+    """A control, or a group of them.
+
+    Attributes:
+        name: the name of its input.
+        control: that of a ``Scalar``, or ``fixed``, ``choice``, ``radio``, ``union``, ``group``,
+            ``list`` or ``dict``.
+        steps: the ways in which the path of an error may name it within its parent.
+        value: its JSON, or ``MISSING``.
+        text: the content of its input. For a list or a dict, these are the numbers of its rows.
+        blanks, blank: what an empty control can mean, if the user has a choice, and that choice.
+        key: the input for its key, if it is a row of a dict.
+    """
+
+    name: str
+    title: str
+    steps: tuple[str, ...] = ()
+    control: str = "fixed"
+    value: Any = MISSING
+    text: str = ""
+    description: str = ""
+    hint: str = ""
+    placeholder: str = ""
+    is_required: bool = True
+    zone: str | None = None
+    options: Options = Factory(list)
+    blanks: Options = Factory(list)
+    blank: str = ""
+    key: "Field | None" = None
+    children: "list[Field]" = Factory(list)
+    errors: list[str] = Factory(list)
+
+    def walk(self) -> "Iterator[Field]":
+        """This field and all fields in it, in the order of the page."""
+        if self.key:
+            yield self.key
+        yield self
+        for child in self.children:
+            yield from child.walk()
+
+    @property
+    def is_valid(self) -> bool:
+        return not any(each.errors for each in self.walk())
+
+    def show_problems(self, problems: Iterable[tuple[str, str]]) -> None:
+        """Put each message next to the innermost field on its path. Fields that already have an
+        error are left alone, because the message only repeats it.
+        """
+        invalid = {id(each) for each in self.walk() if not each.is_valid}
+        for path, text in problems:
+            field, rest = self._find(path)
+            if id(field) not in invalid:
+                message = text.removeprefix("Value error, ").removeprefix("Assertion failed, ")
+                is_inside = field.control == "json" and rest
+                field.errors.append(f"{rest.lstrip('.')}: {message}" if is_inside else message)
+
+    def _find(self, path: str) -> "tuple[Field, str]":
+        if self.control == "union" and self.children:
+            # Pydantic puts the name of the union's member into the path.
+            rests = (path, re.sub(r"^\.[^.\[]*", "", path))
+            found = (self.children[0]._find(rest) for rest in rests)  # noqa: SLF001
+            field, rest = min(found, key=lambda each: len(each[1]))
+            return (self if field.control == "fixed" else field), rest
+        for child in self.children:
+            for step in child.steps:
+                if path.startswith(step) and path[len(step) :][:1] in ("", ".", "["):
+                    field, rest = child._find(path[len(step) :])  # noqa: SLF001
+                    return (self if field.control == "fixed" else field), rest
+        return self, path
+
+
+def build_fields(schema: Schema, name: str, form: Mapping[str, str]) -> Field:
+    """The group of fields for the schema of an object. ``name`` is the prefix of their inputs.
+
+    Raises:
+        InvalidInput: the form has too many fields.
+    """
+    root = Field(name, "")
+    _Builder(schema.get("$defs", {}), form).group(root, schema)
+    return root
+
+
+def focus_of(root: Field, form: Mapping[str, str]) -> str:
+    """The name of the control at which the user continues: an edited one, or the first error."""
+    verb, _, name = form.get(EDIT, "").partition(":")
+    for field in root.walk():
+        if verb == "add" and field.name == name and field.children:
+            return _first_control(field.children[-1])
+        if (verb, field.name) in (("show", name), ("remove", name.rpartition(".")[0])):
+            return field.name
+        if field.errors and field is not root:
+            return _first_control(field)
+    return ""
+
+
+def _first_control(field: Field) -> str:
+    controls = (each for each in field.walk() if each.control not in ("group", "fixed"))
+    return next(controls, field).name
+
+
+class _Builder:
+    def __init__(self, definitions: Mapping[str, Schema], form: Mapping[str, str]) -> None:
+        self._definitions: Final = definitions
+        self._form: Final = form
+        self._count = 0
+        self._rows_above = 0
+
+    def fill(self, field: Field, schema: Schema) -> Field:
+        """Give a field its control and its value."""
+        self._count += 1
+        if self._count > _FIELDS_MAX:
+            raise InvalidInput(f"the form has more than {_FIELDS_MAX} fields: use JSON instead")
+        shape = shape_of(schema if isinstance(schema, dict) else {}, self._definitions)
+        field.description, field.text = shape.description, self._form.get(field.name, "")
+        member = shape.members[0] if field.name.count(".") < _DEPTH_MAX else {}
+        may_be_absent = shape.is_nullable or not field.is_required
+        constants = [member["const"]] if "const" in member else member.get("enum", ())
+        if member and (len(shape.members) > 1 or (_is_group(member) and may_be_absent)):
+            self._union(field, shape)
+        elif len(constants) == 1 and not shape.is_nullable:
+            field.value = constants[0]
+        elif constants or member.get("type") == "boolean":
+            self._choice(field, shape, constants or [True, False])
+        elif _is_group(member):
+            self.group(field, member)
+        elif member.get("type") == "array" and "prefixItems" not in member:
+            self._rows(field, shape, "list", member.get("items", {}))
+        elif member.get("type") == "object" and _has_typed_values(member):
+            self._rows(field, shape, "dict", member["additionalProperties"])
+        else:
+            self._scalar(field, shape, member)
+        return field
+
+    def group(self, field: Field, schema: Schema) -> None:
+        """The fields of an object, or the items of a tuple."""
+        field.control = "group"
+        for index, item in enumerate(schema.get("prefixItems", ())):
+            title = title_of(item.get("title", f"item {index + 1}"), {})
+            field.children.append(
+                self.fill(Field(f"{field.name}.{index}", title, (f"[{index}]",)), item)
+            )
+        if field.children:
+            field.value = [_or_none(child.value) for child in field.children]
+            return
+        field.value = {}
+        for name, item in schema["properties"].items():
+            if name != "$type":
+                segment = quote(name, safe="").replace(".", "%2E")
+                steps = (f".{name}", f"[{name!r}]")
+                child = Field(f"{field.name}.{segment}", title_of(name, item), steps)
+                child.is_required = name in schema.get("required", ())
+                field.children.append(self.fill(child, item))
+                if child.value is not MISSING:
+                    field.value[name] = child.value
+
+    def _scalar(self, field: Field, shape: Shape, schema: Schema) -> None:
+        scalar = scalars.scalar_of(schema)
+        is_string = scalar in (scalars.TEXT, scalars.LINES, scalars.PASSWORD)
+        field.control = scalar.control
+        field.hint = ", ".join(filter(None, (scalar.hint, *scalars.limits_of(schema))))
+        if scalar.zone is not None:
+            field.zone = self._form.get(f"{field.name}:zone", scalar.zone)
+        if shape.default not in (MISSING, None, "") and scalar is not scalars.PASSWORD:
+            field.placeholder = f"Default: {shown(shape.default):.100}"
+        if is_string and not schema.get("minLength"):
+            self._blank(field, shape, "", "an empty string")
+        else:
+            self._blank(field, shape)
+        if field.text if is_string else field.text.strip():
+            field.errors.clear()
+            try:
+                field.value = scalar.parse(field.text, field.zone or "")
+            except ValueError as error:
+                field.value, field.errors = MISSING, [str(error)]
+
+    def _blank(self, field: Field, shape: Shape, empty: Any = MISSING, label: str = "") -> None:
+        """Give a field the value that it has if its control is empty. ``empty`` is the value of its
+        type that looks like an empty control.
+        """
+        meanings: dict[str, tuple[str, Any]] = {}
+        if not field.is_required:
+            is_empty = empty is not MISSING and shape.default == empty
+            default = "None" if shape.default is None else label if is_empty else "the default"
+            meanings["default"] = (default, MISSING)
+        if shape.is_nullable and (field.is_required or shape.default is not None):
+            meanings["none"] = ("None", None)
+        if not meanings and empty in (MISSING, ""):
+            meanings["error"] = ("an error", MISSING)
+        if empty is not MISSING and (field.is_required or shape.default != empty):
+            meanings["empty"] = (label, empty)
+        chosen = self._form.get(f"{field.name}:blank", "")
+        field.blank = chosen if chosen in meanings else next(iter(meanings))
+        field.value = meanings[field.blank][1]
+        if len(meanings) > 1:
+            field.blanks = [(key, text) for key, (text, _) in meanings.items()]
+        if field.blank == "error":
+            field.errors.append(_REQUIRED)
+        field.is_required = field.is_required and not shape.is_nullable
+
+    def _absences(self, field: Field, shape: Shape, default: str) -> Options:
+        """The entries of a menu that stand for the default and for None."""
+        options = []
+        if not field.is_required:
+            known = "Default" if shape.default is MISSING else f"Default ({default:.40})"
+            options.append(("", "None" if shape.default is None else known))
+        if shape.is_nullable and (field.is_required or shape.default is not None):
+            options.append((_NONE, "None"))
+        return options
+
+    def _choice(self, field: Field, shape: Shape, values: list[Any]) -> None:
+        names = shape.members[0].get(NAMES_KEYWORD, ())
+        labels = {json.dumps(value): shown(value) for value in values}
+        if len(names) == len(labels) and not all(isinstance(value, str) for value in values):
+            labels = dict(zip(labels, names, strict=True))
+        default = "" if shape.default is MISSING else labels.get(json.dumps(shape.default), "?")
+        field.control = "radio" if shape.members[0].get("type") == "boolean" else "choice"
+        field.options = [*self._absences(field, shape, default), *labels.items()]
+        if field.text and field.text in dict(field.options):
+            field.value = json.loads(field.text)
+        elif field.text or field.is_required:
+            field.errors.append("Choose one of the options.")
+        if field.is_required and field.control == "choice":
+            field.options.insert(0, ("", "Choose…"))
+
+    def _union(self, field: Field, shape: Shape) -> None:
+        members = {str(index): member for index, member in enumerate(shape.members)}
+        default = "" if shape.default is MISSING else shown(shape.default)
+        field.control = "union"
+        field.options = self._absences(field, shape, default)
+        field.options += [(key, name_of(member)) for key, member in members.items()]
+        if field.text not in dict(field.options):
+            field.text = field.options[0][0]
+        if field.text == _NONE:
+            field.value = None
+        elif (member := members.get(field.text)) is not None:
+            child = self.fill(Field(f"{field.name}.{field.text}", name_of(member)), member)
+            child.description = "" if child.description == field.description else child.description
+            field.children, field.value = [child], shape.selected(member, child.value)
+
+    def _rows(self, field: Field, shape: Shape, control: str, item: Schema) -> None:
+        field.control, field.hint = control, ", ".join(scalars.limits_of(shape.members[0]))
+        self._blank(field, shape, [] if control == "list" else {}, f"an empty {control}")
+        if shape.default not in (MISSING, None, [], {}):
+            field.placeholder = f"Default: {shown(shape.default):.100}"
+        # In a row, an initial row could repeat forever.
+        has_row = field.is_required and not self._rows_above
+        sent = self._form.get(f"{field.name}:rows", "0" if has_row else "")
+        numbers = list(dict.fromkeys(map(int, re.findall(r"[0-9]{1,9}", sent))))
+        edit = self._form.get(EDIT)
+        if edit == f"add:{field.name}":
+            numbers.append(max(numbers, default=-1) + 1)
+        numbers = [each for each in numbers if edit != f"remove:{field.name}.{each}"]
+        field.text = ",".join(map(str, numbers))
+        self._rows_above += 1
+        for index, number in enumerate(numbers):
+            title = f"Item {index + 1}" if control == "list" else "Value"
+            row = Field(f"{field.name}.{number}", title, (f"[{index}]",))
+            field.children.append(self.fill(row, item))
+            row.description = ""  # it would be the same in each row
+        self._rows_above -= 1
+        if field.children and control == "list":
+            field.value = [_or_none(row.value) for row in field.children]
+        elif field.children:
+            field.value = self._entries(field.children)
+
+    def _entries(self, rows: Iterable[Field]) -> dict[str, Any]:
+        entries: dict[str, Any] = {}
+        for row in rows:
+            name = f"{row.name}:key"
+            key = self._form.get(name, "")
+            row.key, row.steps = Field(name, "Key", (), "text", text=key), (f".{key}", f"[{key!r}]")
+            if not key or key in entries:
+                row.key.errors.append("Another row has this key." if key else _REQUIRED)
+            else:
+                entries[key] = _or_none(row.value)
+        return entries
+
+
+def _is_group(schema: Schema) -> bool:
+    """True for an object with declared fields, and for a tuple whose items are all required."""
+    if "prefixItems" in schema:
+        return bool(schema.get("minItems") == len(schema["prefixItems"]))
+    return "properties" in schema
+
+
+def _has_typed_values(schema: Schema) -> bool:
+    """False for ``dict[str, Any]``, which is easier to write as JSON."""
+    values = schema.get("additionalProperties")
+    return isinstance(values, dict) and bool(values)
+
+
+def _or_none(value: Any) -> Any:
+    """An invalid row keeps its place, so that the errors of later rows have the right index."""
+    return None if value is MISSING else value

@@ -1,0 +1,128 @@
+"""Simplifies a JSON Schema to the alternatives among which the user of a form can choose."""
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from attrs import frozen
+
+from flowactor.codec.payload_schema import Schema
+from flowactor.codec.typed_input import CLASS_KEYWORD
+
+MISSING: Final[Any] = object()
+"""No value at all, as opposed to None."""
+
+_WRAPPER: Final = "x-wrapper"
+"""In a member of a union: the ``"$type"`` that selects it, if it is not an object."""
+_WRAPPERS: Final = {
+    "date-time": "datetime",
+    "date": "date",
+    "time": "time",
+    "uuid": "UUID",
+    "decimal": "Decimal",
+}
+"""Without its type, such a string would stay a string in ``date | str``."""
+_TYPE_NAMES: Final = {"array": "list", "object": "dict", "number": "float"}
+_REFERENCES_MAX: Final = 16
+"""A type alias may refer to itself."""
+
+
+@frozen
+class Shape:
+    """What a value may be.
+
+    Attributes:
+        members: its alternatives other than None, without references. There is usually one.
+        default: ``MISSING`` if it has none, or if only the class can compute it.
+        is_discriminated: a field of each member tells them apart.
+    """
+
+    members: tuple[Schema, ...]
+    is_nullable: bool
+    default: Any
+    description: str
+    is_discriminated: bool
+
+    def selected(self, member: Schema, value: Any) -> Any:
+        """A value of one member, marked so that no other member of the union can take it."""
+        if len(self.members) == 1 or self.is_discriminated or value is MISSING:
+            return value
+        if isinstance(value, dict) and CLASS_KEYWORD in member and "properties" in member:
+            return {"$type": member[CLASS_KEYWORD], **value}
+        name = member.get(_WRAPPER) or _WRAPPERS.get(member.get("format", ""))
+        name = name or ("enum" in member and member.get(CLASS_KEYWORD))
+        return {"$type": name, "$value": value} if name else value
+
+
+def shape_of(schema: Schema, definitions: Mapping[str, Schema]) -> Shape:
+    """Resolve the references of a schema, and flatten its unions."""
+    members: list[Schema] = []
+    is_nullable = False
+    for member in _flattened(schema, definitions, _REFERENCES_MAX):
+        if member.get("type") == "null":
+            is_nullable = True
+        elif "$value" not in member.get("properties", {}):
+            members.append(member)
+        elif members and (name := member["properties"]["$type"].get("const")):
+            members[-1] = members[-1] | {_WRAPPER: name}  # it follows the plain form of its type
+    if any(member.get("format") == "decimal" for member in members):
+        # Pydantic also takes a decimal as a number, which would lose digits.
+        number = next((x for x in members if x.get("type") == "number"), {})
+        others = (x for x in members if x is not number)
+        members = [number | x if x.get("format") == "decimal" else x for x in others]
+    own = members[0].get("description", "") if len(members) == 1 else ""
+    is_discriminated = any("discriminator" in x for x in (schema, *schema.get("anyOf", ())))
+    return Shape(
+        tuple(members) or ({"const": None},),
+        is_nullable and bool(members),
+        schema.get("default", MISSING),
+        schema.get("description") or own.partition("\n\n")[0],
+        is_discriminated,
+    )
+
+
+def _flattened(schema: Any, definitions: Mapping[str, Schema], budget: int) -> Iterator[Schema]:
+    if not isinstance(schema, dict) or not budget:
+        yield {}
+    elif "$ref" in schema:
+        target = definitions.get(schema["$ref"].rpartition("/")[2], {})
+        beside = {key: item for key, item in schema.items() if key not in ("$ref", "title")}
+        yield from _flattened(target | beside, definitions, budget - 1)
+    elif parts := schema.get("anyOf") or schema.get("oneOf"):
+        for part in parts:
+            yield from _flattened(part, definitions, budget - 1)
+    elif len(schema.get("allOf", ())) == 1:  # a reference with a default, before Pydantic 2.9
+        yield from _flattened(schema["allOf"][0], definitions, budget - 1)
+    elif isinstance(schema.get("type"), list):
+        yield from (schema | {"type": kind} for kind in schema["type"])
+    else:
+        yield schema
+
+
+def name_of(member: Schema) -> str:
+    """What a menu calls a member of a union."""
+    if CLASS_KEYWORD in member:
+        return str(member.get("title") or member[CLASS_KEYWORD].rpartition(".")[2])
+    if values := [member["const"]] if "const" in member else member.get("enum"):
+        return f"{', '.join(map(shown, values)):.60}"
+    kind = member.get("format") or member.get("type", "JSON")
+    return str(_TYPE_NAMES.get(kind, kind))
+
+
+def title_of(name: str, schema: Any) -> str:
+    """The label of a field: its declared title, or else ``unit_price`` as ``Unit price``."""
+    words = re.sub(r"(?<=[a-z0-9])(?=[A-Z][a-z])|_+", " ", name).strip() or name
+    declared = str(schema.get("title", "")) if isinstance(schema, dict) else ""
+    if declared not in ("", name.title().replace("_", " ").strip()):  # which Pydantic makes up
+        return declared
+    return words if words.isupper() else words.capitalize()
+
+
+def shown(value: Any) -> str:
+    """A default or a choice in a label."""
+    if isinstance(value, bool):
+        return "Yes" if value else "No"
+    if isinstance(value, str) and value:
+        return value
+    return "None" if value is None else json.dumps(value, ensure_ascii=False)
