@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
-from flowactor.workflow import step_context
+from flowactor.workflow import logger, step_context
 from flowactor.workflow.step_calls import current_step
 
 _PLAIN: Final = (str, int, float, bool, bytes, type(None))
@@ -45,11 +45,15 @@ def handle_records(records: Iterable[bytes]) -> None:
     """Handle records of a worker as if their step had logged them in this thread. May block."""
     for data in records:
         try:
-            info, fields = pickle.loads(data)  # noqa: S301  # from our own worker
+            info, fields, is_for_handlers = pickle.loads(data)  # noqa: S301  # from our own worker
             record = logging.makeLogRecord({})
             vars(record).update({name: _unpacked(value) for name, value in fields.items()})
             with nullcontext() if info is None else step_context(info):
-                logging.getLogger(record.name).handle(record)
+                target = logging.getLogger(record.name)
+                if is_for_handlers and not target.disabled:
+                    target.handle(record)
+                elif target is logger.logger:
+                    target.filter(record)  # only for the log of its run
         except BaseException:  # noqa: BLE001  # not logged: logging is what failed
             with suppress(OSError, ValueError):
                 traceback.print_exc()
@@ -100,16 +104,36 @@ class LogForwarder(logging.Handler):
         wanted = dict.fromkeys(self._levels, logging.NOTSET) | dict(levels.by_name)
         self._levels = levels.by_name
         for name, level in wanted.items():
-            if (logger := logging.getLogger(name)).level != level:
-                logger.setLevel(level)
+            if (named := logging.getLogger(name)).level != level:
+                named.setLevel(level)
         if logging.root.manager.disable != levels.disabled:
             logging.disable(levels.disabled)
 
+    @contextmanager
+    def forwarding_run_logs(self) -> Iterator[None]:
+        """During the block, also forward the lines of ``fa.logger`` that no handler gets."""
+
+        def forward(record: logging.LogRecord) -> bool:
+            if not logger.logger.isEnabledFor(record.levelno):
+                with self.lock or nullcontext():
+                    self._forward(record, is_for_handlers=False)
+            return True
+
+        logger.logger.addFilter(forward)
+        try:
+            yield
+        finally:
+            logger.logger.removeFilter(forward)
+
     def emit(self, record: logging.LogRecord) -> None:
         """See ``logging.Handler``."""
+        self._forward(record, is_for_handlers=True)
+
+    def _forward(self, record: logging.LogRecord, *, is_for_handlers: bool) -> None:
         try:
             info = current_step()
-            self._send(pickle.dumps((info and evolve(info, reporter=None), _fields_of(record))))
+            info = info and evolve(info, reporter=None)
+            self._send(pickle.dumps((info, _fields_of(record), is_for_handlers)))
         except Exception:  # noqa: BLE001  # as in every handler
             self.handleError(record)
 

@@ -187,7 +187,8 @@ def _perform(job: WorkerJob, reports: ReportWriter, logs: LogForwarder) -> tuple
     reporter = PipeReporter(reports, job.last_details or b"")
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
     try:
-        return copy_context().run(call_body, function, hooks, job, info), helpers
+        with logs.forwarding_run_logs():
+            return copy_context().run(call_body, function, hooks, job, info), helpers
     finally:
         reporter.is_over = True
 

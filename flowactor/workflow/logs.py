@@ -1,6 +1,7 @@
 """The logger for workflow code. Each line is written once, however often the code is replayed."""
 
 import logging
+import sys
 from collections.abc import MutableMapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -55,10 +56,35 @@ def is_repeated() -> bool:
 class ReplaySafeLogger(_Adapter):
     """Silent in standbys, replays and queries. Records carry ``workflow_id`` and ``run_id``, and in
     a step also ``step`` and ``attempt``.
+
+    Lines from ``INFO`` on appear in the run's log even if the program's handlers do not get them.
+    To change that, set a level on the logger ``flowactor.run``.
     """
 
     def isEnabledFor(self, level: int) -> bool:  # noqa: N802  # the standard library's name
-        return not is_repeated() and self.logger.isEnabledFor(level)
+        return not is_repeated() and (self.logger.isEnabledFor(level) or self._is_kept(level))
+
+    def _is_kept(self, level: int) -> bool:
+        """Nodes and workers collect the log of a run with a filter, which needs no handler."""
+        is_wanted = level >= (self.logger.level or logging.INFO)
+        return is_wanted and bool(self.logger.filters) and level > self.logger.manager.disable
+
+    def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
+        if not self.isEnabledFor(level):
+            return
+        if self.logger.isEnabledFor(level):
+            kwargs["stacklevel"] = kwargs.get("stacklevel", 1) + 1  # skip this method
+            super().log(level, msg, *args, **kwargs)
+            return
+        error = kwargs.get("exc_info") or None
+        if isinstance(error, BaseException):
+            error = (type(error), error, error.__traceback__)
+        elif error is not None and not isinstance(error, tuple):
+            error = sys.exc_info()
+        extra = self.process(msg, kwargs)[1].get("extra")
+        self.logger.filter(
+            self.logger.makeRecord(self.logger.name, level, "", 0, msg, args, error, extra=extra)
+        )
 
     def process(
         self, msg: Any, kwargs: MutableMapping[str, Any]
