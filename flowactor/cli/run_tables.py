@@ -8,6 +8,7 @@ from typing import Final
 from flowactor.cli.output import Output
 from flowactor.client.views.json_shapes import payload, time
 from flowactor.client.views.runs import failed_count, failure_line
+from flowactor.client.views.values import brief
 from flowactor.cluster.protocol.calls import CallsView, FailedMessage
 from flowactor.cluster.protocol.requests import EventView
 from flowactor.cluster.protocol.run_views import RunView, StepView
@@ -75,7 +76,7 @@ def owner(view: RunView) -> str:
 
 
 def shortened(data: bytes) -> str:
-    text = repr(payload(data))
+    text = brief(payload(data))
     return text if len(text) <= PAYLOAD_CHARACTERS_MAX else text[: PAYLOAD_CHARACTERS_MAX - 1] + "…"
 
 

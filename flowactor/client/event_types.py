@@ -7,6 +7,7 @@ imported that workflow, ``EventView.value`` can therefore return what the workfl
 import re
 from collections.abc import Iterable
 from functools import cached_property, partial
+from types import GenericAlias
 from typing import Any, Final, TypeVar
 
 from flowactor.cluster.protocol.requests import EventView
@@ -44,6 +45,20 @@ class EventTypes:
                 name = self._children.pop(event.detail.rpartition(": ")[0], "")
             if event.payload:
                 event._decode_with(partial(self._decode, event.kind, name))  # noqa: SLF001
+
+    def hint(self, kind: str, name: str) -> Any:
+        """The declared type of an event's payload, or None if it is unknown. Arguments are a tuple.
+
+        ``name`` is the event's detail, or the workflow type of a child.
+        """
+        signature = self._signature(kind, name)
+        if signature is None:
+            return None
+        try:
+            hints = tuple(signature.hints.values())
+        except ConfigurationError:
+            return None
+        return signature.returns if kind in _RESULTS else GenericAlias(tuple, hints)
 
     def _decode(self, kind: str, name: str, payload: bytes) -> Any:
         signature = self._signature(kind, name)

@@ -4,11 +4,12 @@ import json
 from collections.abc import Callable
 from datetime import UTC, datetime
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from flowactor.client.search import term_of
 from flowactor.client.views.json_shapes import payload
 from flowactor.client.views.runs import failed_count
+from flowactor.client.views.values import size, without_declared_types, without_outer_type
 from flowactor.cluster.protocol.group_health import node_state
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.limits import NANOSECONDS
@@ -24,18 +25,18 @@ _TEXT_MAX: Final = 100_000
 
 
 def duration(length_ns: float) -> str:
-    """Two units at most: ``12 ms``, ``3.4 s``, ``5 min 12 s``, ``3 d 4 h``."""
+    """Rounded to two units at most: ``12 ms``, ``3.4 s``, ``5 min 12 s``, ``3 d 4 h``."""
     seconds = max(0.0, length_ns / _SECOND)
     if seconds < 0.9995:
         return f"{seconds * 1000:.0f} ms"
     if seconds < 59.95:
         return f"{seconds:.1f} s" if seconds < 9.95 else f"{seconds:.0f} s"
-    whole = round(seconds)
     sizes = [*_UNITS, (1, "s")]
-    for (size, unit), (next_size, next_unit) in pairwise(sizes):
-        if whole >= size:
-            rest = whole % size // next_size
-            return f"{whole // size} {unit}" + (f" {rest} {next_unit}" if rest else "")
+    for at, ((size, unit), (next_size, next_unit)) in enumerate(pairwise(sizes)):
+        precision = sizes[min(at + 2, len(sizes) - 1)][0]  # of the next smaller pair of units
+        if round(seconds / precision) * precision >= size:
+            count, rest = divmod(round(seconds / next_size), size // next_size)
+            return f"{count} {unit}" + (f" {rest} {next_unit}" if rest else "")
     raise AssertionError("shorter than a minute")
 
 
@@ -53,12 +54,12 @@ def attributes(run: RunView) -> list[tuple[str, str, str]]:
 
 
 def ago(stamp_ns: int, now_ns: int) -> str:
-    """``just now``, ``12 s ago``, ``3 min ago``, ``in 5 s``."""
+    """``just now``, ``12 s ago``, ``3 min ago``, ``in 5 s``, ``in 2 d 12 h``. It is rounded."""
     seconds = round((now_ns - stamp_ns) / _SECOND)
     if -1 <= seconds <= 1:
         return "just now"
-    size, unit = next(((size, unit) for size, unit in _UNITS if abs(seconds) >= size), (1, "s"))
-    text = f"{abs(seconds) // size} {unit}"
+    length = abs(seconds)
+    text = f"{length} s" if length < 60 else duration(round(length / 60) * 60 * _SECOND)
     return f"{text} ago" if seconds > 0 else f"in {text}"
 
 
@@ -73,28 +74,50 @@ def iso(stamp_ns: int) -> str:
     return stamp.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def pretty(data: bytes) -> str:
+class Shown(NamedTuple):
+    """A payload as indented JSON. ``caption`` names its type if no hint is known."""
+
+    text: str
+    caption: str
+
+
+def shown(data: bytes, hint: Any = None, is_call: bool = False) -> Shown:
+    """A payload for people, without the ``"$type"`` keys that repeat its type hint.
+
+    Args:
+        data: the payload.
+        hint: its declared type, or None if that is unknown. For a call, a ``tuple[...]``.
+        is_call: it holds arguments. A single one is shown without brackets, as commands take it.
+    """
+    value, caption = _json(data, hint, is_call)
+    if is_call and isinstance(value, list) and len(value) == 1 and not isinstance(value[0], list):
+        value = value[0]
+    return Shown(json.dumps(value, ensure_ascii=False, indent=2), caption)
+
+
+def _json(data: bytes, hint: Any, is_call: bool) -> tuple[Any, str]:
+    value = payload(data)
+    if hint is not None:
+        return without_declared_types(value, hint), ""
+    if not (is_call and isinstance(value, list)):
+        return without_outer_type(value)
+    pairs = [without_outer_type(each) for each in value]
+    return [each for each, _ in pairs], ", ".join(caption for _, caption in pairs if caption)
+
+
+def pretty(data: bytes, hint: Any = None) -> str:
     """A payload as indented JSON."""
-    return json.dumps(payload(data), ensure_ascii=False, indent=2)
+    return shown(data, hint).text
 
 
-def arguments(data: bytes) -> str:
-    """The arguments of a call as indented JSON: one alone without brackets, as commands take it."""
-    values = payload(data)
-    is_one = isinstance(values, list) and len(values) == 1 and not isinstance(values[0], list)
-    return json.dumps(values[0] if is_one else values, ensure_ascii=False, indent=2)
+def arguments(data: bytes, hint: Any = None) -> str:
+    """The arguments of a call as indented JSON."""
+    return shown(data, hint, is_call=True).text
 
 
-def one_line(data: bytes) -> str:
+def one_line(data: bytes, hint: Any = None) -> str:
     """A payload as JSON in one line."""
-    return json.dumps(payload(data), ensure_ascii=False)
-
-
-def size(count: int) -> str:
-    """Bytes in the largest unit that fits: ``3.4 GB``."""
-    power = min(4, (len(str(count)) - 1) // 3)
-    number = count / 1000**power
-    return f"{number:.{1 if power and number < 10 else 0}f} {('B', 'kB', 'MB', 'GB', 'TB')[power]}"
+    return json.dumps(_json(data, hint, is_call=True)[0], ensure_ascii=False)
 
 
 def words(name: str) -> str:
@@ -135,6 +158,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "node_state": node_state,
     "one_line": one_line,
     "pretty": pretty,
+    "shown": shown,
     "size": size,
     "stopwatch": stopwatch,
     "summary": summary,

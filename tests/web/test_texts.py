@@ -1,0 +1,104 @@
+"""Times and values as people read them."""
+
+import json
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+import pytest
+from pydantic import BaseModel
+
+from flowactor.cli.run_tables import shortened
+from flowactor.client.views.values import brief, without_declared_types
+from flowactor.codec.blob_ids import HIDDEN_KEY
+from flowactor.codec.payloads import encode_payload, payload_to_json
+from flowactor.web.texts import ago, duration, shown
+
+SECOND, HOUR, DAY = 1_000_000_000, 3600, 86_400
+
+
+@pytest.mark.parametrize(
+    ("seconds", "text"),
+    [
+        (3 * DAY - 60, "3 d"),
+        (3 * DAY - 2 * HOUR, "2 d 22 h"),
+        (DAY - 10, "1 d"),
+        (DAY - 600, "23 h 50 min"),
+        (2 * HOUR - 60, "1 h 59 min"),
+        (HOUR - 5, "1 h"),
+        (119, "2 min"),
+        (59, "59 s"),
+    ],
+)
+def test_relative_times_are_rounded(seconds, text):
+    """A time never reads almost a whole unit too short, in the future or in the past."""
+    assert ago(seconds * SECOND, 0) == f"in {text}"
+    assert ago(0, seconds * SECOND) == f"{text} ago"
+
+
+@pytest.mark.parametrize(
+    ("seconds", "text"),
+    [(3 * DAY - 1, "3 d"), (2 * HOUR - 1, "2 h"), (HOUR - 1, "59 min 59 s"), (59.97, "1 min")],
+)
+def test_durations_are_rounded(seconds, text):
+    """The second unit is rounded, and carries over into the first."""
+    assert duration(seconds * SECOND) == text
+
+
+class Card(BaseModel):
+    last: int
+
+
+class GoldCard(Card):
+    pass
+
+
+class Cash(BaseModel):
+    cents: int
+
+
+class Basket(BaseModel):
+    cards: list[Card]
+    paid: Card | Cash
+
+
+@dataclass
+class Wallet:
+    card: Card | None
+
+
+CARD = Card(last=1)
+BASKET = Basket(cards=[CARD], paid=Cash(cents=2))
+CASH = {"$type": f"{__name__}.Cash", "cents": 2}
+
+
+@pytest.mark.parametrize(
+    ("value", "hint", "expected"),
+    [
+        (BASKET, Basket, {"cards": [{"last": 1}], "paid": CASH}),
+        (Wallet(CARD), Wallet, {"card": {"last": 1}}),
+        ({"a": (1, CARD)}, dict[str, tuple[int, Annotated[Card, 1]]], {"a": [1, {"last": 1}]}),
+        (Cash(cents=2), Any, CASH),
+        (GoldCard(last=1), Card, {"$type": f"{__name__}.GoldCard", "last": 1}),
+    ],
+    ids=["model", "dataclass", "containers", "any", "subclass"],
+)
+def test_only_declared_types_are_left_out(value, hint, expected):
+    """The name of a class stays wherever the hint does not tell it."""
+    assert json.loads(shown(encode_payload(value, hint, "test"), hint).text) == expected
+
+
+def test_a_blob_is_shown_with_its_size():
+    """Its hidden key and its class would only be noise."""
+    name = "fablob_" + "0" * 32
+    blob = {"$type": "Blob", "id": name, "key": HIDDEN_KEY, "size": 67_108_864}
+    assert without_declared_types([blob], Any) == [f"Blob of 67 MB, {name}"]
+    assert brief(blob) == f"<Blob of 67 MB, {name}>"
+
+
+def test_without_a_hint_the_class_is_a_caption():
+    """Nothing is lost, the command line writes it like Python, and JSON output keeps it."""
+    data = encode_payload([CARD, CARD], list[Card], "test")
+    text, caption = shown(data)
+    assert (json.loads(text), caption) == ([{"last": 1}] * 2, f"list of {__name__}.Card")
+    assert shortened(data) == "[Card(last=1), Card(last=1)]"
+    assert payload_to_json(data)[0] == {"$type": f"{__name__}.Card", "last": 1}
