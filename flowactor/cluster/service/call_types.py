@@ -5,7 +5,7 @@ Nothing here is replicated, so only the nodes that a request passes through need
 
 import inspect
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from flowactor.cluster.protocol import validation
 from flowactor.cluster.protocol.call_types import START, CallType, ReadCallType, ReadPromiseType
@@ -57,7 +57,9 @@ def _call_of(definition: WorkflowDefinition, kind: str, name: str) -> tuple[Sign
 
 
 def _input_of(signature: Signature, text: str) -> TypedInput:
-    encode = partial(payloads.for_request, signature.encode, ())
+    def encode(values: dict[str, Any]) -> bytes:
+        return payloads.for_request(signature.encode, (), values)
+
     return typed_input(signature.hints, signature.defaults, text, encode)
 
 

@@ -88,6 +88,8 @@ class Field:
         invalid = {id(each) for each in self.walk() if not each.is_valid}
         for path, text in problems:
             field, rest = self._find(path)
+            if field.key and rest == ".[key]":  # as Pydantic marks an invalid key
+                field = field.key
             if id(field) not in invalid:
                 message = text.removeprefix("Value error, ").removeprefix("Assertion failed, ")
                 is_inside = field.control == "json" and rest
@@ -144,8 +146,8 @@ class _Builder:
         self._count = 0
         self._rows_above = 0
 
-    def fill(self, field: Field, schema: Schema) -> Field:
-        """Give a field its control and its value."""
+    def fill(self, field: Field, schema: Schema | bool) -> Field:
+        """Give a field its control and its value. The schema ``true`` allows any value."""
         self._count += 1
         if self._count > _FIELDS_MAX:
             raise InvalidInput(f"the form has more than {_FIELDS_MAX} fields: use JSON instead")
