@@ -129,14 +129,14 @@ async def _fork(handle: WorkflowHandle[Any], form: Form) -> bool:
 
 FORK: Final = Action(
     "fork",
-    "Fork",
-    "Go on from the step that failed, in a new run that keeps the results before it. If a saga has"
-    " compensated, the new run starts before the first compensated step.",
+    "Retry from the failed step",
+    "Continue from the step that failed, in a new run (a fork) that keeps the results before it. If"
+    " a saga has compensated, the new run starts before the first compensated step.",
     _fork,
     "forked",
     "forked or replaced before",
     lambda run: not run.status.is_open and not run.repair.replaced_by,
-    (Field("before", "Before step", "leave it empty for the one that failed"),),
+    (Field("before", "Before step", "optional, to start earlier"),),
     statuses=(RunStatus.FAILED,),
 )
 

@@ -32,10 +32,10 @@ def duration(length_ns: float) -> str:
     if seconds < 59.95:
         return f"{seconds:.1f} s" if seconds < 9.95 else f"{seconds:.0f} s"
     sizes = [*_UNITS, (1, "s")]
-    for at, ((size, unit), (next_size, next_unit)) in enumerate(pairwise(sizes)):
+    for at, ((large, unit), (small, next_unit)) in enumerate(pairwise(sizes)):
         precision = sizes[min(at + 2, len(sizes) - 1)][0]  # of the next smaller pair of units
-        if round(seconds / precision) * precision >= size:
-            count, rest = divmod(round(seconds / next_size), size // next_size)
+        if round(seconds / precision) * precision >= large:
+            count, rest = divmod(round(seconds / small), large // small)
             return f"{count} {unit}" + (f" {rest} {next_unit}" if rest else "")
     raise AssertionError("shorter than a minute")
 

@@ -23,6 +23,7 @@ from flowactor.security import Account, Role
 from flowactor.web import texts
 from flowactor.web.assets import Assets
 from flowactor.web.guard import FORM_FIELD
+from flowactor.web.histories import Histories
 from flowactor.web.visitors import ANYBODY, Visitors, remote_of
 
 _FOLDER: Final = Path(__file__).parent
@@ -48,6 +49,7 @@ class Site:
     clock: Clock = field(factory=SystemClock)
     without_graph: set[tuple[str, int]] = field(factory=set)
     """Workflow types and versions that are no graphs."""
+    histories: Histories = field(factory=Histories)
     templates: jinja2.Environment = field(init=False)
 
     @templates.default

@@ -130,6 +130,15 @@ document.addEventListener("toggle", (event) => {
   if (event.target.matches(".menu[open]")) event.target.querySelector("form input:not([type=hidden]), textarea")?.focus();
 }, true);
 
+// The address names the open groups, so that they are still open after a reload.
+document.addEventListener("toggle", ({ target }) => {
+  if (!target.matches(".group[id^=page-]")) return;
+  const here = new URL(location.href);
+  if (!target.open) here.searchParams.delete(target.id);
+  else if (!here.searchParams.has(target.id)) here.searchParams.set(target.id, 1);
+  history.replaceState(null, "", here);
+}, true);
+
 document.addEventListener("mouseover", ({ target }) => {
   if (target.matches("time")) target.title = new Date(target.dateTime).toLocaleString([], { timeZoneName: "short" });
 });

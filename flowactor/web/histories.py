@@ -1,0 +1,101 @@
+"""Reads whole histories, so that counts cover the whole run.
+
+Long histories are remembered, and the next request reads only their new events. They are remembered
+for each account separately, because accounts may see different values.
+"""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from flowactor.client import WorkflowHandle
+from flowactor.client.connection.request_sender import expect
+from flowactor.cluster.protocol.requests import EventPage, EventView, GetHistory
+from flowactor.cluster.protocol.run_views import RunView
+from flowactor.errors import NotFound
+from flowactor.identity import ACTOR_VERSION
+from flowactor.limits import NANOSECONDS, PAGE_ITEMS_MAX
+from flowactor.ports import Clock
+from flowactor.security import Account
+from flowactor.web.history_rows import HistoryRows
+
+_READ_SECONDS_MAX: Final = 3
+"""How long one request reads. The page then shows what it has, and the next request continues."""
+_SHORT_EVENTS_MAX: Final = 200
+"""A history up to this length is simply read again."""
+_RUNS_MAX: Final = 8
+_EVENTS_MAX: Final = 200_000
+"""The remembered histories together. The latest one is kept even if it is longer."""
+
+
+class _Reading:
+    """The rows of a history, and the place from which to continue."""
+
+    def __init__(self) -> None:
+        self.rows: Final = HistoryRows()
+        self.place = (0, 0)
+
+
+class Histories:
+    """The long histories that visitors have looked at most recently."""
+
+    def __init__(self) -> None:
+        self._readings: Final[dict[tuple[Account, str, int], _Reading]] = {}
+
+    async def read(
+        self, account: Account, handle: WorkflowHandle[Any], run: RunView, clock: Clock
+    ) -> tuple[HistoryRows, bool]:
+        """Return the rows of a run, and whether they cover its whole history."""
+        key = (account, run.run_id, run.started_ns)
+        reading = self._readings.get(key) or _Reading()
+        deadline_ns = clock.now_ns() + _READ_SECONDS_MAX * NANOSECONDS
+        is_whole = bool(reading.rows.closed_ns)
+        while not is_whole and clock.now_ns() < deadline_ns:
+            place = reading.place
+            page = await _page_at(handle, place)
+            if place != reading.place:  # another request has read this page meanwhile
+                continue
+            if reading.rows.input is not None and _continues_as_new(page.events):
+                reading = _Reading()
+                self._readings.pop(key, None)
+                continue
+            for event in page.events:
+                reading.rows.read(event)
+            reading.place = (page.next_after, page.next_offset)
+            is_whole = not page.events or bool(reading.rows.closed_ns)
+        is_long = reading.rows.count > _SHORT_EVENTS_MAX or not is_whole
+        if is_long and run.version != ACTOR_VERSION:  # the history of an actor is cut regularly
+            self._remember(key, reading)
+        return reading.rows, is_whole
+
+    def _remember(self, key: tuple[Account, str, int], reading: _Reading) -> None:
+        readings = self._readings
+        readings.pop(key, None)
+        readings[key] = reading
+        while len(readings) > _RUNS_MAX or (
+            len(readings) > 1 and sum(each.rows.count for each in readings.values()) > _EVENTS_MAX
+        ):
+            del readings[next(iter(readings))]
+
+
+async def read_event(handle: WorkflowHandle[Any], number: int, stamp_ns: int) -> EventView:
+    """The event that a ``Value`` names.
+
+    Raises:
+        NotFound: the history has no such event.
+    """
+    place = (0, 0)
+    while number > 0 and (page := await _page_at(handle, place)).events:
+        if number <= len(page.events) and page.events[number - 1].stamp_ns == stamp_ns:
+            return page.events[number - 1]
+        number -= len(page.events)
+        place = (page.next_after, page.next_offset)
+    raise NotFound(f"this value is not in the history of {handle.id} any more")
+
+
+async def _page_at(handle: WorkflowHandle[Any], place: tuple[int, int]) -> EventPage:
+    body = GetHistory(handle.id, handle.run_id, place[0], PAGE_ITEMS_MAX, offset=place[1])
+    return expect(await handle._sender.read(body), EventPage)  # noqa: SLF001
+
+
+def _continues_as_new(events: Sequence[EventView]) -> bool:
+    return any(event.kind == "input" and event.detail for event in events)

@@ -1,0 +1,326 @@
+"""Turns the events of a run into rows: one for each step, timer, child and message. Pure."""
+
+import re
+from collections import deque
+from typing import Final
+
+from attrs import define, field, frozen
+
+from flowactor.cluster.protocol.requests import EventView
+
+_ATTEMPT: Final = re.compile(r"(.+?) attempt (\d+)(?:: (.*))?", re.DOTALL)
+_ENDED: Final = re.compile(r"(.+?) after (\d+): (.*)", re.DOTALL)
+_OWNER: Final = re.compile(r"node (\d+), epoch (\d+)")
+_UPDATE: Final = re.compile(r"(.+?) \((.*?)\)(?:: (.*))?", re.DOTALL)
+_KEY: Final = re.compile(r"([-\d.]+/)?(.*?)(?:#\d+)?", re.DOTALL)
+_SAGA: Final = re.compile(r"(?:in branch ([-\d.]+))?(?:, )?(?:beside (\d+) .*)?")
+_INSTANTS: Final = {"signal_received": "signal", "cancel_requested": "cancel"}
+_OUTLASTING: Final = frozenset({"child", "message"})
+"""The end of the run does not cancel these."""
+_SMALL_BYTES_MAX: Final = 2048
+_LARGE_KEPT_BYTES: Final = 4 * 1024 * 1024
+_SMALL_KEPT_BYTES: Final = 8 * 1024 * 1024
+"""Once the rows hold this many bytes of payloads, further large or small ones are left out."""
+
+
+@frozen
+class Value:
+    """The payload of an event.
+
+    Attributes:
+        data: the payload. It is empty if it was left out to save memory.
+        kind, name: the arguments for ``EventTypes.hint``.
+        number, stamp_ns: identify the event, so that it can be read again.
+    """
+
+    data: bytes
+    size: int
+    kind: str
+    name: str
+    number: int
+    stamp_ns: int
+
+
+@define
+class Bar:
+    """A period, or an instant if it has no length. ``end_ns`` is 0 while it lasts.
+
+    Attributes:
+        kind: ``done``, ``running``, ``failed``, ``lost``, ``cancelled``, ``backoff``, ``timer``,
+            ``promise``, ``saga``, ``owner``, ``signal``, ``cancel`` or ``checkpoint``.
+        node: the node that worked on it.
+        left, width: the position in percent, once it is drawn.
+    """
+
+    kind: str
+    start_ns: int
+    end_ns: int = 0
+    node: int = 0
+    attempt: int = 0
+    note: str = ""
+    left: float = 0
+    width: float = 0
+
+
+@define(eq=False)
+class Row:
+    """A step, checkpoint, timer, child, promise, signal, update or message; the time in which a
+    saga compensates; or the owners.
+
+    Attributes:
+        subject: what it shares with its repetitions, such as the step's name or the child's type.
+        number: its position among the rows.
+        outcome: ``done``, ``failed``, ``cancelled`` or ``received``; empty until it has one.
+        error: why it failed, or why its latest attempt did.
+    """
+
+    name: str
+    kind: str
+    subject: str
+    number: int = -1
+    bars: list[Bar] = field(factory=list)
+    input: Value | None = None
+    result: Value | None = None
+    outcome: str = ""
+    error: str = ""
+    is_compensation: bool = False
+
+    @property
+    def branch(self) -> str:
+        """The branch of the workflow, such as ``0.1/``; empty for its main task."""
+        return split_key(self.name)[0] if self.kind in {"step", "timer", "saga"} else ""
+
+    @property
+    def title(self) -> str:
+        """The name without the branch."""
+        return self.name.removeprefix(self.branch)
+
+    @property
+    def start_ns(self) -> int:
+        return self.bars[0].start_ns
+
+    @property
+    def end_ns(self) -> int:
+        return self.bars[-1].end_ns
+
+    @property
+    def attempts(self) -> list[Bar]:
+        """The attempts of a step, without the pauses between them."""
+        return [bar for bar in self.bars if bar.attempt]
+
+
+def split_key(key: str) -> tuple[str, str]:
+    """The branch and the name in a key such as ``0.1/charge#2``."""
+    found = _KEY.fullmatch(key)
+    assert found is not None, "the pattern matches every string"
+    return found[1] or "", found[2]
+
+
+class HistoryRows:
+    """The rows of a history so far. More events can be added at any time.
+
+    Attributes:
+        count: how many events it has read.
+        input: the arguments of the run.
+        variables: the latest payload of each variable.
+    """
+
+    def __init__(self) -> None:
+        self.start_ns = self.last_ns = self.closed_ns = self.count = 0
+        self.rows: Final[list[Row]] = []
+        self.owners: Final = Row("owner", "owner", "owner", outcome="done")
+        self.input: bytes | None = None
+        self.variables: Final[dict[str, bytes]] = {}
+        self._latest: dict[tuple[str, str], Row] = {}
+        self._unanswered: dict[tuple[str, str, bool], deque[Row]] = {}
+        self._sagas: dict[str, list[tuple[int, Row]]] = {}  # those that compensate now, by branch
+        self._kept_bytes = 0
+
+    def status(self, row: Row) -> str:
+        """The outcome of a row, or else what it is doing."""
+        if row.outcome:
+            return row.outcome
+        if self.closed_ns:
+            return "not awaited" if row.kind in _OUTLASTING else "cancelled"
+        if row.kind in ("timer", "promise"):
+            return "waiting"
+        return "retrying" if row.error else "running"
+
+    def read(self, event: EventView) -> None:
+        """Add the next event."""
+        stamp, detail = event.stamp_ns, event.detail
+        self.count += 1
+        self.start_ns = self.start_ns or stamp
+        self.last_ns = max(self.last_ns, stamp)
+        if not self.owners.bars and event.node:
+            self.owners.bars.append(Bar("owner", stamp, node=event.node))
+        match event.kind:
+            case kind if kind.startswith(("step_", "attempt_")):
+                self._step(event)
+            case "checkpoint":
+                subject = split_key(detail.partition(": ")[0])[1]
+                row = self._add(detail, "checkpoint", subject, Bar("checkpoint", stamp, stamp))
+                row.outcome, row.result = "done", self._value(event)
+            case "child_requested" | "child_refused" | "child_ended":
+                self._child(event)
+            case "timer_armed":
+                self._add(detail, "timer", split_key(detail)[1], Bar("timer", stamp))
+            case "timer_fired" | "timer_cancelled":
+                outcome = "done" if event.kind == "timer_fired" else "cancelled"
+                _finish(self._latest.get(("timer", detail)), stamp, outcome)
+            case "signal_received" | "cancel_requested":
+                kind, name = _INSTANTS[event.kind], detail or "cancel"
+                row = self._add(name, kind, name, Bar(kind, stamp, stamp))
+                row.outcome, row.input = "received", self._value(event)
+            case "compensation_started" | "compensation_ended":
+                self._saga(event)
+            case "owner_changed" if found := _OWNER.fullmatch(detail):
+                for bar in self.owners.bars[-1:]:
+                    bar.end_ns = stamp
+                self.owners.bars.append(Bar("owner", stamp, node=int(found[1])))
+            case "input":  # a debounced run has an input for each call, and the last one counts
+                self.input = event.payload
+            case "variable_set":
+                self.variables[detail] = event.payload
+            case "completed" | "failed" | "cancelled" | "terminated" | "timed_out":
+                self.closed_ns = stamp
+            case _:
+                self._call(event)
+
+    def _add(self, name: str, kind: str, subject: str, bar: Bar) -> Row:
+        row = self._latest[kind, name] = Row(name, kind, subject, len(self.rows), [bar])
+        self.rows.append(row)
+        if self._sagas and kind in ("step", "timer"):
+            row.is_compensation = self._compensates(row.branch.removesuffix("/"))
+        elif kind in _OUTLASTING:  # their events name no branch, so only a lone saga is certain
+            row.is_compensation = any(not earlier for earlier, _ in self._sagas.get("", ()))
+        return row
+
+    def _value(self, event: EventView, name: str = "") -> Value | None:
+        if not (size := len(event.payload)):
+            return None
+        room = _SMALL_KEPT_BYTES if size <= _SMALL_BYTES_MAX else _LARGE_KEPT_BYTES
+        data = event.payload if self._kept_bytes + size <= room else b""
+        self._kept_bytes += len(data)
+        return Value(data, size, event.kind, name or event.detail, self.count, event.stamp_ns)
+
+    def _step(self, event: EventView) -> None:
+        stamp, detail, step = event.stamp_ns, event.detail, self._latest.get
+        match event.kind:
+            case "step_scheduled":
+                first = Bar("running", stamp, node=event.node, attempt=1)
+                self._add(detail, "step", split_key(detail)[1], first).input = self._value(event)
+            case "step_completed" if row := step(("step", detail)):
+                _finish(row, stamp, "done")
+                row.result = self._value(event)
+            case "step_cancelled":
+                _finish(step(("step", detail)), stamp, "cancelled")
+            case "step_failed" if found := _ENDED.fullmatch(detail):
+                _finish(step(("step", found[1])), stamp, "failed", found[3])
+            case "attempt_failed" | "attempt_started" if found := _ATTEMPT.fullmatch(detail):
+                if (row := step(("step", found[1]))) is None:
+                    return
+                if event.kind == "attempt_failed":
+                    row.error = found[3] or "failed"
+                    _end_bar(row, stamp, "failed", found[3] or "")
+                    row.bars.append(Bar("backoff", stamp))
+                else:
+                    _end_bar(row, stamp, "lost", "its node was lost")
+                    row.bars.append(Bar("running", stamp, node=event.node, attempt=int(found[2])))
+
+    def _child(self, event: EventView) -> None:
+        if event.kind == "child_requested":
+            name, _, subject = event.detail.rpartition(": ")
+            row = self._add(name, "child", subject, Bar("running", event.stamp_ns))
+            row.input = self._value(event, subject)
+        elif child := self._child_in(event.detail):
+            rest = event.detail.removeprefix(f"{child.name}: ")
+            status = rest.partition(": ")[0]
+            outcome = {"completed": "done", "cancelled": "cancelled"}.get(status, "failed")
+            error = rest.removeprefix("failed: ") if outcome == "failed" else ""
+            _finish(child, event.stamp_ns, outcome, error)
+            child.result = self._value(event, child.subject)
+
+    def _child_in(self, detail: str) -> Row | None:
+        """The open child whose id starts the detail. An id may contain the separator itself."""
+        ids = (detail[: found.start()] for found in re.finditer(": ", detail))
+        rows = (self._latest.get(("child", each)) for each in ids)
+        return next((row for row in rows if row and not row.outcome), None)
+
+    def _saga(self, event: EventView) -> None:
+        if (found := _SAGA.fullmatch(event.detail)) is None:
+            return
+        branch = found[1] or ""
+        if event.kind == "compensation_started":
+            name = f"{branch}/compensating".removeprefix("/")
+            row = self._add(name, "saga", "compensating", Bar("saga", event.stamp_ns))
+            self._sagas.setdefault(branch, []).append((int(found[2] or 0), row))
+        elif branch in self._sagas:
+            _finish(self._sagas[branch].pop()[1], event.stamp_ns, "done")
+            if not self._sagas[branch]:
+                del self._sagas[branch]
+
+    def _compensates(self, branch: str) -> bool:
+        """True for the task of a saga that compensates, and for branches that began inside it."""
+        path = branch.split(".") if branch else []
+        return branch in self._sagas or any(
+            int(number) >= earlier
+            for depth, number in enumerate(path)
+            for earlier, _ in self._sagas.get(".".join(path[:depth]), ())
+        )
+
+    def _call(self, event: EventView) -> None:
+        """Updates, promises and messages: each lasts until its answer."""
+        first, _, rest = event.detail.partition(": ")
+        match event.kind.split("_"):
+            case ["update", outcome] if found := _UPDATE.fullmatch(event.detail):
+                if outcome == "received":
+                    self._ask(event, ("update", found[2], True), found[1], found[1])
+                else:
+                    self._answer(event, ("update", found[2], True), found[3] or "")
+            case ["promise", "created"]:
+                key, _, expects = event.detail.partition(" of ")
+                self._ask(event, ("promise", key, True), f"{expects} {key}", expects)
+            case ["promise", _]:
+                self._answer(event, ("promise", first, True), rest)
+            case ["message", "sent"]:
+                has_reply = rest.startswith(("update", "wait"))
+                self._ask(event, ("message", first, has_reply), first, rest)
+            case ["message", "delivered"]:
+                self._answer(event, ("message", first, False), "")
+            case ["message", "refused"]:
+                has_reply = ("message", first, False) not in self._unanswered
+                self._answer(event, ("message", first, has_reply), rest)
+            case ["reply", "received"]:
+                self._answer(event, ("message", first, True), "" if rest == "completed" else rest)
+
+    def _ask(self, event: EventView, key: tuple[str, str, bool], name: str, subject: str) -> None:
+        bar = Bar("promise" if key[0] == "promise" else "running", event.stamp_ns)
+        row = self._add(name, key[0], subject, bar)
+        row.input = self._value(event)
+        self._unanswered.setdefault(key, deque()).append(row)
+
+    def _answer(self, event: EventView, key: tuple[str, str, bool], error: str) -> None:
+        """End the oldest row that waits for this kind of answer. Events do not tell apart calls to
+        one run that overlap.
+        """
+        if waiting := self._unanswered.get(key):
+            row = waiting.popleft()
+            _finish(row, event.stamp_ns, "failed" if error else "done", error)
+            row.result = self._value(event)
+            if not waiting:
+                del self._unanswered[key]
+
+
+def _finish(row: Row | None, stamp_ns: int, outcome: str, error: str = "") -> None:
+    if row is not None and not row.outcome:
+        row.outcome, row.error = outcome, error
+        _end_bar(row, stamp_ns, outcome, error)
+
+
+def _end_bar(row: Row, stamp_ns: int, kind: str, note: str) -> None:
+    bar = row.bars[-1]
+    if not bar.end_ns:
+        bar.end_ns = stamp_ns
+        if bar.kind == "running":
+            bar.kind, bar.note = kind, note
