@@ -1,14 +1,17 @@
 """Changes of the cluster itself: its nodes and groups."""
 
 from collections.abc import Iterable
+from datetime import datetime, timedelta
 from typing import Literal
 
 from flowactor.client.connection.level_hold import set_level_hold
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.connection.slot_moves import move_slots
+from flowactor.client.search import moment_ns
 from flowactor.cluster.protocol.inspection import DescribeHosts, Hosts, HostView
 from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop, NodeCheck
 from flowactor.cluster.protocol.requests import DescribeCluster, TransferLead
+from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.machine.replies import Done
@@ -56,6 +59,18 @@ class Cluster:
         others about their groups, for at most a second.
         """
         return expect(await self._sender.read(DescribeCluster(everywhere)), ClusterView)
+
+    async def statistics(self, since: datetime, bucket: timedelta, buckets: int) -> RunStatistics:
+        """Count the runs that have started and ended since a time, as the dashboard's overview
+        does. The counts are divided into 1 to 200 ``buckets`` of the length ``bucket``, and the
+        last bucket also includes everything after it. Deleted runs and keyed actors are not
+        counted.
+
+        A group that does not answer within three seconds is left out, and listed in ``missing``.
+        """
+        bucket_ns = bucket // timedelta(microseconds=1) * 1000
+        body = GetStatistics(moment_ns("since", since), bucket_ns, buckets)
+        return expect(await self._sender.read(body), RunStatistics)
 
     async def check_ready(self) -> NodeCheck:
         """Check that the contacted node has caught up with its groups, and that they can commit. It

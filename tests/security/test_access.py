@@ -1,6 +1,7 @@
 """Rights to workflow types for every kind of request, and what the audit log learns."""
 
 import json
+from datetime import UTC, datetime, timedelta
 from typing import get_args
 
 import attrs
@@ -15,6 +16,7 @@ from flowactor.cluster.api.access import Access
 from flowactor.cluster.protocol.bulk import StartBulk
 from flowactor.cluster.protocol.requests import Body, DescribeRun, Request
 from flowactor.cluster.protocol.selection import Criteria
+from flowactor.cluster.protocol.statistics import GetStatistics
 from flowactor.identity import slot_of
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.observability import ignore
@@ -65,7 +67,7 @@ def access(node: fa.Node, observer=ignore, account=CLERK) -> Access:
 @pytest.mark.long
 async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock):
     """Each kind is tried, by workflow id and by run id, on a node that must relay it."""
-    filtered = {"FollowEvents", "SelectRuns"}
+    filtered = {"FollowEvents", "SelectRuns", "GetStatistics"}
     harmless = {"OpenSession", "DescribeCluster", "DescribeHosts", "CheckReady", "CheckSafeToStop"}
     harmless.add("DescribeWorkers")  # counts and names of steps, but no runs
     async with cluster(tmp_path, APP, 4) as group:
@@ -96,6 +98,11 @@ async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock
             await clerk.start(kind, id=name)
         page = await clerk.list(offset=1)
         assert ([run.workflow_id for run in page.runs], page.total) == (["b", "a"], 3)
+        found = await clerk.cluster.statistics(datetime(2000, 1, 1, tzinfo=UTC), timedelta(1), 1)
+        assert [each.workflow_type for each in found.types] == ["Order", "Refund"]
+        assert found.started == (3,)
+        with pytest.raises(fa.Forbidden, match="workflow type Payroll"):
+            await clerk._sender.read(GetStatistics(1, 1, 1, ("Payroll",)))
         seen = set()
         with trio.move_on_after(5):
             async for event in clerk.events():

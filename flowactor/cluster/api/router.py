@@ -20,6 +20,7 @@ from flowactor.cluster.api.direct import VariableChange, begin_change
 from flowactor.cluster.api.event_feed import EventFeed
 from flowactor.cluster.api.inspector import Inspector
 from flowactor.cluster.api.run_lists import list_everywhere, select_everywhere
+from flowactor.cluster.api.statistics import statistics_everywhere
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.cluster.protocol import requests, validation
 from flowactor.cluster.protocol.backups import BackupRequest
@@ -28,6 +29,7 @@ from flowactor.cluster.protocol.peers import Peers
 from flowactor.cluster.protocol.requests import Answer, ClusterRequest, Request, name_of
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.protocol.selection import SelectRuns
+from flowactor.cluster.protocol.statistics import GetStatistics
 from flowactor.cluster.protocol.views import ReplicasView
 from flowactor.cluster.service.context import (
     HOPS_MAX,
@@ -174,6 +176,8 @@ class Router:
                 return await list_everywhere(request, body, self._groups(), self._ask)
             if isinstance(body, SelectRuns) and not request.group:
                 return await select_everywhere(request, body, self._groups, self._ask)
+            if isinstance(body, GetStatistics) and not request.group:
+                return await statistics_everywhere(request, body, self._groups, self._ask)
             if isinstance(body, requests.FollowEvents) and not request.group:
                 return await self._event_feed.follow(request, body)
             if _names_only_a_run(body) and not request.group:

@@ -1,7 +1,7 @@
 """Joins the lists of runs of all groups."""
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import trio
 from attrs import evolve
@@ -30,13 +30,14 @@ async def select_everywhere(
             if not isinstance(answer, SelectedRuns):
                 return answer
             answers.append(answer)
-        if _has_each_slot_once(answers):
+        if has_each_slot_once(answer.slots for answer in answers):
             return _joined(body, answers)
         await trio.sleep(TICK_SECONDS)
 
 
-def _has_each_slot_once(answers: Sequence[SelectedRuns]) -> bool:
-    ranges = sorted(each for answer in answers for each in answer.slots)
+def has_each_slot_once(groups: Iterable[Iterable[tuple[int, int]]]) -> bool:
+    """Whether the slot ranges that the groups have named cover all slots without overlapping."""
+    ranges = sorted(each for slots in groups for each in slots)
     return [*(first for first, _ in ranges), SLOTS] == [0, *(last + 1 for _, last in ranges)]
 
 

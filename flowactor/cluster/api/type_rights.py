@@ -36,6 +36,7 @@ from flowactor.cluster.protocol.requests import (
 )
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.protocol.selection import SelectRuns
+from flowactor.cluster.protocol.statistics import GetStatistics
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.cluster.protocol.worker_views import DescribeWorkers
@@ -60,7 +61,7 @@ _OF_NO_TYPE: Final = (
     CheckSafeToStop,
 )
 """Requests that concern no workflow type, and that every account may send."""
-_BY_TYPE: Final = (SelectRuns, ListRuns, CheckCall, ReadCallType, FollowEvents)
+_BY_TYPE: Final = (SelectRuns, GetStatistics, ListRuns, CheckCall, ReadCallType, FollowEvents)
 """Requests without a run's ids that ``TypeRights.request`` checks or filters by type."""
 
 
@@ -101,6 +102,9 @@ class TypeRights:
                 self._check(request, *body.criteria.types)
                 criteria = evolve(body.criteria, types=body.criteria.types or types)
                 request = evolve(request, body=evolve(body, criteria=criteria))
+            case GetStatistics():
+                self._check(request, *body.types)
+                request = evolve(request, body=evolve(body, types=body.types or types))
             case ListRuns() if not body.workflow_type:
                 parts = [evolve(request, body=evolve(body, workflow_type=name)) for name in types]
                 return await join_pages(body, parts, self._serve)

@@ -27,6 +27,7 @@ from flowactor.cluster.protocol.key_views import KeysView
 from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import SelectRuns
+from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
 from flowactor.cluster.protocol.worker_views import WorkersView
 from flowactor.codec import payloads
@@ -354,6 +355,7 @@ Read = (
     | DescribeRun
     | ListRuns
     | SelectRuns
+    | GetStatistics
     | Inspection
     | GetHistory
     | FollowEvents
@@ -602,6 +604,7 @@ Answer = (
     | RunView
     | RunPage
     | SelectedRuns
+    | RunStatistics
     | RunLogs
     | Hosts
     | KeysView

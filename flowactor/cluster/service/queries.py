@@ -5,8 +5,9 @@ everything that was acknowledged before the request. Following events needs no p
 that finds no new events sleeps until the next flush.
 """
 
+from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 from attrs import evolve
@@ -32,11 +33,13 @@ from flowactor.cluster.protocol.run_views import (
     StepView,
 )
 from flowactor.cluster.protocol.selection import Criteria, SelectRuns
+from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.steps import idempotency_key
 from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.service.event_views import HistoryRow, event_bytes, event_views
 from flowactor.cluster.service.listing import check_selection, select_runs
+from flowactor.cluster.service.statistics import check_period, compute_statistics
 from flowactor.cluster.service.views import (
     actor_view,
     calls_view,
@@ -55,7 +58,9 @@ from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
 from flowactor.machine.level import WORKERS
 from flowactor.machine.shared_values import restored
 from flowactor.machine.state import RunState, RunSummary
-from flowactor.storage import StateFiles
+from flowactor.storage import Select, StateFiles
+
+T = TypeVar("T")
 
 _ROWS_READ: Final = 16
 """History rows per read. A row may be megabytes in size, and the node does nothing else while it
@@ -172,27 +177,36 @@ class RunQueries:
         found = await self._find(asked)
         return evolve(found, runs=self._with_steps(found.runs))
 
+    async def statistics(self, asked: GetStatistics) -> RunStatistics:
+        """Count the runs of a period. Raises ``InvalidInput`` if the period is not valid."""
+        check_period(asked)
+        return await self._read_in_background(partial(compute_statistics, asked))
+
     async def _find(self, asked: SelectRuns, offset: int = 0) -> SelectedRuns:
         check_selection(asked)
+        found = await self._read_in_background(partial(select_runs, asked, offset))
+        machine = self._group.machine
+        runs = (listed_view(with_hold(machine, run), machine.actors) for run in found.runs)
+        return evolve(found, runs=tuple(runs))
+
+    async def _read_in_background(self, job: Callable[[Select], T]) -> T:
         await self._flushed()
-        promise = Promise[SelectedRuns | BaseException]()
+        promise = Promise[T | BaseException]()
         # A request that gives up while it waits for its turn leaves no work behind.
         await self._one_at_a_time.acquire()
 
-        def done(outcome: SelectedRuns | BaseException) -> None:
+        def done(outcome: T | BaseException) -> None:
             self._one_at_a_time.release()
             promise.set(outcome)
 
         try:
-            self._states.current.read(partial(select_runs, asked, offset), done)
+            self._states.current.read(job, done)
         except StorageError as error:
             done(error)
         found = await promise.wait()
         if isinstance(found, BaseException):
             raise found
-        machine = self._group.machine
-        runs = (listed_view(with_hold(machine, run), machine.actors) for run in found.runs)
-        return evolve(found, runs=tuple(runs))
+        return found
 
     def _with_steps(self, runs: tuple[RunView, ...]) -> tuple[RunView, ...]:
         live = self._group.machine.runs

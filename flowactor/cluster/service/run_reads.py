@@ -20,6 +20,7 @@ from flowactor.cluster.protocol.requests import (
 )
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.protocol.selection import SelectRuns
+from flowactor.cluster.protocol.statistics import GetStatistics
 from flowactor.cluster.service.context import RequestContext
 from flowactor.errors import (
     Unavailable,
@@ -90,6 +91,12 @@ async def select_runs(context: RequestContext, request: Request, body: SelectRun
     return await context.queries.select(body)
 
 
+async def statistics(context: RequestContext, request: Request, body: GetStatistics) -> Answer:
+    """Return the statistics of this group's runs."""
+    await context.barrier(request)
+    return await context.queries.statistics(body)
+
+
 async def history(context: RequestContext, request: Request, body: GetHistory) -> Answer:
     """Return a page of one run's events."""
     await context.barrier(request)
@@ -112,4 +119,13 @@ async def follow(context: RequestContext, request: Request, body: FollowEvents) 
     return await context.queries.follow(body)
 
 
-HANDLERS: Final = (describe, run_variable, list_runs, select_runs, history, export, follow)
+HANDLERS: Final = (
+    describe,
+    run_variable,
+    list_runs,
+    select_runs,
+    statistics,
+    history,
+    export,
+    follow,
+)

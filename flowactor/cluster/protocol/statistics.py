@@ -1,0 +1,149 @@
+"""Statistics about the runs of a period, for the dashboard's overview.
+
+They are computed from the stored runs on request, so a deleted run no longer counts. Keyed actors
+and built-in types are left out. Since level 6.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from attrs import evolve, frozen
+
+from flowactor.codec.record_layouts import record
+from flowactor.machine.level import RUN_STATISTICS
+from flowactor.security import Role
+
+BUCKETS_MAX: Final = 200
+"""Each bucket costs an index search for every workflow type and status."""
+RECENT_RUNS_MAX: Final = 1000
+"""Durations are reported for at most this many runs of a type. Sorting all would take too long."""
+
+
+@record(1460)
+@frozen
+class GetStatistics:
+    """Asks for the ``RunStatistics`` of ``buckets`` consecutive intervals of ``bucket_ns`` each.
+
+    The first bucket begins at ``since_ns``. The last bucket has no end, so no run is missed if the
+    caller's clock is behind. Empty ``types`` select all workflow types.
+    """
+
+    needs = Role.READER
+    level = RUN_STATISTICS
+    feature = "reading statistics"
+
+    since_ns: int
+    bucket_ns: int
+    buckets: int
+    types: tuple[str, ...] = ()
+
+
+@record(1461)
+@frozen
+class TypeStatistics:
+    """How many runs of one workflow type started, completed and failed in the period.
+
+    Attributes:
+        failed: includes the runs that timed out.
+        open: the runs that are open now, whenever they started.
+        recent: the end and start times of the runs that completed last, newest first. There may be
+            fewer of them than ``completed``.
+    """
+
+    workflow_type: str
+    started: int
+    completed: int
+    failed: int
+    open: int
+    recent: tuple[tuple[int, int], ...]
+
+
+@record(1462)
+@frozen
+class ErrorCount:
+    """How many runs of a workflow type ended with an error type, and when the last one did.
+    ``error_type`` is empty for runs that timed out.
+    """
+
+    workflow_type: str
+    error_type: str
+    count: int
+    last_ns: int
+
+
+@record(1463)
+@frozen
+class RunStatistics:
+    """The runs of a period.
+
+    Attributes:
+        started: the number of runs that started in each bucket.
+        completed, failed, stopped: the number of runs that ended in each bucket. ``failed``
+            includes runs that timed out, and ``stopped`` runs were cancelled or terminated.
+        types: every workflow type that has stored runs, by name.
+        errors: most frequent first. If there are too many error types, some are missing, and the
+            counts add up to less than ``failed``.
+        retention_ns: the shortest retention that the apps declare or that recent runs have; 0 if
+            none was found.
+        slots: in the answer of one group, the ranges of hash slots that it has counted.
+        missing: the groups whose runs are not included, each with the reason.
+        is_moving: hash slots were moving between groups, so their runs may be counted twice or not
+            at all.
+    """
+
+    started: tuple[int, ...]
+    completed: tuple[int, ...]
+    failed: tuple[int, ...]
+    stopped: tuple[int, ...]
+    types: tuple[TypeStatistics, ...] = ()
+    errors: tuple[ErrorCount, ...] = ()
+    retention_ns: int = 0
+    slots: tuple[tuple[int, int], ...] = ()
+    missing: tuple[tuple[int, str], ...] = ()
+    is_moving: bool = False
+
+
+def added(series: Iterable[Sequence[int]], buckets: int) -> tuple[int, ...]:
+    """Add up several series, bucket by bucket."""
+    return tuple(map(sum, zip([0] * buckets, *series, strict=True)))
+
+
+def joined(parts: Sequence[RunStatistics], buckets: int) -> RunStatistics:
+    """Combine the statistics of different runs."""
+    types = defaultdict[str, list[TypeStatistics]](list)
+    errors: dict[tuple[str, str], ErrorCount] = {}
+    for part in parts:
+        for each in part.types:
+            types[each.workflow_type].append(each)
+        for error in part.errors:
+            known = errors.get(key := (error.workflow_type, error.error_type))
+            errors[key] = error if known is None else _joined_error(known, error)
+    return RunStatistics(
+        added((part.started for part in parts), buckets),
+        added((part.completed for part in parts), buckets),
+        added((part.failed for part in parts), buckets),
+        added((part.stopped for part in parts), buckets),
+        tuple(_joined_type(types[name]) for name in sorted(types)),
+        tuple(sorted((errors[key] for key in sorted(errors)), key=lambda error: -error.count)),
+        min((part.retention_ns for part in parts if part.retention_ns), default=0),
+    )
+
+
+def _joined_error(first: ErrorCount, second: ErrorCount) -> ErrorCount:
+    last_ns = max(first.last_ns, second.last_ns)
+    return evolve(first, count=first.count + second.count, last_ns=last_ns)
+
+
+def _joined_type(parts: Sequence[TypeStatistics]) -> TypeStatistics:
+    """If a part has left out older runs, only as many runs as it names are surely the newest."""
+    cut_off = (len(part.recent) for part in parts if len(part.recent) < part.completed)
+    recent = sorted((run for part in parts for run in part.recent), reverse=True)
+    return TypeStatistics(
+        parts[0].workflow_type,
+        sum(part.started for part in parts),
+        sum(part.completed for part in parts),
+        sum(part.failed for part in parts),
+        sum(part.open for part in parts),
+        tuple(recent[: min(cut_off, default=RECENT_RUNS_MAX)]),
+    )

@@ -1,0 +1,183 @@
+"""Computes ``RunStatistics`` from the state file of a group, outside the engine's thread.
+
+Nothing is stored for this purpose. SQLite counts ranges of the indexes that lists use, one *cell*
+(the runs of a type and status) at a time. The cost grows with the runs in the period, not with the
+runs before it.
+"""
+
+import json
+from collections import Counter
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.cluster.protocol.selection import Criteria, SelectRuns
+from flowactor.cluster.protocol.statistics import (
+    BUCKETS_MAX,
+    RECENT_RUNS_MAX,
+    ErrorCount,
+    GetStatistics,
+    RunStatistics,
+    TypeStatistics,
+    added,
+    joined,
+)
+from flowactor.cluster.service.listing import select_runs
+from flowactor.codec import records
+from flowactor.errors import InvalidInput
+from flowactor.identity import ACTOR_VERSION
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.rows.tables import ERROR_TYPE, INTEGER_MAX, LISTED
+from flowactor.storage import Select
+
+# ruff: noqa: S608  # strings from clients are passed as parameters
+
+_RECENT_RUNS_IN_ALL: Final = 4000
+"""The workflow types share this many durations, so that many types do not slow down the page."""
+_RECENT_RUNS_MIN: Final = 20
+"""Fewer durations have no meaningful 95th percentile."""
+_ERROR_TYPES_MAX: Final = 200
+"""The error types of one workflow type that are counted. Only generated classes exceed this."""
+
+_IN_CELL: Final = "WHERE type = :type AND status = :status"
+_BY_START: Final = f"FROM runs INDEXED BY runs_by_type_status_started_ns {_IN_CELL}"
+_BY_END: Final = f"FROM runs INDEXED BY runs_by_type_status_closed_ns_started_ns {_IN_CELL}"
+_BY_ERROR: Final = (
+    f"FROM runs INDEXED BY runs_by_error_closed_ns {_IN_CELL} AND failure IS NOT NULL"
+)
+_ANY_HIDDEN: Final = """
+    SELECT 1 FROM slots CROSS JOIN runs_per_slot_type_status ON slot BETWEEN first AND last
+    WHERE state NOT IN ('served', 'leaving') LIMIT 1
+"""
+_BUCKETS: Final = """
+    WITH RECURSIVE buckets (low, high) AS (
+        SELECT :last_ns, :end_ns
+        UNION ALL SELECT low - :bucket_ns, low FROM buckets WHERE low > :since_ns
+    )
+"""
+"""The bounds of each bucket, newest first."""
+
+
+def check_period(asked: GetStatistics) -> None:
+    """Raise ``InvalidInput`` unless the buckets are few enough and have valid times."""
+    if not 1 <= asked.buckets <= BUCKETS_MAX:
+        raise InvalidInput(f"buckets must be 1 to {BUCKETS_MAX}, not {asked.buckets}")
+    end_ns = asked.since_ns + asked.buckets * asked.bucket_ns
+    if not 0 < asked.since_ns < end_ns <= INTEGER_MAX:
+        raise InvalidInput("the period must have a positive length, and lie between 1970 and 2262")
+
+
+def compute_statistics(asked: GetStatistics, select: Select) -> RunStatistics:
+    """Answer from one snapshot of the file."""
+    stored = select_runs(SelectRuns(Criteria(asked.types), 0, 0), 0, select)
+    reader = _Reader(asked, select)
+    sizes: dict[str, Counter[RunStatus]] = {}
+    for name, status, count in stored.counts:
+        if not reader.has_actors(name, RunStatus(status)):
+            sizes.setdefault(name, Counter())[RunStatus(status)] = count
+    share = _RECENT_RUNS_IN_ALL // max(1, len(sizes))
+    recent_max = min(RECENT_RUNS_MAX, max(_RECENT_RUNS_MIN, share))
+    parts = [reader.of_type(name, cells, recent_max) for name, cells in sizes.items()]
+    found = joined(parts, asked.buckets)
+    keeps = [records.decode(keep) for (keep,) in select("SELECT keep FROM retentions", {})]
+    spans = [found.retention_ns, *(ns for k in keeps for ns in (k.completed_ns, k.failed_ns))]
+    return evolve(found, retention_ns=min(filter(None, spans), default=0), slots=stored.slots)
+
+
+class _Reader:
+    """The queries about one period."""
+
+    def __init__(self, asked: GetStatistics, select: Select) -> None:
+        self._buckets: Final = asked.buckets
+        self._select: Final = select
+        # This condition reads each row, so it is used only while hash slots move.
+        self._listed: Final = f"AND {LISTED}" if list(select(_ANY_HIDDEN, {})) else ""
+        self._period: Final = {
+            "since_ns": asked.since_ns,
+            "bucket_ns": asked.bucket_ns,
+            "last_ns": asked.since_ns + (asked.buckets - 1) * asked.bucket_ns,
+            "end_ns": INTEGER_MAX,
+        }
+
+    def has_actors(self, name: str, status: RunStatus) -> bool:
+        """Whether the runs of a cell are keyed actors."""
+        ((version,),) = self._rows(f"SELECT version {_BY_START} LIMIT 1", name, status)
+        return bool(version == ACTOR_VERSION)
+
+    def of_type(self, name: str, sizes: Counter[RunStatus], recent_max: int) -> RunStatistics:
+        """The statistics of one workflow type, which has ``sizes`` runs with each status."""
+
+        def ended(*statuses: RunStatus) -> tuple[int, ...]:
+            each = (self._series(_BY_END, "closed_ns", name, s) for s in statuses if sizes[s])
+            return added(each, self._buckets)
+
+        starts = (self._series(_BY_START, "started_ns", name, status) for status in sizes)
+        started, completed = added(starts, self._buckets), ended(RunStatus.COMPLETED)
+        failed = ended(RunStatus.FAILED, RunStatus.TIMED_OUT)
+        newest = f"""
+            SELECT closed_ns, started_ns {_BY_END} AND closed_ns >= :since_ns {self._listed}
+            ORDER BY closed_ns DESC, started_ns DESC LIMIT {recent_max}
+        """
+        recent = tuple(self._rows(newest, name, RunStatus.COMPLETED))
+        now_open = sum(count for status, count in sizes.items() if status.is_open)
+        errors = [*self._timeouts(name), *self._errors(name)] if any(failed) else []
+        spans = (self._retention(name, status) for status in sizes if not status.is_open)
+        return RunStatistics(
+            started,
+            completed,
+            failed,
+            ended(RunStatus.CANCELLED, RunStatus.TERMINATED),
+            (TypeStatistics(name, sum(started), sum(completed), sum(failed), now_open, recent),),
+            tuple(error for error in errors if error.count),
+            min(filter(None, spans), default=0),
+        )
+
+    def _series(self, cell: str, column: str, name: str, status: RunStatus) -> list[int]:
+        count = f"SELECT count(*) {cell} AND {column} >= low AND {column} < high {self._listed}"
+        sql = f"{_BUCKETS} SELECT json_group_array(({count})) FROM buckets"
+        ((counts,),) = self._rows(sql, name, status)
+        return list(reversed(json.loads(counts)))
+
+    def _timeouts(self, name: str) -> Iterator[ErrorCount]:
+        yield ErrorCount(name, "", *self._count_and_last(_BY_END, name, RunStatus.TIMED_OUT))
+
+    def _errors(self, name: str) -> Iterator[ErrorCount]:
+        rows = f"{_BY_ERROR} AND {ERROR_TYPE} = :error"
+        for error in islice(self._error_types(name), _ERROR_TYPES_MAX):
+            yield ErrorCount(
+                name, error, *self._count_and_last(rows, name, RunStatus.FAILED, error)
+            )
+
+    def _error_types(self, name: str) -> Iterator[str]:
+        """Jump through the index from one error type to the next."""
+        sql = f"SELECT {ERROR_TYPE} {_BY_ERROR} AND {ERROR_TYPE} > :error ORDER BY 1 LIMIT 1"
+        error = ""
+        while found := self._rows(sql, name, RunStatus.FAILED, error):
+            ((error,),) = found
+            yield error
+
+    def _count_and_last(
+        self, rows: str, name: str, status: RunStatus, error: str = ""
+    ) -> tuple[int, int]:
+        rows += f" AND closed_ns >= :since_ns {self._listed}"
+        sql = f"SELECT (SELECT count(*) {rows}), (SELECT max(closed_ns) {rows})"
+        ((count, last_ns),) = self._rows(sql, name, status, error)
+        return count, last_ns or 0
+
+    def _retention(self, name: str, status: RunStatus) -> int:
+        """The retention of the run that ended last. Its start may have set one of its own."""
+        last = f"SELECT run_id {_BY_END} ORDER BY closed_ns DESC LIMIT 1"
+        for (row,) in self._rows(
+            f"SELECT record FROM filings WHERE run_id = ({last})", name, status
+        ):
+            if keep := records.decode(row).keep:
+                return int(keep.completed_ns if status is RunStatus.COMPLETED else keep.failed_ns)
+        return 0
+
+    def _rows(
+        self, sql: str, name: str, status: RunStatus, error: str = ""
+    ) -> list[tuple[Any, ...]]:
+        cell = {"type": name, "status": status.value, "error": error}
+        return list(self._select(sql, self._period | cell))
