@@ -72,6 +72,8 @@ class Backup:
         time_ns: the instant that it captures, in nanoseconds since 1970.
         level: the feature level of the cluster. A restore needs a flowactor that supports it.
         groups: the copy of each Raft group.
+        keys: the ids of the encryption keys that its values need. None if they are unknown, because
+            the backup could not be searched.
         deleted: for a new backup, the names of the older backups that ``keep`` has deleted.
         warning: for a new backup, why older backups could not be deleted. Usually empty.
     """
@@ -84,6 +86,7 @@ class Backup:
     groups: tuple[GroupCopy, ...] = field(repr=False)
     deleted: tuple[str, ...] = field(default=(), eq=False)
     warning: str = field(default="", eq=False)
+    keys: tuple[str, ...] | None = ()
 
     @property
     def time(self) -> dt.datetime:
@@ -127,6 +130,7 @@ def encode_manifest(backup: Backup) -> bytes:
         "time": backup.time.isoformat(),
         "time_ns": backup.time_ns,
         "level": backup.level,
+        "keys": backup.keys,
         "groups": [
             {
                 "group": copy.group,
@@ -165,7 +169,9 @@ def decode_manifest(name: str, data: bytes, where: str) -> Backup:
         )
     groups = tuple(map(_decode_group, document["groups"]))
     cluster, origin = document["cluster"], document["origin"]
-    return Backup(name, cluster, origin, document["time_ns"], document["level"], groups)
+    keys = document.get("keys", ())
+    keys = None if keys is None else tuple(keys)
+    return Backup(name, cluster, origin, document["time_ns"], document["level"], groups, keys=keys)
 
 
 def _encode_part(part: Part) -> dict[str, object]:

@@ -1,7 +1,7 @@
 """Writes one backup to a store, without blocking the event loop."""
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
@@ -13,6 +13,7 @@ from attrs import evolve
 
 from flowactor.backups import parts
 from flowactor.backups.catalog import delete_backup, prune
+from flowactor.backups.cells import cells_with
 from flowactor.backups.manifest import (
     MANIFEST,
     Backup,
@@ -22,6 +23,7 @@ from flowactor.backups.manifest import (
     encode_manifest,
     parts_of,
 )
+from flowactor.codec.sealing import HEAD, key_ids_in
 from flowactor.errors import FlowactorError, InvalidInput, Unavailable
 from flowactor.identity import ClusterId, GroupId
 from flowactor.placement import MANAGEMENT_GROUP
@@ -36,6 +38,12 @@ CLEANUP_SECONDS: Final = 5.0
 """How long a failed or cancelled backup waits for its parts to be deleted. A store that hangs must
 not keep a node from stopping."""
 _PROBE: Final = "flowactor-write-test"
+_KEYS_UNKNOWN: Final = (
+    "the backup is complete, but the encryption keys that it needs could not be listed: check that"
+    " TMPDIR has room for the largest group, and that the backup can be read from the store"
+)
+_ENVELOPE_HALVES: Final = (HEAD[:8], HEAD[7:])
+"""Wherever the end of a page splits the head of an envelope, one of these stays whole."""
 
 
 def checked_keep(keep: int | None) -> int | None:
@@ -144,21 +152,31 @@ class BackupWriter:
                     f"{store.where}/{self.name}/{part.key} was deleted or changed while the backup"
                     " was being written: try again"
                 )
+        backup = evolve(backup, keys=self._key_ids())
         store.put(f"{self.name}/{MANIFEST}", encode_manifest(backup))
         self._folder.is_complete = True
         deleted: list[str] = []
-        warning = ""
+        warning = "" if backup.keys is not None else _KEYS_UNKNOWN
         try:
             deleted.extend(prune(store, backup, keep))
         except FlowactorError as error:
             warning = f"the backup is complete, but older backups could not be deleted: {error}"
         return evolve(backup, deleted=tuple(deleted), warning=warning)
 
+    def _key_ids(self) -> tuple[str, ...] | None:
+        try:
+            return tuple(
+                sorted({key for group in self._groups.values() for key in group.key_ids()})
+            )
+        except (OSError, FlowactorError):
+            return None  # a backup without this list is still better than none
+
 
 class GroupWriter:
     """Receives the state and the entries of one group. Await each call before the next."""
 
     def __init__(self, folder: _Folder, group: GroupId, start: Snapshot) -> None:
+        self._folder: Final = folder
         self._group: Final = group
         self._start: Final = start
         self._state: Final = _PartWriter(folder, f"group-{group}/state")
@@ -171,6 +189,18 @@ class GroupWriter:
         """The group's record for the manifest, after ``finish``."""
         assert self._copy is not None, f"group {self._group} is not finished"
         return self._copy
+
+    def key_ids(self) -> Iterator[str]:
+        """Yield the ids of the keys that the group's values need, after ``finish``. This blocks. It
+        reads the group back from the store, but only if it has seen a trace of an envelope.
+        """
+        store, name = self._folder.store, self._folder.name
+        if self._entries.may_have_envelopes:
+            for part in self.copy.entries:  # a part has only whole entries
+                yield from key_ids_in(parts.read_part(store, name, part))
+        if self._state.may_have_envelopes:
+            for cell in cells_with(HEAD, store, name, self.copy):
+                yield from key_ids_in(cell)
 
     async def add_state(self, data: bytes) -> None:
         """Append the next bytes of the state file."""
@@ -206,6 +236,7 @@ class _PartWriter:
     def __init__(self, folder: _Folder, stem: str) -> None:
         self.digest: Final = blake2b(digest_size=DIGEST_BYTES)
         self._folder: Final = folder
+        self.may_have_envelopes = False
         self._stem: Final = stem
         self._parts: Final[list[Part]] = []
         self._waiting: Final[list[bytes]] = []
@@ -227,5 +258,8 @@ class _PartWriter:
         self._waiting.clear()
         self._waiting_bytes = 0
         self.digest.update(data)
+        self.may_have_envelopes = self.may_have_envelopes or any(
+            h in data for h in _ENVELOPE_HALVES
+        )
         key = f"{self._stem}-{len(self._parts):06}"
         self._parts.append(parts.write_part(self._folder.store, self._folder.name, key, data))

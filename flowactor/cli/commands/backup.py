@@ -1,7 +1,7 @@
 """``backup``: creates, lists, verifies and restores backups."""
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -21,13 +21,15 @@ from flowactor.cli.options import (
     check_address,
     client_command,
     json_option,
+    keys_option,
 )
 from flowactor.cli.output import Output, is_terminal
 from flowactor.client import Client
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.client.views.starting import time_text
 from flowactor.cluster.system_clock import SystemClock
-from flowactor.errors import ConfigurationError, StorageCorrupt
+from flowactor.errors import ConfigurationError, KeyMissing, StorageCorrupt
+from flowactor.security.key_file import read_ring
 from flowactor.storage import DirectoryDisk
 from flowactor.storage.directory import LOCK_FILE
 from flowactor.stores import Store, open_store
@@ -103,8 +105,12 @@ def list_command(store: Store, as_json: bool) -> None:
             (each.name, time_text(each.time), each.cluster, decimal(each.size_bytes))
             for each in catalog.backups
         ]
-        if rows:
-            output.table("", ("name", "time", "cluster", "size"), rows)
+        columns = ("name", "time", "cluster", "size")
+        if any(each.keys != () for each in catalog.backups):
+            keys = map(_keys_text, catalog.backups)
+            output.table("", (*columns, "keys"), [(*row, next(keys)) for row in rows])
+        elif rows:
+            output.table("", columns, rows)
         else:
             output.text(f"no backups in {store.where}")
         for error in catalog.unreadable.values():
@@ -119,12 +125,13 @@ def list_command(store: Store, as_json: bool) -> None:
 @backup.command()
 @store_argument
 @name_argument
+@keys_option("Also check that this key file has the keys that the backup needs.")
 @json_option
-def verify(store: Store, name: str | None, as_json: bool) -> None:
+def verify(store: Store, name: str | None, keys: Path | None, as_json: bool) -> None:
     """Check that the backup NAME, or the newest one of each cluster, can be restored.
 
     This restores the backup into a temporary directory, so TMPDIR needs room for it. No workflow
-    code runs. The exit code is 1 if a backup is damaged.
+    code runs. The exit code is 1 if a backup is damaged, or needs a key that --keys lacks.
     """
     output = Output(as_json)
 
@@ -132,7 +139,9 @@ def verify(store: Store, name: str | None, as_json: bool) -> None:
         try:
             chosen = newest_backups(store) if name is None else [find_backup(store, name)]
             *others, newest = (_verify(store, found, output) for found in chosen)
-        except StorageCorrupt as error:
+            if keys is not None:
+                _check_keys(chosen, keys)
+        except (StorageCorrupt, KeyMissing) as error:
             output.error(error)
             return Exit.RUN_ENDED_BADLY
         if as_json:
@@ -140,6 +149,28 @@ def verify(store: Store, name: str | None, as_json: bool) -> None:
         return Exit.OK
 
     call_to_exit(body, output)
+
+
+def _check_keys(backups: Iterable[Backup], file: Path) -> None:
+    known = read_ring(file).secrets
+    for found in backups:
+        if found.keys is None:
+            raise KeyMissing(f"the backup {found.name} does not list its keys: take a new backup")
+        if missing := [key_id for key_id in found.keys if key_id not in known]:
+            raise KeyMissing(
+                f"the backup {found.name} needs the key {missing[0]}, which is not in {file}: add"
+                " it with `flowactor keys import`"
+            )
+
+
+def _keys_text(found: Backup) -> str:
+    return "?" if found.keys is None else ", ".join(found.keys) or "-"
+
+
+def _print_keys(output: Output, found: Backup) -> None:
+    if found.keys:
+        noun = "key" if len(found.keys) == 1 else "keys"
+        output.text(f"Its values need the {noun} {_keys_text(found)}, so nodes need --keys.")
 
 
 def _verify(store: Store, found: Backup, output: Output) -> dict[str, Any]:
@@ -154,6 +185,7 @@ def _verify(store: Store, found: Backup, output: Output) -> dict[str, Any]:
         runs = ", ".join(f"{count} {status}" for status, count in content.runs.items())
         output.text(f"{found.name} is intact ({decimal(found.size_bytes)})")
         output.text(f"runs: {runs or 'none'}; actors: {content.actors}")
+        _print_keys(output, found)
     return {**_document(found), "runs": content.runs, "actors": content.actors}
 
 
@@ -209,6 +241,7 @@ def restore(store: Store, name: str | None, data: Path, address: str, as_json: b
             output.text(f"restored cluster {found.cluster} as of {time_text(found.time)}")
             output.text(f"{data} is now node {new.node} of the new cluster {new.cluster}")
             output.text(f"Start the node at {address}, and let other nodes --join it.")
+            _print_keys(output, found)
         return Exit.OK
 
     call_to_exit(body, output)
@@ -228,6 +261,7 @@ def _document(found: Backup) -> dict[str, Any]:
         "level": found.level,
         "groups": [copy.group for copy in found.groups],
         "size_bytes": found.size_bytes,
+        "keys": found.keys,
     }
 
 

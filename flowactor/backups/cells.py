@@ -1,0 +1,50 @@
+"""Searches the cells of a state in a backup.
+
+Searching the bytes of its file instead would miss text that continues on an overflow page, and
+would find deleted rows in free pages.
+"""
+
+from collections.abc import Iterator
+from contextlib import closing
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from flowactor.backups.manifest import GroupCopy
+from flowactor.backups.parts import read_part
+from flowactor.storage import DirectoryDisk
+from flowactor.storage.faults import translated
+from flowactor.stores import Store
+
+_STATE: Final = "state.db"
+_COLUMNS: Final = """SELECT t.name, c.name FROM sqlite_schema t, pragma_table_info(t.name) c
+    WHERE t.type = 'table' AND c.type != 'INTEGER'"""
+
+
+def cells_with(needle: bytes, store: Store, name: str, copy: GroupCopy) -> Iterator[bytes]:
+    """Yield the cells of a group's state that contain ``needle``. This blocks, and needs temporary
+    space for the state.
+
+    Raises:
+        StorageError, OSError: the backup is damaged, or there is no temporary space.
+    """
+    with (
+        TemporaryDirectory(prefix="flowactor-search-") as folder,
+        closing(DirectoryDisk(folder)) as disk,
+        translated(f"the temporary copy of group {copy.group} in {folder}"),
+    ):
+        with closing(disk.open(_STATE)) as file:
+            offset = 0
+            for part in copy.state:
+                file.write(offset, read_part(store, name, part))
+                offset += part.size_bytes
+        with closing(disk.connect(_STATE)) as connection:
+            connection.execute("PRAGMA locking_mode = EXCLUSIVE").fetchall()
+            for table, column in connection.execute(_COLUMNS).fetchall():
+                cell = f"CAST({_quoted(column)} AS BLOB)"  # a text would end at a zero byte
+                select = f"SELECT {cell} FROM {_quoted(table)} WHERE instr({cell}, ?)"  # noqa: S608
+                for (data,) in connection.execute(select, (needle,)):
+                    yield data
+
+
+def _quoted(identifier: str) -> str:
+    return '"' + identifier.replace('"', '""') + '"'
