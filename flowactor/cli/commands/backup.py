@@ -31,7 +31,7 @@ from flowactor.cluster.system_clock import SystemClock
 from flowactor.errors import ConfigurationError, KeyMissing, StorageCorrupt
 from flowactor.security.key_file import read_ring
 from flowactor.storage import DirectoryDisk
-from flowactor.storage.directory import LOCK_FILE
+from flowactor.storage.directory import ENCRYPTED_FILE, LOCK_FILE
 from flowactor.stores import Store, open_store
 from flowactor.transport import reachable
 
@@ -232,6 +232,8 @@ def restore(store: Store, name: str | None, data: Path, address: str, as_json: b
                 now_ns=SystemClock().now_ns(),
                 progress=progress,
             )
+        if found.keys:
+            (data / ENCRYPTED_FILE).touch()
         if as_json:
             place = {"address": address, "data": str(data)}
             output.document(
