@@ -1,6 +1,5 @@
 """Each page and action of the dashboard in a real browser, on three processes with a login."""
 
-import json
 from urllib.parse import urlencode
 
 import pytest
@@ -94,10 +93,9 @@ def test_a_failing_run_is_retried_and_signalled(nodes, client, tab):
     tab.see("in charge", ".traceback")
     tab.press("#do-retry-now button")
     tab.see("steps are retried now")
-    tab.press("#do-signal summary")
-    tab.fill("[name=signal]", "note")
-    tab.fill("[name=arguments]", json.dumps(MARKUP))
-    tab.press("#do-signal button")
+    tab.press("#do-signal")
+    tab.fill("[name='arg.text']", MARKUP)
+    tab.press("#send")
     tab.see("completed", ".status")
     assert (tab.count(".bar.failed"), tab.count(".bar.done"), tab.count("circle")) == (1, 1, 1)
     tab.press(".timeline .step summary")

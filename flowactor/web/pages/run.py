@@ -10,7 +10,7 @@ from flowactor.cluster.protocol.run_views import RunView
 from flowactor.errors import PromiseRejected
 from flowactor.machine.requests import DeleteRun
 from flowactor.security import Role
-from flowactor.web.actions import ACTIONS, action_named
+from flowactor.web.actions import ACTIONS, SIGNAL, UPDATE, action_named
 from flowactor.web.pages.calls import kinds_of
 from flowactor.web.panels import PANELS, RunPage
 from flowactor.web.visit import Visit
@@ -36,6 +36,7 @@ async def show(visit: Visit) -> Response:
             action
             for action in ACTIONS
             if visit.user.may(action.needs, run.workflow_type) and action.fits(run)
+            if action not in (SIGNAL, UPDATE)  # they have pages of their own
         ],
         call_kinds=await kinds_of(visit, run),
         said=_said(visit, run),
