@@ -24,13 +24,16 @@ from flowactor.client.exports import ExportedHistory
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.imports import ImportPlan
 from flowactor.client.queues import Queues
+from flowactor.client.ranges import Range, encode_conditions
 from flowactor.client.results import outcome, start_and_wait, wait_for_end
 from flowactor.client.schedules import Schedules
 from flowactor.client.search import (
-    QueueTerm,
+    SearchTerm,
     Statuses,
     Types,
+    error_name,
     moment_ns,
+    parent_id,
     parse_terms,
     status_names,
     type_names,
@@ -58,7 +61,7 @@ from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.level import WORKERS
 from flowactor.machine.replies import Done, Received, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
-from flowactor.machine.retention.attributes import Attribute, encode_attributes
+from flowactor.machine.retention.attributes import Attribute
 from flowactor.observability.tracing import is_tracing
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
@@ -369,19 +372,29 @@ class Client:
         started_before: datetime | None = None,
         closed_since: datetime | None = None,
         closed_before: datetime | None = None,
-        attributes: Mapping[str, Attribute] | None = None,
+        attributes: Mapping[str, Attribute | Range] | None = None,
         version: int = 0,
         queue: Queue | str | None = None,
         paused: bool | None = None,
+        parent: str | None = None,
+        error_type: str | type[BaseException] | None = None,
+        actors: bool | None = None,
     ) -> Selection:
         """Select the runs that match all the given filters, so that you can count them or iterate
         over them. This does not send a request.
 
         ``type`` and ``status`` each take one value or several. ``failing`` selects open runs that
         are retrying a failed step. ``attributes`` values are compared as strings, so 3 equals "3".
-        ``queue`` selects the runs that were started in that queue, regardless of their attributes.
+        A value can also be a ``Range``. ``queue`` selects the runs that were started in that queue,
+        regardless of their attributes.
+
+        ``parent`` selects the children of the runs with this workflow id. ``error_type`` selects
+        the runs that failed with exactly this class, whose name may omit the module. ``actors``
+        selects only keyed actors if it is True, and excludes them if it is False.
         """
-        is_term = isinstance(queue, QueueTerm)  # it may be any value of an attribute
+        is_term = isinstance(queue, SearchTerm)  # it may be any value of an attribute
+        values, bounds = encode_conditions(attributes)
+        terms = {"parent": parent, "error_type": error_type}
         criteria = Criteria(
             type_names(type),
             status_names(status),
@@ -391,11 +404,16 @@ class Client:
             moment_ns("started_before", started_before),
             moment_ns("closed_since", closed_since),
             moment_ns("closed_before", closed_before),
-            () if attributes is None else encode_attributes(attributes),
+            values,
             version,
             paused=paused,
             queue="" if queue is None else str(queue) if is_term else queue_name(queue),
             or_attribute=is_term,
+            bounds=bounds,
+            parent=parent_id(parent),
+            error_type=error_name(error_type),
+            attribute_first=tuple(name for name in terms if isinstance(terms[name], SearchTerm)),
+            actors=actors,
         )
         return Selection(self._sender, criteria)
 
@@ -407,7 +425,7 @@ class Client:
 
     def search(self, terms: str, *, now: datetime | None = None) -> Selection:
         """Like ``select``, but using the command line's filter syntax:
-        ``"status=failed tenant=acme since=2h"``. Ages are relative to ``now``, which defaults to
+        ``"status=failed amount>=100 since=2h"``. Ages are relative to ``now``, which defaults to
         this machine's current time.
         """
         return self.select(**parse_terms(terms, now or wall_time()))

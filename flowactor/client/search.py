@@ -8,10 +8,15 @@ arguments to the fields of a request.
 import re
 import shlex
 from collections.abc import Collection
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
+from attrs import evolve
+
+from flowactor.client.ranges import Range
 from flowactor.client.typed_calls import workflow_name
+from flowactor.cluster.protocol.selection import OPERATORS
 from flowactor.errors import InvalidInput
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.replies import RunStatus
@@ -28,17 +33,27 @@ _MOMENTS: Final = {
     "closed_before": "closed_before",
 }
 _FLAGS: Final = ("failing", "paused")
-_NAMES: Final = ("type", "status", "version", "id_prefix", "queue", *_FLAGS, *_MOMENTS)
+_ALSO_ATTRIBUTES: Final = ("queue", "parent", "error_type")
+_NAMES: Final = ("type", "status", "version", "id_prefix", *_ALSO_ATTRIBUTES, *_FLAGS, *_MOMENTS)
 _ATTRIBUTE: Final = "attr."
 _STATUSES: Final = {
     "open": [status.value for status in RunStatus if status.is_open],
     "closed": [status.value for status in RunStatus if not status.is_open],
 }
 _UNITS: Final = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
+_WRITTEN: Final = re.compile(r"""(?:[^ \t\r\n"'\\]|\\.|"(?:[^"\\]|\\.)*"|'[^']*')+""", re.DOTALL)
+"""A term with its quotes, which ``shlex`` removes."""
+_NUMBER: Final = re.compile(r"[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?")
+_MISTAKEN: Final = re.compile(
+    r"(now|today|yesterday|tomorrow)([-+(].*)?|true|false|none|null|nan|inf", re.IGNORECASE
+)
+"""Bounds that are hardly meant as strings."""
 
 
-class QueueTerm(str):
-    """The value of ``queue=NAME``: a queue if one has that name, and otherwise an attribute."""
+class SearchTerm(str):
+    """The value of ``queue=``, ``parent=`` or ``error_type=`` in a search string. Earlier versions
+    took these names for attributes, so such a term also finds runs by the attribute.
+    """
 
     __slots__ = ()
 
@@ -55,21 +70,72 @@ def parse_terms(text: str, now: datetime) -> dict[str, Any]:
         raise InvalidInput(f"the search {text!r:.200} is malformed: {error}") from None
     options: dict[str, Any] = {}
     attributes: dict[str, Any] = {}
-    for term in terms:
-        name, equals, value = term.partition("=")
-        if name == "queue" and not value:  # no queue has an empty name
-            name = f"{_ATTRIBUTE}queue"
-        if not equals or not name or name[-1] in "!<>" or (name in _NAMES and not value):
-            raise InvalidInput(
-                f"{term!r:.80} is not a valid search term: write NAME=VALUE, where NAME is an"
-                f" attribute or one of: {', '.join(_NAMES)}"
-            )
+    for term, written in zip(terms, _WRITTEN.findall(text), strict=True):
+        name, operator, value = _split(term)
         into = options if name in _NAMES else attributes
         key = _MOMENTS.get(name, name.removeprefix(_ATTRIBUTE))
-        if key in into:
+        if key in into and (operator == "=" or not isinstance(into[key], Range)):
             raise InvalidInput(f"{name} occurs twice; type and status take a list: status=a,b")
-        into[key] = _value(name, value, now)
+        if operator == "=":
+            into[key] = _value(name, value, now)
+        else:
+            is_quoted = re.match(r"[^<>]*[<>]=?['\"].", written) is not None
+            into[key] = _narrowed(
+                into.get(key), term, operator, _bound(term, value, is_quoted, now)
+            )
     return options | ({"attributes": attributes} if attributes else {})
+
+
+def _split(term: str) -> tuple[str, str, str]:
+    """Split a term into its name, operator and value."""
+    found = re.fullmatch(r"([^=<>!]+)(=|[<>]=?)(.*)", term, re.DOTALL)
+    name, operator, value = found.groups() if found else ("", "", "")
+    if name in _ALSO_ATTRIBUTES and not value:  # only the attribute can be empty
+        name = _ATTRIBUTE + name
+    if not name or (name in _NAMES and not value):
+        raise InvalidInput(
+            f"{term!r:.80} is not a valid search term: write NAME=VALUE, where NAME is an"
+            f" attribute or one of: {', '.join(_NAMES)}. Attributes also take <, <=, > and >=,"
+            " without spaces"
+        )
+    if name in _NAMES and operator != "=":
+        raise InvalidInput(
+            f"{term!r:.80}: only attributes have ranges. Write {name}=VALUE, or"
+            f" {_ATTRIBUTE}{name}{operator}VALUE for an attribute of this name"
+        )
+    return name, operator, value
+
+
+def _bound(term: str, text: str, is_quoted: bool, now: datetime) -> str | float | datetime:
+    """Parse a bound. A mistyped number or time must not be compared as a string."""
+    with suppress(InvalidInput, ValueError, OverflowError):
+        if re.match(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", text):
+            return parse_time(text).astimezone(UTC)
+        if not is_quoted and _NUMBER.fullmatch(text):
+            return int(text) if text.lstrip("+-").isdecimal() else float(text)
+        if not is_quoted and (relative := re.fullmatch(r"now(?:([-+])(.*))?", text)):
+            span = parse_span(relative[2] if relative[1] else "0s")
+            if span is not None:
+                return now - span if relative[1] == "-" else now + span
+    if is_quoted or (text[:1].isalpha() and not _MISTAKEN.fullmatch(text)):
+        return text
+    raise InvalidInput(
+        f"{term!r:.80} does not have a valid bound: write a number, a time such as"
+        " 2026-03-01T14:00 or now-2h, or a string in quotes"
+    )
+
+
+def _narrowed(before: Range | None, term: str, operator: str, bound: Any) -> Range:
+    """Add a bound to the range that an earlier term may have begun."""
+    (field,) = (name for name, each in OPERATORS.items() if each == operator)
+    if before is None:
+        return Range(**{field: bound})
+    if getattr(before, field) is not None:
+        raise InvalidInput(f"{term!r:.80}: the attribute already has this bound")
+    try:
+        return evolve(before, **{field: bound})
+    except InvalidInput as error:
+        raise InvalidInput(f"{term!r:.80}: {error}") from None
 
 
 def term_of(name: str, text: str) -> str:
@@ -87,8 +153,8 @@ def parse_span(text: str) -> timedelta | None:
 def _value(name: str, text: str, now: datetime) -> object:
     if name in _MOMENTS:
         return _moment(name, text, now)
-    if name == "queue":
-        return QueueTerm(text)
+    if name in _ALSO_ATTRIBUTES:
+        return SearchTerm(text)
     if name == "type":
         return text.split(",")
     if name == "status":
@@ -118,6 +184,25 @@ def _moment(name: str, text: str, now: datetime) -> datetime:
 def type_names(given: Types) -> tuple[str, ...]:
     """The names of one workflow type or several."""
     return tuple(map(workflow_name, _several("type", given)))
+
+
+def parent_id(given: object) -> str:
+    """The workflow id of a parent, or an empty string for None."""
+    return "" if given is None else _not_empty("parent", given, "a workflow id")
+
+
+def error_name(given: object) -> str:
+    """The name of an exception class as failures record it, or an empty string for None."""
+    if isinstance(given, type) and issubclass(given, BaseException):
+        return f"{given.__module__}.{given.__qualname__}"
+    wanted = "an exception class or its name"
+    return "" if given is None else _not_empty("error_type", given, wanted)
+
+
+def _not_empty(name: str, given: object, wanted: str) -> str:
+    if not isinstance(given, str) or not given:  # an empty string would select all runs
+        raise InvalidInput(f"{name} is {given!r:.80}, it must be {wanted}")
+    return str(given)
 
 
 def status_names(given: Statuses) -> tuple[str, ...]:

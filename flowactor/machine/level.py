@@ -254,6 +254,10 @@ WORKERS: Final = 6
 replicated rule depends on it.
 """
 
+RANGE_SEARCHES: Final = 6
+"""Nodes that know this level can select runs by ranges of attributes, by parent, by error type and
+by whether they are actors. Their indexes are local, so no replicated rule depends on it.
+"""
 RESUMED_STEPS: Final = 6
 """From this level on, a fork records which unfinished steps of its origin it resumes."""
 RUN_STATISTICS: Final = 6

@@ -7,7 +7,7 @@ from typing import Any, Final
 import apsw
 
 from flowactor.errors import StorageRefused
-from flowactor.ports import Table
+from flowactor.ports import DerivedTable, Table
 from flowactor.storage.rowid_tables import Conversion
 
 # ruff: noqa: S608  # only names that the machine declares are put into SQL, and they are quoted
@@ -93,8 +93,11 @@ def create(connection: apsw.Connection, table: Table, where: str) -> None:
             f"CREATE INDEX IF NOT EXISTS {_name(f'{table.name}_with_{column}')}"
             f" ON {_name(table.name)} ({key}) WHERE {_name(column)} IS NOT NULL"
         )
+    _drop_other_tallies(connection, table)
     for tally in table.tallies:
         _create_tally(connection, table, tally)
+    for derived in table.derived:
+        _create_derived(connection, table, derived)
 
 
 def conversion(
@@ -104,6 +107,7 @@ def conversion(
     assert not table.rare, "these indexes would stay with the old table"
     assert not table.partial_indexes, "these indexes would stay with the old table"
     assert not table.tallies, "their triggers would stay with the old table"
+    assert not table.derived, "their triggers would stay with the old table"
 
     def create_new(name: str) -> None:
         _create_table(connection, table, name)
@@ -159,6 +163,19 @@ def _create_indexes(connection: apsw.Connection, table: Table) -> None:
         )
 
 
+def _drop_other_tallies(connection: apsw.Connection, table: Table) -> None:
+    """Drop the tallies of other versions, like their indexes."""
+    wanted = {"_".join((table.name, "per", *columns)) for columns in table.tallies}
+    sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB ?"
+    found: list[Any] = connection.execute(sql, (f"{table.name}_per_*",)).fetchall()
+    for (name,) in found:
+        if name not in wanted:
+            connection.execute(f"""
+                DROP TRIGGER {_name(name + "_put")};
+                DROP TRIGGER {_name(name + "_delete")};
+                DROP TABLE {_name(name)}""")
+
+
 def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str, ...]) -> None:
     """Create ``TABLE_per_COLUMNS``, which has these columns and ``count``.
 
@@ -191,6 +208,26 @@ def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str,
         END;
         CREATE TRIGGER {_name(name + "_delete")} AFTER DELETE ON {rows} BEGIN {one_less(old)}
         END""")
+
+
+def _create_derived(connection: apsw.Connection, table: Table, derived: DerivedTable) -> None:
+    """Create and fill a derived table. Triggers keep it up to date, as they do for tallies."""
+    if connection.table_exists("main", derived.name):
+        return
+    name, source, key = _name(derived.name), _name(table.name), _name(derived.columns[0][0])
+    _create_table(
+        connection, Table(derived.name, derived.columns[:1], derived.columns[1:]), derived.name
+    )
+    same_row = " AND ".join(f"{_name(column)} = NEW.{_name(column)}" for column, _ in table.key)
+    connection.execute(f"""
+        INSERT INTO {name} {derived.query};
+        CREATE TRIGGER {_name(derived.name + "_put")} AFTER INSERT ON {source} BEGIN
+            INSERT OR REPLACE INTO {name} {derived.query} AND {same_row};
+        END;
+        CREATE TRIGGER {_name(derived.name + "_delete")} AFTER DELETE ON {source} BEGIN
+            DELETE FROM {name} WHERE {key} = OLD.{key};
+        END""")
+    _create_index(connection, f"{derived.name}_index", derived.name, derived.index)
 
 
 def _listed(columns: list[tuple[Any, ...]]) -> str:

@@ -317,6 +317,7 @@ async def use_client(client: fa.Client) -> None:
     assert (await order.history())[0].kind == "started"
     assert (await client.list(status=fa.RunStatus.COMPLETED)).total == 1
     orders: fa.Selection = client.select(type=Order, id_prefix="order-")
+    client.select(attributes={"amount": fa.Range(ge=100)}, parent="p", error_type=ValueError)
     assert [run.workflow_id async for run in orders] == ["order-1"]
     assert "2 more" in await client.execute(Tour.run)
     assert "tea is paid" in await client.execute(Bundle.run)

@@ -47,7 +47,12 @@ class StartBulk:
     @property
     def level(self) -> int:
         """The lowest level of a group whose nodes can all carry out the action."""
-        return max([REPAIR, *(each.level for each in CONTROLS if each.command == self.action)])
+        controls = (each.level for each in CONTROLS if each.command == self.action)
+        return max(REPAIR, self.criteria.level, *controls)
+
+    @property
+    def feature(self) -> str:
+        return self.criteria.feature
 
     def check(self) -> None:
         """Raise ``InvalidInput`` if no run could accept the action."""

@@ -1,13 +1,16 @@
 """Which runs a list, a count or an action is about."""
 
-from typing import Protocol
+from typing import Final, Protocol
 
 from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record, since
-from flowactor.machine.level import QUEUE_APART
+from flowactor.machine.level import QUEUE_APART, RANGE_SEARCHES
 from flowactor.machine.retention.attributes import Attributes
 from flowactor.security import Role
+
+OPERATORS: Final = {"gt": ">", "ge": ">=", "lt": "<", "le": "<="}
+"""The comparisons of a ``Bound``, by the name of their argument in ``Range``."""
 
 
 class Placed(Protocol):
@@ -19,6 +22,16 @@ class Placed(Protocol):
     def workflow_id(self) -> str: ...
     @property
     def run_id(self) -> str: ...
+
+
+@record(1500)
+@frozen
+class Bound:
+    """One end of a range. ``value`` is an encoded attribute, whose type says how to compare."""
+
+    name: str
+    operator: str
+    value: str
 
 
 @record(650)
@@ -34,6 +47,12 @@ class Criteria:
         closed_since_ns, closed_before_ns: likewise; either one excludes open runs.
         queue: the queue that the run was started with, whatever its attribute ``queue`` says.
         or_attribute: if no app has declared that queue, match the attribute ``queue`` instead.
+        bounds: the ranges in which attributes must lie.
+        parent: the workflow id of the run that started it.
+        error_type: the class of the error that it failed with, with or without the module.
+        attribute_first: contains ``parent`` or ``error_type`` if, for a run that has an attribute
+            of this name, the attribute is compared instead.
+        actors: only keyed actors, or only other runs.
     """
 
     types: tuple[str, ...] = ()
@@ -49,6 +68,30 @@ class Criteria:
     paused: bool | None = None
     queue: str = since(QUEUE_APART, default="")
     or_attribute: bool = since(QUEUE_APART, default=False)
+    bounds: tuple[Bound, ...] = since(RANGE_SEARCHES, default=())
+    parent: str = since(RANGE_SEARCHES, default="")
+    error_type: str = since(RANGE_SEARCHES, default="")
+    attribute_first: tuple[str, ...] = since(RANGE_SEARCHES, default=())
+    actors: bool | None = since(RANGE_SEARCHES, default=None)
+
+    @property
+    def feature(self) -> str:
+        """What a node below ``RANGE_SEARCHES`` could not do, if anything, for an error."""
+        if self.attribute_first:
+            name = self.attribute_first[0]
+            return f"a search by {name} (for the attribute alone, write attr.{name}=...)"
+        used = {
+            "a search by a range": self.bounds,
+            "a search by parent": self.parent,
+            "a search by error_type": self.error_type,
+            "a search that includes or excludes actors": self.actors is not None,
+        }
+        return next((feature for feature, is_used in used.items() if is_used), "")
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a node that understands the criteria."""
+        return RANGE_SEARCHES if self.feature else 4
 
     def by_attribute(self) -> "Criteria":
         """The same with the attribute ``queue`` in place of the queue, as below ``QUEUE_APART``."""
@@ -83,13 +126,20 @@ class SelectRuns:
     """
 
     needs = Role.READER
-    level = 4
 
     criteria: Criteria
     limit: int
     count_max: int
     after: ListPlace | None = None
     versions: bool = False
+
+    @property
+    def level(self) -> int:
+        return self.criteria.level
+
+    @property
+    def feature(self) -> str:
+        return self.criteria.feature
 
 
 @record(705)

@@ -9,8 +9,21 @@ from flowactor.limits import CHILDREN_SHOWN_MAX
 from flowactor.machine.messages.kinds import Address, ParentClose
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import RUN_ID, SLOT, declare_table
+from flowactor.machine.rows.tables import string_at
+from flowactor.ports import DerivedTable
 
 RunKey = tuple[Slot, RunId]
+
+_PARENTS: Final = DerivedTable(
+    "parents",
+    (RUN_ID, ("parent", "TEXT"), ("type", "TEXT"), ("started_ns", "INTEGER")),
+    # An encoded ``Address`` has one byte for the array, three for the tag, and then the id.
+    f"SELECT run_id, {string_at('parent', 5)}, type, started_ns"  # noqa: S608  # constants only
+    " FROM relations CROSS JOIN runs USING (slot, run_id) WHERE parent IS NOT NULL",
+    index=("parent", "type", "started_ns"),
+)
+BY_PARENT: Final = "parents INDEXED BY parents_index"
+"""The children of each workflow id, for a ``FROM`` clause."""
 
 RELATIONS: Final = declare_table(
     "relations",
@@ -23,6 +36,7 @@ RELATIONS: Final = declare_table(
         ("parent", "BLOB"),
     ),
     order=18,
+    derived=(_PARENTS,),
 )
 CHILDREN: Final = declare_table(
     "children",

@@ -34,9 +34,16 @@ ATTRIBUTES: Final = declare_table(
     "attributes",
     (RUN_ID, ("name", "TEXT")),
     (("value", "TEXT"), ("type", "TEXT"), ("phase", "TEXT"), ("started_ns", "INTEGER")),
-    indexes=(("name", "value", "type", "phase", "started_ns"),),
+    indexes=(
+        ("name", "value", "type", "phase", "started_ns"),
+        ("name", "type", "phase", "started_ns", "run_id", "value"),
+    ),
     order=48,
 )
+BY_VALUE, BY_NAME = (
+    f"attributes INDEXED BY attributes_by_{'_'.join(each)}" for each in ATTRIBUTES.indexes
+)
+"""The indexes of ``attributes``, for a ``FROM`` clause: one for single values, one for ranges."""
 EXPIRIES: Final = declare_table(
     "expiries", (SLOT, ("due_ns", "INTEGER"), RUN_ID, ("name", "BLOB")), order=49
 )

@@ -9,7 +9,7 @@ from functools import cache
 from importlib import import_module
 from typing import Final
 
-from flowactor.ports import PartialIndex, Table
+from flowactor.ports import DerivedTable, PartialIndex, Table
 
 Columns = tuple[tuple[str, str], ...]
 """The names and SQLite types of columns."""
@@ -37,6 +37,7 @@ def declare_table(
     rare: tuple[str, ...] = (),
     large: str = "",
     partial_indexes: tuple[PartialIndex, ...] = (),
+    derived: tuple[DerivedTable, ...] = (),
 ) -> Table:
     """Add a table to the schema. Call this at module level.
 
@@ -51,7 +52,7 @@ def declare_table(
         f"the table {name!r} is declared after the schema was read: import its module from a"
         " module of flowactor.machine, such as the request that writes the table"
     )
-    table = Table(name, key, columns, indexes, tallies, rare, large, partial_indexes)
+    table = Table(name, key, columns, indexes, tallies, rare, large, partial_indexes, derived)
     _declared[name] = (order, table)
     return table
 

@@ -31,22 +31,29 @@ being deleted.
 """
 
 
-def _byte(place: int) -> str:
-    """An SQL expression for the value of one byte of ``failure``. The first place is 1."""
-    return f"(instr(x'{bytes(range(256)).hex()}', substr(failure, {place}, 1)) - 1)"
+def string_at(column: str, place: int) -> str:
+    """An SQL expression for the CBOR string that begins at a byte of a column, counting from 1.
 
+    The string's first byte is its length, or says how many bytes the length has.
+    """
 
-ERROR_TYPE: Final = f"""CAST(CASE substr(failure, 3, 1)
-    WHEN x'78' THEN substr(failure, 5, {_byte(4)})
-    WHEN x'79' THEN substr(failure, 6, 256 * {_byte(4)} + {_byte(5)})
-    WHEN x'7a' THEN substr(failure, 8, 65535)
-    ELSE substr(failure, 4, {_byte(3)} - 0x60)
+    def byte(offset: int) -> str:
+        return f"(instr(x'{bytes(range(256)).hex()}', substr({column}, {place + offset}, 1)) - 1)"
+
+    return f"""CAST(CASE substr({column}, {place}, 1)
+    WHEN x'78' THEN substr({column}, {place + 2}, {byte(1)})
+    WHEN x'79' THEN substr({column}, {place + 3}, 256 * {byte(1)} + {byte(2)})
+    WHEN x'7a' THEN substr({column}, {place + 5}, 65535)
+    ELSE substr({column}, {place + 1}, {byte(0)} - 0x60)
 END AS TEXT)"""
+
+
+ERROR_TYPE: Final = string_at("failure", 3)
 """An SQL expression for the ``error_type`` of a failed run, which is never encrypted.
 
 An encoded ``Failure`` is a CBOR array. One byte for its length and one for the record's tag are
-followed by this string. The string's first byte is its length, or says how many bytes the length
-has. Since the type is derived in SQL, it can be indexed for runs that any version has written.
+followed by this string. Since the type is derived in SQL, it can be indexed for runs that any
+version has written.
 """
 
 RUN_COLUMNS: Final = (
@@ -92,17 +99,19 @@ RUNS: Final = declare_table(
     (RUN_ID,),
     RUN_COLUMNS,
     indexes=(
-        ("type", "status", "started_ns"),
+        ("type", "status", "started_ns", "run_id", "closed_ns", "version", "workflow_id"),
         ("type", "status", "closed_ns", "started_ns"),
-        ("type", "status", "workflow_id"),
+        ("type", "status", "workflow_id", "started_ns", "closed_ns", "version"),
     ),
     partial_indexes=tuple(
         PartialIndex(f"error_{by}", ("type", "status", ERROR_TYPE, by), "failure IS NOT NULL")
         for by in ("started_ns", "closed_ns")
     ),
-    tallies=(("type", "status"), ("slot", "type", "status")),
+    tallies=(("type", "status", "version"), ("slot", "type", "status")),
     order=13,
 )
+BY_START, BY_END, BY_ID = (f"runs INDEXED BY runs_by_{'_'.join(each)}" for each in RUNS.indexes)
+"""The indexes of ``runs``, for a ``FROM`` clause. Their later columns save reading the rows."""
 
 
 def pack_key(key: StepKey | TimerKey) -> bytes:

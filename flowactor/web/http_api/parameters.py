@@ -158,10 +158,12 @@ FOLLOW: Final = Parameter(
     "follow", "Keep sending values until the run ends.", {"type": "boolean", "default": True}
 )
 TOKEN: Final = Parameter("token", "It is the promise's token.", place="path", is_required=True)
-_TERM: Final = r"""[A-Za-z_][A-Za-z0-9_.-]{0,63}=([^\s"'\\]|\\.|"([^"\\]|\\.)*"|'[^']*')*"""
+_TERM: Final = (
+    r"""[A-Za-z_][A-Za-z0-9_.-]{0,63}(=|[<>]=?)([^\s"'\\]|\\.|"([^"\\]|\\.)*"|'[^']*')*"""
+)
 SEARCH: Final = Parameter(
     "q",
-    "A filter, such as: type=Order status=failed since=2h tenant=acme",
+    "A filter, such as: type=Order status=failed since=2h tenant=acme amount>=100 parent=order-7",
     {"type": "string", "default": ""},
     unenforced={"pattern": f"^ *({_TERM}( +|$))*$"},
 )

@@ -16,7 +16,7 @@ from flowactor.cluster.api.run_lists import select_everywhere
 from flowactor.cluster.protocol.requests import Request
 from flowactor.cluster.protocol.run_views import SelectedRuns
 from flowactor.cluster.protocol.selection import Criteria, ListPlace, SelectRuns
-from flowactor.cluster.service import listing, queries
+from flowactor.cluster.service import cell_search, listing, queries
 from flowactor.cluster.service.listing import select_runs
 from flowactor.machine import TABLES
 from flowactor.machine.retention.index import phase_of
@@ -26,7 +26,9 @@ from flowactor.ports import RowWrite
 from flowactor.storage import DirectoryDisk, InlineWorker, StateStore
 from tests.cluster.harness import cluster
 
-OLDER_TABLES = [evolve(table, indexes=(), tallies=()) for table in TABLES]
+OLDER_TABLES = [
+    evolve(table, indexes=(), tallies=(), partial_indexes=(), derived=()) for table in TABLES
+]
 LETTERS = "ab%_é\U0010ffff"
 
 
@@ -46,6 +48,11 @@ def opened(folder, tables=TABLES):
         closing(StateStore(disk, 1, tables, InlineWorker(), on_failure=pytest.fail)) as store,
     ):
         yield store
+
+
+def shorten(monkeypatch, entries):
+    for module in (listing, cell_search):
+        monkeypatch.setattr(module, "SHORT_MAX", entries)
 
 
 def write(store, rows):
@@ -109,7 +116,7 @@ def test_pages_and_counts_agree_with_a_plain_filter(tmp_path, seed, monkeypatch)
         write(store, [RowWrite("slots", (0,), (699, "served", 0, 0))])
         write(store, [RowWrite("slots", (700,), (1023, upper, 0, 0))])
         for _ in range(300):
-            monkeypatch.setattr(listing, "_SORTED_MAX", random.choice([0, 3, 1000]))
+            shorten(monkeypatch, random.choice([0, 3, 1000]))
             tags = [*tags_of(random.choice([*runs.values()])).items()]
             c = Criteria(
                 random.choice([(), ("A",), ("A", "B")]),
@@ -181,7 +188,7 @@ def instructions(folder, count):
 @pytest.mark.long
 def test_a_page_costs_the_same_with_ten_times_the_runs(tmp_path, monkeypatch):
     """The cost is counted in instructions of SQLite."""
-    monkeypatch.setattr(listing, "_SORTED_MAX", 50)
+    shorten(monkeypatch, 50)
     few = list(instructions(tmp_path / "few", 440))
     assert min(few) > 0
     assert list(instructions(tmp_path / "many", 4400)) == few

@@ -83,7 +83,7 @@ def test_terms_become_arguments_of_select():
 
 @pytest.mark.parametrize(
     "text",
-    ["acme", "a=1 a=2", "a='", "id_prefix=", "a>=3", "since=2", "since=9999999w", "version=0"],
+    ["acme", "a=1 a=2", "a='", "id_prefix=", "a!=3", "since=2", "since=9999999w", "version=0"],
 )
 def test_bad_terms_are_refused(text):
     """None of them may select more runs than were meant."""

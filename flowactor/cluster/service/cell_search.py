@@ -1,0 +1,276 @@
+"""Finds the runs of one *cell*, that is of one type and status, that match some criteria.
+
+Each criterion is a *source*: a part of an index that yields the start time and run id of its
+matches. If one source is short, its runs are looked up in the others. Otherwise SQLite merges the
+sources, which are all sorted by start time. Neither plan reads the rows of ``runs``, which would
+take thirty times as long (``docs/internals/decisions/0026``).
+
+To add a criterion, append a field to ``Criteria``, and add a source to ``_sources`` or a condition
+to ``_run_conditions``.
+"""
+
+import json
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+from flowactor.cluster.protocol.selection import Criteria, ListPlace
+from flowactor.cluster.service.range_sql import in_range
+from flowactor.limits import REQUEST_NUMBER_MAX
+from flowactor.machine.messages.relations import BY_PARENT
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.retention.attributes import text_of
+from flowactor.machine.retention.index import BY_NAME, BY_VALUE, phase_of
+from flowactor.machine.rows.tables import BY_END, BY_ID, BY_START, ERROR_TYPE
+from flowactor.storage import Select
+
+# ruff: noqa: S608  # strings from clients are passed as parameters
+
+Cell = tuple[str, str]
+Key = tuple[str, int, str]
+"""The result of ``Criteria.order``. Its last item is the run id."""
+
+SHORT_MAX: Final = 1000
+"""A source with fewer entries is short. So few runs can be looked up and sorted."""
+
+_IN_CELL: Final = "type = :type AND status = :status"
+_IN_PHASE: Final = "type = :type AND phase = :phase"
+_BY_ERROR: Final = "runs INDEXED BY runs_by_error_started_ns"
+_AFTER_EVERY_STRING: Final = "CAST(x'ff' AS TEXT)"
+"""This byte never occurs in UTF-8."""
+_PREFIX: Final = f"workflow_id >= :from_id AND workflow_id < :prefix || {_AFTER_EVERY_STRING}"
+_CLOSED: Final = "closed_ns >= :closed_since_ns AND closed_ns < :closed_before_ns"
+_STARTED: Final = "started_ns >= :since_ns AND started_ns < :before_ns"
+_AFTER: Final = "(started_ns < :at_ns OR (started_ns = :at_ns AND run_id > :at_run))"
+_GIVEN: Final = "(SELECT value ->> 0 AS started_ns, value ->> 1 AS run_id FROM json_each(:given))"
+
+
+class _Source(NamedTuple):
+    """The entries of an index that meet a criterion.
+
+    Attributes:
+        bounds: the conditions by which the index is searched.
+        filters: the conditions that each of these entries is tested for.
+        is_excluded: a run must *not* be among these entries.
+    """
+
+    index: str
+    bounds: str
+    filters: tuple[str, ...] = ()
+    is_excluded: bool = False
+
+    def rows(self, *more: str) -> str:
+        return f"FROM {self.index} WHERE {' AND '.join((self.bounds, *self.filters, *more))}"
+
+    def lookup(self) -> str:
+        rows = self.rows("started_ns = first.started_ns", "run_id = first.run_id")
+        return f"{'NOT ' * self.is_excluded}EXISTS (SELECT 1 {rows})"
+
+
+class CellSearch:
+    """The matching runs of one cell.
+
+    Args:
+        criteria: the caller handles their types, statuses, versions, queue and flags.
+        lacking: the names of attributes that a run must not have.
+        conditions: further SQL conditions for the columns of ``runs``.
+        among: if given, only these runs match. Each is a start time and a run id.
+    """
+
+    def __init__(
+        self,
+        select: Select,
+        cell: Cell,
+        criteria: Criteria,
+        *,
+        lacking: Collection[str],
+        conditions: Sequence[str],
+        among: Sequence[tuple[int, str]] | None,
+    ) -> None:
+        self._select: Final = select
+        self._criteria: Final = criteria
+        status = RunStatus(cell[1])
+        self._values: Final[dict[str, Any]] = {
+            "type": cell[0],
+            "status": cell[1],
+            "phase": phase_of(status),
+            "prefix": criteria.id_prefix,
+            "from_id": criteria.id_prefix,
+            "since_ns": criteria.started_since_ns,
+            "before_ns": criteria.started_before_ns or REQUEST_NUMBER_MAX,
+            "closed_since_ns": max(1, criteria.closed_since_ns),
+            "closed_before_ns": criteria.closed_before_ns or REQUEST_NUMBER_MAX,
+            "given": json.dumps(among),
+        }
+        self._conditions: Final = (*self._run_conditions(), *conditions)
+        self._others: Final = [*self._sources(), *self._exclusions(lacking)]
+        # The index of attributes tells a closed run's status. Then ``runs`` may not be needed.
+        has_attribute = bool(criteria.attributes or criteria.bounds)
+        is_implied = not status.is_open and (has_attribute or bool(criteria.error_type))
+        runs = [_Source(BY_START, _IN_CELL, self._conditions)]
+        self._all: Final = (
+            self._others if is_implied and not self._conditions else runs + self._others
+        )
+        self._short: Final = self._shortest() if among is None else _Source(_GIVEN, "TRUE")
+
+    def _parameter(self, value: object) -> str:
+        name = f"value{len(self._values)}"
+        self._values[name] = value
+        return f":{name}"
+
+    def _run_conditions(self) -> Iterator[str]:
+        if self._criteria.id_prefix:
+            yield _PREFIX
+        if self._criteria.closed_since_ns or self._criteria.closed_before_ns:
+            yield _CLOSED
+
+    def _sources(self) -> Iterator[_Source]:
+        criteria, parameter = self._criteria, self._parameter
+        if criteria.parent:
+            yield _Source(BY_PARENT, f"parent = {parameter(criteria.parent)} AND type = :type")
+        if criteria.error_type:
+            names = ", ".join(map(parameter, self._error_types(criteria.error_type))) or "NULL"
+            yield _Source(
+                _BY_ERROR, f"{_IN_CELL} AND failure IS NOT NULL AND {ERROR_TYPE} IN ({names})"
+            )
+        for name, value in criteria.attributes:
+            equal = f"name = {parameter(name)} AND value = {parameter(text_of(value))}"
+            yield _Source(BY_VALUE, f"{equal} AND {_IN_PHASE}")
+        for name in dict.fromkeys(bound.name for bound in criteria.bounds):
+            test = in_range([bound for bound in criteria.bounds if bound.name == name], parameter)
+            yield _Source(BY_NAME, f"name = {parameter(name)} AND {_IN_PHASE}", (test,))
+
+    def _exclusions(self, names: Collection[str]) -> Iterator[_Source]:
+        for name in names:
+            bounds = f"name = {self._parameter(name)} AND {_IN_PHASE}"
+            source = _Source(BY_NAME, bounds, is_excluded=True)
+            if self._count(f"SELECT 1 {source.rows()}", 1):
+                yield source
+
+    def _error_types(self, given: str) -> Iterator[str]:
+        """The qualified names that ``given`` stands for. This jumps from one name to the next."""
+        if "." in given:
+            yield given
+            return
+        rows = f"FROM {_BY_ERROR} WHERE {_IN_CELL} AND failure IS NOT NULL AND {ERROR_TYPE} > :last"
+        name = ""
+        while found := self._query(f"SELECT {ERROR_TYPE} {rows} ORDER BY 1 LIMIT 1", last=name):
+            name = found[0][0]
+            if name.rpartition(".")[2] == given:
+                yield name
+
+    # -- plans ------------------------------------------------------------------------------------
+
+    def _narrow_indexes(self) -> Iterator[_Source]:
+        """The indexes of ``runs`` that can be searched by a criterion other than the start time."""
+        if _CLOSED in self._conditions:
+            yield _Source(BY_END, f"{_IN_CELL} AND {_CLOSED}")
+        if _PREFIX in self._conditions:
+            yield _Source(BY_ID, f"{_IN_CELL} AND {_PREFIX}")
+
+    def _shortest(self) -> _Source | None:
+        """Return the source with the fewest entries, if it is short and there is a choice."""
+        sized = [(each, each.bounds) for each in self._narrow_indexes()]
+        included = (each for each in reversed(self._all) if not each.is_excluded)
+        sized += [(each, f"{each.bounds} AND {_STARTED}") for each in included]
+        best, most = None, SHORT_MAX
+        for source, bounds in sized if len(sized) > 1 else ():
+            found = self._count(f"SELECT 1 FROM {source.index} WHERE {bounds}", most)
+            if found < most:
+                best, most = source, found
+        return best
+
+    def _looked_up(self, first: _Source, *more: str) -> str:
+        """Select the entries of one source that all the others have too."""
+        others, columns = self._all, "started_ns, run_id"
+        if first.index in (BY_END, BY_ID, BY_START):
+            first, others = first._replace(filters=self._conditions), self._others
+            columns += ", workflow_id"
+        lookups = " AND ".join(each.lookup() for each in others if each is not first) or "TRUE"
+        rows = f"SELECT {columns} {first.rows(_STARTED, *more)}"
+        return f"SELECT started_ns, run_id FROM ({rows}) AS first WHERE {lookups}"
+
+    def _matches(self, *more: str) -> str:
+        """Select the start time and run id of each match."""
+        if self._short is not None:
+            return self._looked_up(self._short, *more)
+        first, *rest = self._all
+        sql = f"SELECT started_ns, run_id {first.rows(_STARTED, *more)}"
+        for each in rest:
+            operator = "EXCEPT" if each.is_excluded else "INTERSECT"
+            sql += f" {operator} SELECT started_ns, run_id {each.rows(_STARTED, *more)}"
+        return sql
+
+    # -- results ----------------------------------------------------------------------------------
+
+    def count(self, most: int) -> int:
+        """Count the matches, up to ``most``."""
+        if self._short is None and len(self._all) > 1:
+            return self._count(f"{self._matches()} ORDER BY 1, 2", most)  # a merge needs an order
+        if self._short is None and self._conditions in ((_CLOSED,), (_PREFIX,)):
+            return self._count(self._looked_up(next(self._narrow_indexes())), most)
+        return self._count(self._matches(), most)
+
+    def some(self, most: int) -> tuple[list[Key], bool]:
+        """Return all matches, or at least ``most`` of them, in the fastest way. Also return whether
+        they are the first ones in list order.
+        """
+        if self._criteria.id_prefix and self._short is None and self._others:
+            return self._keys(f"{self._matches()} ORDER BY 1, 2", most), False
+        return self.page(None, most), True
+
+    def page(self, after: ListPlace | None, limit: int) -> list[Key]:
+        """Return the first ``limit`` matches after a place, and perhaps more, in any order."""
+        if self._criteria.id_prefix:
+            return self._page_by_id(after, limit)
+        more: tuple[str, ...] = ()
+        place: dict[str, Any] = {}
+        if after is not None:
+            # SQLite seeks by one of two bounds on a column, so there must be only one.
+            before_ns = min(self._values["before_ns"], after.started_ns + 1)
+            more = (_AFTER,)
+            place = {"at_ns": after.started_ns, "at_run": after.run_id, "before_ns": before_ns}
+        matches = self._matches(*more)
+        keys = sorted(self._keys(f"{matches} ORDER BY 1 DESC, 2 DESC", limit + 1, **place))
+        if len(keys) > limit and keys[-1][1] == keys[-2][1]:
+            # The index was read backwards, but runs with the same start time are listed forwards.
+            started_ns = -keys[-1][1]
+            place |= {"since_ns": started_ns, "before_ns": started_ns + 1}
+            return list({*keys, *self._keys(f"{matches} ORDER BY 1, 2", limit, **place)})
+        return keys
+
+    def _page_by_id(self, after: ListPlace | None, limit: int) -> list[Key]:
+        place: dict[str, Any] = {}
+        is_later = "TRUE"
+        if after is not None:
+            place = {"at_ns": after.started_ns, "at_id": after.workflow_id, "at_run": after.run_id}
+            place["from_id"] = max(self._criteria.id_prefix, after.workflow_id)
+            is_later = f"(workflow_id != :at_id OR {_AFTER})"
+        if self._short is not None and self._short.index != BY_ID:
+            rows = f"({self._matches()}) CROSS JOIN {BY_START} USING (started_ns, run_id)"
+            sql = f"SELECT started_ns, run_id FROM {rows} WHERE {_IN_CELL} AND {is_later}"
+        else:
+            if self._short is None and self._others:
+                # Ids often grow with time. Starting at the oldest match then saves many lookups.
+                oldest = self._query(f"{self._matches()} ORDER BY 1, 2 LIMIT 1")
+                place["since_ns"] = oldest[0][0] if oldest else REQUEST_NUMBER_MAX
+            sql = self._looked_up(_Source(BY_ID, _IN_CELL), is_later)
+        return self._keys(f"{sql} ORDER BY workflow_id, started_ns DESC, run_id", limit, **place)
+
+    def _keys(self, matches: str, most: int, **values: Any) -> list[Key]:
+        """The keys come as one row, because each row would have to wait for the GIL."""
+        workflow_id = "''"
+        if self._criteria.id_prefix:
+            same_run = "started_ns = found.started_ns AND run_id = found.run_id"
+            workflow_id = f"(SELECT workflow_id FROM {BY_START} WHERE {_IN_CELL} AND {same_run})"
+        keys = f"json_group_array(json_array({workflow_id}, -started_ns, run_id))"
+        sql = f"SELECT {keys} FROM ({matches} LIMIT :most + 0) AS found"
+        ((found,),) = self._query(sql, most=most, **values)
+        return list(map(tuple, json.loads(found)))
+
+    def _count(self, rows: str, most: int) -> int:
+        # With a bare parameter as its limit, SQLite would compile the statement at each use.
+        ((found,),) = self._query(f"SELECT count(*) FROM ({rows} LIMIT :most + 0)", most=most)
+        return int(found)
+
+    def _query(self, sql: str, **values: Any) -> list[tuple[Any, ...]]:
+        return list(self._select(sql, self._values | values))
