@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 import attrs
 import httpx
-from busy_shop import app, config_of, fill
+from busy_shop import LARGE_IMPORT, app, config_of, fill
 from common import Options, Row, progress, report, row
 
 import flowactor as fa
@@ -34,6 +34,22 @@ SEARCHES = (
     "version=7",
     "paused=true",
     "queue=mails",
+    "amount>=100 amount<500",
+    "amount>1000000",
+    "customer>=c-19990",
+    "due>now",
+    "due<now-25d",
+    "due<2000-01-01",
+    "tenant=acme amount>2000",
+    "amount>1 due>now+13d",
+    "due>now+5d before=10d",
+    "id_prefix=order- due>now",
+    f"parent={LARGE_IMPORT}",
+    f"parent={LARGE_IMPORT} closed_since=1d",
+    "parent=import-7",
+    "parent=nobody",
+    "error_type=CardDeclined closed_since=7d",
+    "error_type=NoSuchError",
 )
 
 
@@ -45,6 +61,8 @@ def paths() -> Iterator[str]:
     yield from ("/?status=failed", "/?status=failing", "/?type=refund&since=7d")
     for search in SEARCHES:
         yield f"/?q={search}"
+    yield from ("/?columns=tenant,amount,due", "/actors?type=Account&key=c-07")
+    yield from ("/actors?key=nobody", "/actors?status=failing")
     yield "/?status=completed&q=tenant=acme region=us"
     yield from ("/apply?action=cancel", "/apply?action=delete", "/apply?action=delete&q=region=eu")
 

@@ -8,6 +8,7 @@ from starlette.responses import Response
 
 from flowactor.security import Role
 from flowactor.web.pages import (
+    actors,
     apply,
     calls,
     cluster,
@@ -43,6 +44,7 @@ class Page:
 
 PAGES: Final = (
     Page("/", run_list.show, title="Runs"),
+    Page("/actors", actors.show, title="Actors"),
     Page("/run", run.show),
     Page("/run", run.act, "POST"),
     Page("/promise", run.answer_promise, "POST"),

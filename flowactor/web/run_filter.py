@@ -8,13 +8,15 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 import attrs
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from flowactor.client import Selection
 from flowactor.client.search import parse_terms
 from flowactor.cluster.protocol.run_views import SelectedRuns
 from flowactor.errors import InvalidInput
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.retention.attributes import encode_attributes
+from flowactor.web.run_kinds import ACTORS, WORKFLOWS, Kinds
 from flowactor.web.visit import Visit
 
 FAILING: Final = "failing"
@@ -26,8 +28,9 @@ PERIODS: Final = {
     "24h": ("last 24 hours", timedelta(days=1)),
     "7d": ("last 7 days", timedelta(days=7)),
 }
-_TERM: Final = re.compile(r"[^\s=]+=")
+_TERM: Final = re.compile(r"[^\s=]+=|[A-Za-z_][\w.-]*\s*[<>]")
 """How a search begins. Any other text is the beginning of an id."""
+COLUMNS_MAX: Final = 8
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 
 
@@ -39,21 +42,31 @@ class RunFilter:
         status: one of ``STATUSES``.
         q: the beginning of an id, or the terms of a search. The other fields take precedence.
         since: one of ``PERIODS``.
+        kind: ``WORKFLOWS``, ``ACTORS``, or empty for both.
+        key: the beginning of the key, for the actors of one type.
+        columns: the attributes that the list shows, with commas between them.
     """
 
     status: str = ""
     type: str = ""
     q: str = ""
     since: str = ""
+    kind: str = ""
+    key: str = ""
+    columns: str = field(default="", eq=False)
 
     @classmethod
     def of(cls, visit: Visit) -> "RunFilter":
         """The filter in the address of this page.
 
         Raises:
-            InvalidInput: it has an unknown status or period.
+            InvalidInput: it has an unknown status or period, or an invalid search or column.
         """
-        given = cls(*(visit.asked(field.name).strip() for field in attrs.fields(cls)))
+        asked = {each.name: visit.asked(each.name).strip() for each in attrs.fields(cls)}
+        given = cls(**asked | {"columns": _columns(visit)})
+        _check("kind", given.kind, (WORKFLOWS, ACTORS))
+        if given.key and not (given.type and given.kind == ACTORS and not given.q):
+            raise InvalidInput("key selects the actors of one type: use it on the page Actors")
         _check("status", given.status, STATUSES)
         _check("period", given.since, PERIODS)
         for status in given._terms(_EPOCH).get("status", ()):
@@ -62,18 +75,37 @@ class RunFilter:
 
     @property
     def query(self) -> Mapping[str, str]:
-        """The filter for an address."""
+        """The filter for the address of an action."""
         return attrs.asdict(self)
 
     @property
+    def path(self) -> str:
+        """The page that lists these runs."""
+        return "/actors" if self.kind == ACTORS else "/"
+
+    @property
+    def list_query(self) -> Mapping[str, str]:
+        """The filter for the address of that page, which implies the kind."""
+        return evolve(self, kind="").query
+
+    @property
+    def noun(self) -> str:
+        return "actor" if self.kind == ACTORS else "run"
+
+    @property
     def is_empty(self) -> bool:
-        return not any(self.query.values())
+        return self == RunFilter(kind=self.kind)
+
+    @property
+    def is_prefix(self) -> bool:
+        """Whether ``q`` is the beginning of an id rather than a search."""
+        return not _TERM.match(self.q)
 
     def with_status(self, status: str) -> "RunFilter":
         return evolve(self, status=status)
 
     def _terms(self, now: datetime) -> dict[str, Any]:
-        return parse_terms(self.q, now) if _TERM.match(self.q) else {"id_prefix": self.q}
+        return {"id_prefix": self.q} if self.is_prefix else parse_terms(self.q, now)
 
     def among(self, statuses: Collection[RunStatus]) -> list[RunStatus]:
         """The statuses that a chosen run may have."""
@@ -83,13 +115,20 @@ class RunFilter:
         return [each for each in statuses if wanted is None or each.value in wanted]
 
     def select(
-        self, visit: Visit, statuses: Collection[RunStatus] = tuple(RunStatus), until_ns: int = 0
+        self,
+        visit: Visit,
+        kinds: Kinds,
+        statuses: Collection[RunStatus] = tuple(RunStatus),
+        until_ns: int = 0,
+        id_prefix: str = "",
     ) -> Selection:
         """The runs that the visitor may see, have one of ``statuses``, and started up to then."""
         now = _moment(visit.site.clock.now_ns())
         options: dict[str, Any] = self._terms(now) | {"status": self.among(statuses)}
         if self.type:
             options["type"] = self.type
+        if self.key or id_prefix:
+            options["id_prefix"] = id_prefix or f"{self.type}/{self.key}"
         if self.status == FAILING:
             options["failing"] = True
         if self.since:
@@ -97,7 +136,7 @@ class RunFilter:
         if until_ns:
             until = _moment(until_ns + 1000)
             options["started_before"] = min(until, options.get("started_before", until))
-        return visit.client.select(**options)
+        return visit.client.select(**kinds.narrow(options, self.kind) if self.kind else options)
 
     def describe(self, found: SelectedRuns, kind: str = "") -> str:
         """The choice in words: ``1,204 failed runs of Order``. ``kind`` stands for no status."""
@@ -105,14 +144,25 @@ class RunFilter:
             "" if found.is_exact else "More than",
             f"{found.total:,}",
             self.status.replace("_", " ") or kind,
-            "run" if found.total == 1 else "runs",
+            self.noun if found.total == 1 else f"{self.noun}s",
             self.type and f"of {self.type}",
+            self.key and f"whose key begins with “{self.key}”",
             self.since and f"from the {PERIODS[self.since][0]}",
             f"with {self.q}"
             if _TERM.match(self.q)
             else self.q and f"whose id begins with “{self.q}”",
         ]
         return " ".join(filter(None, words))
+
+
+def _columns(visit: Visit) -> str:
+    """A form repeats the parameter, and a link has all names in one."""
+    given = ",".join(visit.request.query_params.getlist("columns"))
+    names = dict.fromkeys(given.replace(",", " ").split(), "")
+    if len(names) > COLUMNS_MAX:
+        raise InvalidInput(f"the list can show {COLUMNS_MAX} attributes, not {len(names)}")
+    encode_attributes(names)
+    return ",".join(names)
 
 
 def _check(what: str, given: str, known: Collection[str]) -> None:

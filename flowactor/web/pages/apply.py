@@ -16,6 +16,7 @@ from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.replies import RunStatus
 from flowactor.web.actions import OPEN, Action, action_named
 from flowactor.web.run_filter import RunFilter
+from flowactor.web.run_kinds import Kinds
 from flowactor.web.visit import Visit
 
 _SHOWN: Final = 5
@@ -28,7 +29,7 @@ async def confirm(visit: Visit) -> Response:
     action, wanted = await _asked(visit, visit.asked("action"))
     newest = await visit.client.select().page(1)
     until_ns = max((run.started_ns for run in newest.runs), default=1)
-    selection = wanted.select(visit, action.statuses, until_ns)
+    selection = wanted.select(visit, await Kinds.of(visit), action.statuses, until_ns)
     selection = selection.reached_by(action.name)
     found = await selection.page(_SHOWN, count_max=REQUEST_NUMBER_MAX)
     choice = wanted.describe(found, _kind_of(action))
@@ -40,7 +41,7 @@ async def confirm(visit: Visit) -> Response:
 async def act(visit: Visit) -> Response:
     """Begin it, and go to its progress."""
     action, wanted = await _asked(visit, visit.form.get("action", ""))
-    selection = wanted.select(visit, action.statuses, visit.number("until"))
+    selection = wanted.select(visit, await Kinds.of(visit), action.statuses, visit.number("until"))
     form = {name: value.strip() for name, value in visit.form.items()}
     operation = await selection.begin(
         action.name,

@@ -1,67 +1,123 @@
-"""The list of runs."""
+"""The list of runs. Keyed actors have their own page."""
 
 import re
 from collections import Counter
 from contextlib import suppress
 from typing import Final
 
+from attrs import evolve
 from starlette.responses import Response
 
 from flowactor.cluster.protocol.group_health import warnings
 from flowactor.cluster.protocol.run_views import RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import ListPlace
 from flowactor.errors import NotFound
+from flowactor.identity import actor_of
+from flowactor.machine.replies import RunStatus
 from flowactor.web.actions import ACTIONS
 from flowactor.web.run_filter import FAILING, PERIODS, STATUSES, RunFilter
+from flowactor.web.run_kinds import ACTORS, WORKFLOWS, Kinds
 from flowactor.web.visit import Visit
 
-_ROWS: Final = 50
+ROWS: Final = 50
 _RUN_ID: Final = re.compile(r"[0-9a-f]{32}")
+_ONLY_FOR_ACTORS: Final = ("skip", "redeliver", "discard")
 
 
 async def show(visit: Visit) -> Response:
     """The runs that the filter chooses. A search that names one run leads to it."""
-    wanted, after = RunFilter.of(visit), None
-    if visit.asked("run"):
-        after = ListPlace(visit.number("after"), visit.asked("id"), visit.asked("run"))
-    found = await wanted.select(visit).page(_ROWS + 1, after=after)
-    if wanted.q and wanted == RunFilter(q=wanted.q) and (run := await _named(visit, wanted, found)):
+    wanted, after = evolve(RunFilter.of(visit), kind=WORKFLOWS, key=""), place_of(visit)
+    kinds = await Kinds.of(visit)
+    found, every = await _find(visit, kinds, wanted, after)
+    is_only_text = wanted.q and wanted == RunFilter(q=wanted.q, kind=WORKFLOWS)
+    if is_only_text and (run := await _named(visit, wanted, found)):
         return visit.redirect("/run", id=run.workflow_id, run=run.run_id)
-    cluster = await visit.client.cluster.view()
-    types = {name.rpartition(" ")[0] for node in cluster.nodes for name in node.workflows}
-    types |= {wanted.type, *(name for name, _, _ in found.counts)} - {""}
+    actors = await _actors(visit, kinds, wanted, found)
+    if actors and wanted.type and wanted == RunFilter(type=wanted.type, kind=WORKFLOWS):
+        return visit.redirect("/actors", type=wanted.type)
+    runs, columns = found.runs[:ROWS], [*filter(None, wanted.columns.split(","))]
+    types = kinds.workflows | {wanted.type, *(name for name, _, _ in found.counts)} - {""}
     return visit.page(
         "run_list.html",
         wanted=wanted,
-        runs=found.runs[:_ROWS],
-        has_more=len(found.runs) > _ROWS,
+        runs=runs,
+        has_more=len(found.runs) > ROWS,
         is_first=after is None,
         heading=wanted.describe(found),
-        statuses=await _numbers(visit, wanted, found),
+        statuses=await status_numbers(visit, kinds, wanted, every),
         periods=PERIODS,
         types=sorted(filter(visit.may_see, types)),
-        warnings=[line for line in warnings(cluster) if "lost" in line],
-        actions=[a for a in ACTIONS if visit.user.may(a.needs) and wanted.among(a.statuses)],
+        columns=columns,
+        other_columns=sorted({name for run in runs for name in run.attributes} - {*columns}),
+        actors=actors,
+        warnings=[line for line in warnings(kinds.cluster) if "lost" in line],
+        actions=[
+            action
+            for action in ACTIONS
+            if action.name not in _ONLY_FOR_ACTORS
+            and visit.user.may(action.needs)
+            and wanted.among(action.statuses)
+        ],
     )
 
 
+def place_of(visit: Visit) -> ListPlace | None:
+    """The place in the address after which the page begins."""
+    if not visit.asked("run"):
+        return None
+    return ListPlace(visit.number("after"), visit.asked("id"), visit.asked("run"))
+
+
+async def _find(
+    visit: Visit, kinds: Kinds, wanted: RunFilter, after: ListPlace | None
+) -> tuple[SelectedRuns, SelectedRuns]:
+    """The page, and the counts of all statuses. A search that finds nothing is not repeated."""
+    if not wanted.status:
+        found = await wanted.select(visit, kinds).page(ROWS + 1, after=after)
+        return found, found
+    every = await wanted.with_status("").select(visit, kinds).page(0)
+    statuses = {status for _, status, _ in every.counts}
+    if every.is_exact and wanted.status not in {FAILING, *statuses} and "status=" not in wanted.q:
+        return SelectedRuns((), (), is_exact=True), every
+    return await wanted.select(visit, kinds).page(ROWS + 1, after=after), every
+
+
 async def _named(visit: Visit, wanted: RunFilter, found: SelectedRuns) -> RunView | None:
-    """The run whose workflow id or run id was searched for, unless others fit, too."""
+    """The run or actor whose workflow id or run id was searched for, unless others fit, too."""
     if not found.total and _RUN_ID.fullmatch(wanted.q):
         with suppress(NotFound):
             return await visit.client.get_handle("", wanted.q).describe()
+    if not found.total and wanted.is_prefix and actor_of(wanted.q)[1]:
+        found = await visit.client.select(id_prefix=wanted.q).page(1, count_max=2)
     exact = (run for run in found.runs if run.workflow_id == wanted.q)
     return next(exact, None) if found.total == 1 else None
 
 
-async def _numbers(visit: Visit, wanted: RunFilter, found: SelectedRuns) -> dict[str, str]:
-    """How many runs the filter would choose with each status; empty if none, or not counted."""
+async def _actors(
+    visit: Visit, kinds: Kinds, wanted: RunFilter, found: SelectedRuns
+) -> list[tuple[RunFilter, str]]:
+    """Links to the actors that match the filter, if the visitor may be looking for them."""
+    if found.total and wanted.status not in (FAILING, RunStatus.PARKED.value):
+        return []
+    if wanted.since or (wanted.q and not wanted.is_prefix):
+        return []
+    matches = await evolve(wanted, kind=ACTORS).select(visit, kinds).page(0)
+    status = "" if wanted.status == RunStatus.RUNNING.value else wanted.status
+    links = []
+    for name in dict.fromkeys(name for name, _, _ in matches.counts):
+        link = RunFilter(status, name, kind=ACTORS, key=actor_of(wanted.q)[1])
+        counts = tuple(each for each in matches.counts if each[0] == name)
+        links.append((link, link.describe(evolve(matches, counts=counts))))
+    return links
 
-    async def counted(status: str) -> SelectedRuns:
-        other = wanted.with_status(status)
-        return found if other == wanted else await other.select(visit).page(0)
 
-    every, failing = await counted(""), await counted(FAILING)
+async def status_numbers(
+    visit: Visit, kinds: Kinds, wanted: RunFilter, every: SelectedRuns
+) -> dict[str, str]:
+    """How many runs the filter would choose with each status; empty if none, or not counted.
+    ``every`` has the counts of the filter without a status.
+    """
+    failing = await wanted.with_status(FAILING).select(visit, kinds).page(0)
     numbers = Counter({FAILING: failing.total})
     for _, status, count in every.counts if every.is_exact else ():
         numbers.update({status: count, "": count})

@@ -1,0 +1,79 @@
+"""The keyed actors of one type, in the order of their keys."""
+
+from collections import Counter
+from typing import Final
+
+from attrs import evolve
+from starlette.responses import Response
+
+from flowactor.cluster.protocol.run_views import SelectedRuns
+from flowactor.cluster.protocol.selection import ListPlace
+from flowactor.errors import InvalidInput
+from flowactor.web.actions import ACTIONS
+from flowactor.web.pages.run_list import ROWS, place_of, status_numbers
+from flowactor.web.run_filter import FAILING, RunFilter
+from flowactor.web.run_kinds import ACTORS, Kinds
+from flowactor.web.visit import Visit
+
+_STATUSES: Final = ("", FAILING, "parked")
+_ACTIONS: Final = (
+    "signal",
+    "update",
+    "retry-now",
+    "pause",
+    "resume",
+    "skip",
+    "redeliver",
+    "discard",
+)
+
+
+async def show(visit: Visit) -> Response:
+    """The actors whose key begins with ``key``. Without a type, the first one that has matches."""
+    status = visit.asked("status")
+    if status not in _STATUSES:
+        raise InvalidInput(f"actors have no status {status!r:.40}; there are: failing, parked")
+    wanted = RunFilter(status, visit.asked("type"), key=visit.asked("key").strip(), kind=ACTORS)
+    kinds, after = await Kinds.of(visit), place_of(visit)
+    sizes = Counter(dict.fromkeys(kinds.actors, 0))
+    for name, _, count in (await RunFilter(kind=ACTORS).select(visit, kinds).page(0)).counts:
+        sizes[name] += count
+    for name in [wanted.type] if wanted.type else sorted(sizes):
+        found = await _page(visit, kinds, evolve(wanted, type=name), after)
+        if found.total:
+            wanted = evolve(wanted, type=name)
+            break
+    if not (sizes or wanted.type):
+        return visit.page("actors.html", types={})
+    wanted = evolve(wanted, type=wanted.type or min(sizes))
+    every = await wanted.with_status("").select(visit, kinds).page(0) if status else found
+    numbers = await status_numbers(visit, kinds, wanted, every)
+    return visit.page(
+        "actors.html",
+        types={name: sizes[name] for name in sorted({*sizes, wanted.type})},
+        wanted=wanted,
+        actors=found.runs[:ROWS],
+        has_more=len(found.runs) > ROWS,
+        is_first=after is None,
+        heading=wanted.describe(found),
+        statuses={each: numbers[each] for each in _STATUSES},
+        may_call=wanted.type in kinds.actors,
+        actions=[
+            action
+            for action in ACTIONS
+            if action.name in _ACTIONS
+            and visit.user.may(action.needs)
+            and wanted.among(action.statuses)
+        ],
+    )
+
+
+async def _page(
+    visit: Visit, kinds: Kinds, wanted: RunFilter, after: ListPlace | None
+) -> SelectedRuns:
+    """A list is ordered by id only if it has a prefix. Without one, its total is exact and free."""
+    if wanted.key:
+        return await wanted.select(visit, kinds).page(ROWS + 1, after=after)
+    by_key = wanted.select(visit, kinds, id_prefix=f"{wanted.type}/")
+    runs = (await by_key.page(ROWS + 1, after=after, count_max=0)).runs
+    return evolve(await wanted.select(visit, kinds).page(0), runs=runs)
