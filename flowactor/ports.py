@@ -183,7 +183,7 @@ class DerivedTable:
     """A local table that SQL derives from the rows of a ``Table``, in order to index columns of
     several tables together. It is not replicated state, and needs a new ``name`` if it changes.
 
-    ``query`` selects the ``columns``, and ends with a ``WHERE`` clause. The first column is the key,
+    ``query`` selects the ``columns`` and ends with a ``WHERE`` clause. The first column is the key,
     and is also a column of the source. A row is derived whenever its source row is written, so
     the query may take from other tables only what is written earlier and never changes. The
     index is called ``NAME_index``.

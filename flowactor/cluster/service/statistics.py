@@ -29,7 +29,7 @@ from flowactor.codec import records
 from flowactor.errors import InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.rows.tables import ERROR_TYPE, INTEGER_MAX, LISTED
+from flowactor.machine.rows.tables import BY_END, BY_START, ERROR_TYPE, INTEGER_MAX, LISTED
 from flowactor.storage import Select
 
 # ruff: noqa: S608  # strings from clients are passed as parameters
@@ -42,8 +42,8 @@ _ERROR_TYPES_MAX: Final = 200
 """The error types of one workflow type that are counted. Only generated classes exceed this."""
 
 _IN_CELL: Final = "WHERE type = :type AND status = :status"
-_BY_START: Final = f"FROM runs INDEXED BY runs_by_type_status_started_ns {_IN_CELL}"
-_BY_END: Final = f"FROM runs INDEXED BY runs_by_type_status_closed_ns_started_ns {_IN_CELL}"
+_BY_START: Final = f"FROM {BY_START} {_IN_CELL}"
+_BY_END: Final = f"FROM {BY_END} {_IN_CELL}"
 _BY_ERROR: Final = (
     f"FROM runs INDEXED BY runs_by_error_closed_ns {_IN_CELL} AND failure IS NOT NULL"
 )
