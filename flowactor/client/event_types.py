@@ -28,8 +28,8 @@ _RESULTS: Final = frozenset({"completed", "step_completed", "update_completed", 
 class EventTypes:
     """Reads the events of one run in order. Types are looked up only when a value is requested."""
 
-    def __init__(self) -> None:
-        self._started = ""  # the workflow type and version
+    def __init__(self, started: str = "") -> None:
+        self._started = started  # the workflow type and version, as in the event ``started``
         self._children: Final[dict[str, str]] = {}  # the workflow type, by workflow id
 
     def attach(self, events: Iterable[EventView]) -> None:

@@ -15,8 +15,10 @@ _GENERATION_SECONDS: Final = 2.0
 """A group without a quorum must not hide the rest: the reader may be looking for it."""
 
 
-async def read_tree(client: Client, run: RunView) -> list[Branch]:
-    """The children of a run and theirs, nearest first, up to ``_RUNS_MAX``."""
+async def read_tree(client: Client, run: RunView, widest: int | None = None) -> list[Branch]:
+    """The children of a run and theirs, nearest first, up to ``_RUNS_MAX``. The children of a
+    descendant are left out if it has more than ``widest``.
+    """
     tree: list[Branch] = []
     parents, room = [(run, tree)], _RUNS_MAX
     while parents and run.family.children:
@@ -29,7 +31,11 @@ async def read_tree(client: Client, run: RunView) -> list[Branch]:
             async with anyio.create_task_group() as tasks:
                 for branch in generation:
                     tasks.start_soon(_describe, client, branch)
-        parents = [(each.run, each.children) for each in generation if each.run is not None]
+        parents = [
+            (each.run, each.children)
+            for each in generation
+            if each.run is not None and (widest is None or each.run.family.children_total <= widest)
+        ]
     return tree
 
 

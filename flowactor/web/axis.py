@@ -11,6 +11,8 @@ _IDLE_SHARE: Final = 0.12
 """The longest idle time that is drawn at its true length, as a part of all working time."""
 _WIDE: Final = 4
 """A wait that is shorter than this many times that length is drawn as it is."""
+_BREAKS_MAX: Final = 8
+"""With more long waits, as in a loop that sleeps, all of them are drawn as they are."""
 _TICKS_MAX: Final = 8
 _TICK_DISTANCE: Final = 9.0
 _STEPS: Final = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21_600, 43_200)
@@ -51,6 +53,9 @@ class Axis:
         busy = _merged([(start_ns, start_ns), *work, (end_ns, end_ns)])
         working = sum(end - start for start, end in busy)
         idle_max = working * _IDLE_SHARE or end_ns - start_ns
+        waits = (after[0] - before[1] for before, after in pairwise(busy))
+        if sum(wait > idle_max * _WIDE for wait in waits) > _BREAKS_MAX:
+            idle_max = end_ns - start_ns
         points = [(start_ns, 0.0)]
         squeezed = []
         for (start, end), (next_start, _) in pairwise([*busy, (end_ns, end_ns)]):
@@ -80,6 +85,15 @@ class Axis:
         share = min(1.0, max(0.0, (stamp_ns - first) / (last - first))) if last > first else 1.0
         place = self._places[before] + share * (self._places[after] - self._places[before])
         return round(100 * place / self._length, 3)
+
+    def time_at(self, percent: float) -> int:
+        """The time at a place: the inverse of ``position``."""
+        place = percent * self._length / 100
+        after = min(bisect_right(self._places, place), len(self._places) - 1)
+        first, last = self._places[after - 1], self._places[after]
+        share = min(1.0, (place - first) / (last - first)) if last > first else 1.0
+        start_ns, end_ns = self._times[after - 1], self._times[after]
+        return start_ns + round(share * (end_ns - start_ns))
 
     def ticks(self) -> list[Tick]:
         """Round times that are not too close to each other, and none within a break."""

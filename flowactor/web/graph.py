@@ -1,5 +1,6 @@
 """The drawing of a graph or flow, with how far each node is."""
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -8,11 +9,12 @@ from attrs import define, frozen
 from flowactor.client import WorkflowHandle
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.errors import FlowactorError, NotFound
+from flowactor.web.groups import Group, grouped
 from flowactor.web.visit import Site
 
-_WIDTH: Final = 168
+_WIDTH: Final = 188
 _HEIGHT: Final = 44
-_COLUMN: Final = 216
+_COLUMN: Final = 236
 _ROW: Final = 62
 _MARGIN: Final = 2
 _GAP: Final = _COLUMN - _WIDTH
@@ -65,12 +67,38 @@ async def graph_of(site: Site, handle: WorkflowHandle[Any], run: RunView) -> Dra
     except FlowactorError:  # its code cannot run at present, which the page says elsewhere
         return None
     is_graph = isinstance(nodes, list) and all(map(_is_node, nodes))
-    return draw_graph(nodes) if nodes and is_graph else None
+    return draw_graph(without_repetitions(nodes)) if nodes and is_graph else None
 
 
 def _is_node(node: Any) -> bool:
     """Users may have a query ``progress`` of their own."""
     return isinstance(node, dict) and node.keys() >= {"name", "state", "after", "note"}
+
+
+def without_repetitions(nodes: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Replace many nodes of one step (``fetch``, ``fetch 2``, ...) with one that counts them."""
+    joined: list[Mapping[str, Any]] = []
+    renamed: dict[str, str] = {}
+    for item in grouped(nodes, lambda node: (_step_of(node),), lambda node: str(node["state"])):
+        if not isinstance(item, Group):
+            joined.append(item)
+            continue
+        name = _step_of(item.members[0])
+        renamed |= {member["name"]: name for member in item.members}
+        states = ("failed", "running", "stopped", "waiting")
+        state = next((each for each in states if each in item.counts), "done")
+        after = [source for member in item.members for source in member["after"]]
+        joined.append({"name": name, "state": state, "after": after, "note": item.text})
+
+    def sources(node: Mapping[str, Any]) -> list[str]:
+        names = dict.fromkeys(renamed.get(name, name) for name in node["after"])
+        return [name for name in names if name != node["name"] or name not in renamed]
+
+    return [{**node, "after": sources(node)} for node in joined]
+
+
+def _step_of(node: Mapping[str, Any]) -> str:
+    return re.sub(r" \d+$", "", str(node["name"]))
 
 
 def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> Drawing:

@@ -315,6 +315,8 @@ class HistoryRows:
 def _finish(row: Row | None, stamp_ns: int, outcome: str, error: str = "") -> None:
     if row is not None and not row.outcome:
         row.outcome, row.error = outcome, error
+        if row.bars[-1].kind == "backoff" and row.bars[-1].start_ns == stamp_ns:
+            row.bars.pop()  # no retry has followed
         _end_bar(row, stamp_ns, outcome, error)
 
 

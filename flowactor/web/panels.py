@@ -3,23 +3,37 @@ template to ``templates/panels``.
 """
 
 import json
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from flowactor.client import ActorHandle, WorkflowHandle
+from flowactor.client.event_types import EventTypes
 from flowactor.client.family import read_tree
 from flowactor.client.views.family import tree_rows
-from flowactor.cluster.protocol.requests import Ended, EventView
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.errors import NotFound
-from flowactor.identity import ACTOR_VERSION
+from flowactor.cluster.protocol.family import ChildView, FamilyView
+from flowactor.cluster.protocol.requests import Ended
+from flowactor.cluster.protocol.run_views import RunView, StepView
+from flowactor.errors import Forbidden, NotFound
+from flowactor.identity import ACTOR_VERSION, describe_version
 from flowactor.security import Role
 from flowactor.web.graph import graph_of
-from flowactor.web.timeline import build_timeline
+from flowactor.web.groups import GROUP_SIZE_MIN, PAGE_PREFIX, Group, Slice, grouped, slice_of
+from flowactor.web.history_rows import HistoryRows, split_key
+from flowactor.web.timeline import Timeline
 from flowactor.web.visit import Visit
+
+T = TypeVar("T")
+
+_MEMBERS_SHOWN: Final = 20
+_ROWS_SHOWN: Final = 60
+"""Rows of the timeline in one page. A group is one row."""
+_EVENTS_MAX: Final = 50
+_EVENTS_SHOWN: Final = 10
+"""A history with more than ``_EVENTS_MAX`` events shows only this many of the newest."""
+_LINES_SHOWN: Final = 15
 
 
 @frozen(eq=False)
@@ -28,16 +42,42 @@ class RunPage:
 
     Attributes:
         ended: how it ended, if it has.
-        events: its history, or if that is long the newest events.
-        hidden: there are earlier events.
+        history: the rows of its history.
+        is_whole: False while the end of a very long history has not been read yet.
+        types: the type hints of its values, as far as this process has imported them.
     """
 
     visit: Visit
     handle: WorkflowHandle[Any]
     run: RunView
     ended: Ended | None
-    events: tuple[EventView, ...]
-    hidden: bool = False
+    history: HistoryRows
+    is_whole: bool
+    types: EventTypes
+
+    def slice(self, items: Sequence[T], name: str, size: int = _MEMBERS_SHOWN) -> Slice[T]:
+        """The page of a list that the address asks for."""
+        return slice_of(items, name, self.visit.number(name), size)
+
+    def address(self, name: str, number: int) -> str:
+        """The address of this page, with another page of one list."""
+        asked = self.visit.request.query_params
+        kept = {key: asked[key] for key in asked if key.startswith(PAGE_PREFIX)}
+        kept |= {"id": self.run.workflow_id, "run": self.run.run_id, name: str(number)}
+        return self.visit.url("/run", **kept)
+
+
+async def read_run_page(visit: Visit, run: RunView) -> RunPage:
+    """Read what the panels of a run have in common."""
+    handle, site = visit.client.get_handle(run.workflow_id, run.run_id), visit.site
+    ended = None if run.status.is_open else await handle.wait(0)
+    history, is_whole = await site.histories.read(visit.user, handle, run, site.clock)
+    return RunPage(visit, handle, run, ended, history, is_whole, types_of(run))
+
+
+def types_of(run: RunView) -> EventTypes:
+    """The type hints of a run's values."""
+    return EventTypes(f"{run.workflow_type} {describe_version(run.version)}")
 
 
 _STREAMS_SHOWN: Final = 5
@@ -45,8 +85,6 @@ _VALUES_SHOWN: Final = 20
 """The page has so many of the newest values of the first streams."""
 _FAILED_SHOWN: Final = 10
 """Failed messages of an actor in one page."""
-_FIRST_EVENTS: Final = 5
-"""The input of a run is among them."""
 
 Values = Mapping[str, Any]
 
@@ -65,14 +103,65 @@ class Panel:
     load: Callable[[RunPage], Awaitable[Values | None]] = field()
 
 
+@frozen
+class _Wait:
+    """Something that a run waits for. Repetitions have the same ``subject`` and ``text``."""
+
+    name: str
+    subject: str
+    status: str
+    text: str = ""
+    due_ns: int = 0
+    step: StepView | None = None
+
+
 async def _waits(page: RunPage) -> Values | None:
     run = page.run
-    return {"steps": run.steps, "timers": run.timers} if run.status.is_open else None
+    if not run.status.is_open:
+        return None
+    waits = [
+        _Wait(step.key, step.name, "retrying" if step.last_failure else step.state, step=step)
+        for step in run.steps
+    ]
+    waits += [
+        _Wait(each.expects, each.expects, "open", "promise, not answered yet")
+        for each in run.calls.promises
+    ]
+    if any(child.pending for child in run.family.children):
+        waits.append(_Wait("children", "children", "open", "still open, see below"))
+    for name, due_ns in run.timers:
+        subject = " ".join(split_key(name)[1].split(" ")[:2])  # without the key of a reminder
+        waits.append(_Wait(name, subject, "waiting", "timer, due", due_ns))
+    items = grouped(waits, lambda wait: ("wait", wait.subject, wait.text), lambda wait: wait.status)
+    singles = [each for each in items if not isinstance(each, Group)]
+    return {
+        "groups": [each for each in items if isinstance(each, Group)],
+        "singles": page.slice(singles, f"{PAGE_PREFIX}waits"),
+    }
 
 
 async def _family(page: RunPage) -> Values | None:
-    tree = await read_tree(page.visit.client, page.run)
-    return {"rows": list(tree_rows(page.run, tree))} if tree or page.run.family.parent else None
+    run, client = page.run, page.visit.client
+    children = (row for row in page.history.rows if row.kind == "child")
+    items = grouped(children, lambda row: ("family", row.subject), page.history.status)
+    groups = [each for each in items if isinstance(each, Group)]
+    in_groups = {row.name for group in groups for row in group.members}
+    others = tuple(child for child in run.family.children if child.workflow_id not in in_groups)
+    total = max(len(others), run.family.children_total - sum(len(g.members) for g in groups))
+    if groups:  # the view of the run has only some children, and may lack these
+        named = {child.workflow_id for child in others}
+        singles = (row for row in items if not isinstance(row, Group) and row.name not in named)
+        others += tuple(ChildView(row.name, "", "", pending=False) for row in singles)
+    rest = evolve(run, family=evolve(run.family, children=others, children_total=total))
+    tree = await read_tree(client, rest, widest=GROUP_SIZE_MIN - 1)
+    if not (tree or groups or run.family.parent):
+        return None
+    # The history does not tell whether a child without an outcome is parked, or has ended since.
+    shown = (row for group in groups for row in page.slice(group.members, group.id).items)
+    unknown = tuple(ChildView(row.name, "", "", pending=True) for row in shown if not row.outcome)
+    members = await read_tree(client, evolve(run, family=FamilyView(children=unknown)), widest=0)
+    runs = {each.child.workflow_id: each.run for each in members if each.run is not None}
+    return {"rows": list(tree_rows(rest, tree)), "groups": groups, "runs": runs}
 
 
 async def _awaited(page: RunPage) -> Values | None:
@@ -122,32 +211,23 @@ async def _failed(page: RunPage) -> Values | None:
 
 
 async def _timeline(page: RunPage) -> Values | None:
-    timeline = build_timeline(page.events, page.visit.site.clock.now_ns())
-    if timeline is None or not timeline.rows:
-        return None
-    return {"timeline": timeline, "hidden": page.hidden}
+    timeline = Timeline(page.history, page.visit.site.clock.now_ns())
+    rows = page.slice(timeline.rows, f"{PAGE_PREFIX}timeline", _ROWS_SHOWN)
+    return {"timeline": timeline, "rows": rows} if timeline.rows else None
 
 
 async def _data(page: RunPage) -> Values | None:
     if page.run.version == ACTOR_VERSION:
         return None
-    events = page.events
-    if page.hidden:
-        first = page.handle.events(follow=False)
-        events = tuple([event for _ in range(_FIRST_EVENTS) if (event := await anext(first, None))])
-    # A debounced run has an input for each call, and the last one counts.
-    inputs = (event.payload for event in reversed((*events, *page.events)) if event.kind == "input")
-    result = b"" if page.ended is None else page.ended.result
-    return {"input": next(inputs, b""), "result": result}
+    return {"input": page.history.input, "result": page.ended and page.ended.result}
 
 
 async def _variables(page: RunPage) -> Values | None:
-    values = dict(page.run.variables)
-    if not page.run.status.is_open:
-        values = {
-            event.detail: event.payload for event in page.events if event.kind == "variable_set"
-        }
-    return {"variables": values, "large": page.run.large} if values or page.run.large else None
+    run = page.run
+    values = list(run.variables if run.status.is_open else page.history.variables.items())
+    if not (values or run.large):
+        return None
+    return {"variables": page.slice(values, f"{PAGE_PREFIX}variables"), "large": run.large}
 
 
 async def _graph(page: RunPage) -> Values | None:
@@ -156,11 +236,24 @@ async def _graph(page: RunPage) -> Values | None:
 
 
 async def _logs(page: RunPage) -> Values | None:
-    return {"logs": await page.handle.logs()}
+    try:
+        logs = await page.handle.logs()
+    except Forbidden:
+        return {"logs": None}
+    is_long = len(logs.lines) > _LINES_SHOWN + GROUP_SIZE_MIN
+    return {"logs": logs, "earlier": logs.lines[:-_LINES_SHOWN] if is_long else ()}
 
 
 async def _history(page: RunPage) -> Values | None:
-    return {"events": page.events, "start_ns": page.run.started_ns, "hidden": page.hidden}
+    events = await page.handle.history(
+        _EVENTS_SHOWN if page.history.count > _EVENTS_MAX else _EVENTS_MAX
+    )
+    return {
+        "events": events,
+        "start_ns": page.run.started_ns,
+        "hidden": bool(events) and events[0].kind != "started",
+        "types": page.types,
+    }
 
 
 PANELS: Final = (
@@ -169,12 +262,12 @@ PANELS: Final = (
     Panel("updates", "Pending updates", _updates),
     Panel("failure", "Failure", _failure),
     Panel("failed", "Failed messages", _failed),
+    Panel("data", "Input and result", _data),
     Panel("awaited", "Waits for other runs", _awaited),
     Panel("messages", "Undelivered messages", _messages),
     Panel("family", "Parent and children", _family),
     Panel("timeline", "Timeline", _timeline),
     Panel("graph", "Graph", _graph),
-    Panel("data", "Input and result", _data),
     Panel("streams", "Streams", _streams),
     Panel("variables", "Variables", _variables),
     Panel("logs", "Log", _logs),

@@ -9,7 +9,9 @@ from hypothesis import strategies as st
 from flowactor.cluster.protocol.requests import EventView
 from flowactor.identity import GroupId, NodeId, RunId
 from flowactor.web.axis import Axis
-from flowactor.web.timeline import build_timeline
+from flowactor.web.graph import draw_graph, without_repetitions
+from flowactor.web.history_rows import HistoryRows
+from flowactor.web.timeline import Timeline
 
 SECOND = 1_000_000_000
 
@@ -22,6 +24,13 @@ def events(*told):
         )
         for n, (at, kind, detail) in enumerate(told)
     ]
+
+
+def build_timeline(told, now_ns):
+    rows = HistoryRows()
+    for event in told:
+        rows.read(event)
+    return Timeline(rows, now_ns)
 
 
 def test_attempts_are_bars_with_pauses_between_them():
@@ -43,7 +52,7 @@ def test_attempts_are_bars_with_pauses_between_them():
     assert [bar.node for bar in owner.bars] == [1, 2]
     assert [bar.kind for bar in step.bars] == ["failed", "backoff", "lost", "done"]
     assert step.bars[0].note == "OSError: attempt 7: no"
-    assert [bar.left for bar in step.bars] == [0, 25, 50, 75]
+    assert [bar.left for bar in timeline.bars(step)] == [0, 25, 50, 75]
 
 
 def test_idle_time_is_squeezed():
@@ -62,7 +71,7 @@ def test_idle_time_is_squeezed():
     (gap,) = timeline.breaks
     assert gap.length_ns == (3 * day - 1) * SECOND
     assert gap.width < 20
-    assert all(row.bars[0].width > 40 for row in timeline.rows)
+    assert all(timeline.bars(row)[0].width > 40 for row in timeline.rows)
 
 
 @pytest.mark.long
@@ -88,7 +97,7 @@ def test_the_axis_keeps_the_order_of_times(work, times):
 @pytest.mark.long
 def test_an_empty_history_has_no_timeline():
     """A run that a node does not know yet has nothing to draw."""
-    assert build_timeline([], 5) is None
+    assert not build_timeline([], 5).rows
 
 
 @pytest.mark.long
@@ -110,12 +119,79 @@ def test_updates_promises_and_messages_last_until_their_answers():
         ),
         now_ns=0,
     )
-    assert {
-        row.name: [(bar.kind, (bar.end_ns - bar.start_ns) // SECOND) for bar in row.bars]
-        for row in timeline.rows
-    } == {
-        "Decision 18ab52cf": [("promise", 9000)],
-        "add": [("done", 2), ("failed", 1)],
-        "Stock/tea": [("failed", 2), ("done", 1)],
-    }
+    promise, updates, reserve, refill = timeline.rows
+    assert [
+        (row.subject, row.outcome, (row.end_ns - row.start_ns) // SECOND)
+        for row in (promise, *updates.members, reserve, refill)
+    ] == [
+        ("Decision", "done", 9000),
+        ("add", "failed", 1),
+        ("add", "done", 2),
+        ("update reserve", "failed", 2),
+        ("signal refill", "done", 1),
+    ]
     assert timeline.breaks
+
+
+def test_a_fan_out_is_one_row_with_its_failures_first():
+    """A step counts as failed only once its last attempt has failed."""
+    told = [(0, "step_scheduled", f"{n}/resize") for n in range(2000)]
+    told += [(1 + n / 100, "step_completed", f"{n}/resize") for n in range(1340)]
+    told += [
+        (20, "attempt_failed", f"{n}/resize attempt 1: OSError: no") for n in range(1996, 2000)
+    ]
+    told += [(20, "step_failed", f"{n}/resize after 1: OSError: no") for n in range(1997, 2000)]
+    timeline = build_timeline(events(*told), 30 * SECOND)
+    [group] = timeline.rows
+    assert group.text == "1,340 of 2,000 done, 3 failed, 1 retrying"
+    assert [row.branch for row in group.members[:5]] == ["1997/", "1998/", "1999/", "1996/", "0/"]
+    assert len(timeline.group_bars(group)) < 10
+
+
+def test_a_loop_has_one_row_for_each_of_its_steps():
+    """Steps and timers that alternate are grouped, and neither bars nor breaks pile up."""
+    told = []
+    for n in range(500):
+        told += [
+            (n * 60, "step_scheduled", f"poll#{n}"),
+            (n * 60 + 0.01, "step_completed", f"poll#{n}"),
+        ]
+        told += [
+            (n * 60 + 1, "timer_armed", f"sleep#{n}"),
+            (n * 60 + 60, "timer_fired", f"sleep#{n}"),
+        ]
+    timeline = build_timeline(events(*told), 0)
+    assert [group.text for group in timeline.rows] == ["500 of 500 done"] * 2
+    assert all(len(timeline.group_bars(group)) <= 200 for group in timeline.rows)
+    assert not timeline.breaks
+
+
+def test_only_the_steps_of_a_compensating_saga_are_compensations():
+    """Older branches, handlers and later steps are not, but branches of a compensation are."""
+    saga = "in branch 1, beside 1 earlier branch"
+    during = ["1/refund", "1.1/notify", "1.0/older", "0/beside", "11/beside", "main"]
+    timeline = build_timeline(
+        events(
+            (0, "step_scheduled", "1/charge"),
+            (1, "compensation_started", saga),
+            *((1, "step_scheduled", key) for key in during),
+            (2, "compensation_ended", saga),
+            (2, "step_scheduled", "1/apologize"),
+        ),
+        now_ns=0,
+    )
+    assert [row.name for row in timeline.rows if row.is_compensation] == during[:2]
+
+
+def test_repeated_nodes_of_a_graph_are_one_shape():
+    """The shape counts them, and has the edges of all of them."""
+    names = ["fetch", *(f"fetch {n}" for n in range(2, 301))]
+    nodes = [{"name": name, "state": "done", "after": [], "note": ""} for name in names]
+    nodes[7]["state"] = "failed"
+    nodes.append({"name": "merge", "state": "waiting", "after": names, "note": ""})
+    drawing = draw_graph(without_repetitions(nodes))
+    assert [(shape.name, shape.state, shape.note) for shape in drawing.shapes] == [
+        ("fetch", "failed", "299 of 300 done, 1 failed"),
+        ("merge", "waiting", ""),
+    ]
+    assert len(drawing.edges) == 1

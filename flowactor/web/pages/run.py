@@ -10,9 +10,11 @@ from flowactor.cluster.protocol.run_views import RunView
 from flowactor.errors import PromiseRejected
 from flowactor.machine.requests import DeleteRun
 from flowactor.security import Role
-from flowactor.web.actions import ACTIONS, SIGNAL, UPDATE, action_named
+from flowactor.web.actions import ACTIONS, FORK, SIGNAL, UPDATE, action_named
+from flowactor.web.fork_wording import fork_action
+from flowactor.web.histories import read_event
 from flowactor.web.pages.calls import kinds_of
-from flowactor.web.panels import PANELS, RunPage
+from flowactor.web.panels import PANELS, read_run_page, types_of
 from flowactor.web.visit import Visit
 
 _EVENTS_MAX: Final = 400
@@ -22,18 +24,15 @@ _EVENTS_MAX: Final = 400
 async def show(visit: Visit) -> Response:
     """All panels that have something to show."""
     run = await _handle(visit).describe()
-    handle = visit.client.get_handle(run.workflow_id, run.run_id)
-    ended = None if run.status.is_open else await handle.wait(0)
-    events = await handle.history(_EVENTS_MAX)
-    hidden = bool(events) and events[0].kind != "started"
-    page = RunPage(visit, handle, run, ended, events, hidden)
+    page = await read_run_page(visit, run)
     panels = [(panel, await panel.load(page)) for panel in PANELS]
     return visit.page(
         "run.html",
         run=run,
+        page=page,
         panels=[(panel, values) for panel, values in panels if values is not None],
         actions=[
-            action
+            fork_action(page.ended, page.history) if action is FORK and page.ended else action
             for action in ACTIONS
             if visit.user.may(action.needs, run.workflow_type) and action.fits(run)
             if action not in (SIGNAL, UPDATE)  # they have pages of their own
@@ -44,7 +43,9 @@ async def show(visit: Visit) -> Response:
 
 
 async def history(visit: Visit) -> Response:
-    """A long history from its beginning, page by page."""
+    """A long history from its beginning, page by page; or the value of one event."""
+    if visit.asked("event"):
+        return await _value(visit)
     handle, skip = _handle(visit), visit.number("skip")
     run = await handle.describe()
     events: list[EventView] = []
@@ -55,11 +56,19 @@ async def history(visit: Visit) -> Response:
             break
         if read > skip:
             events.append(event)
-    values = {"events": events, "start_ns": run.started_ns, "hidden": False}
+    values = {"events": events, "start_ns": run.started_ns, "hidden": False, "types": types_of(run)}
     has_more = read > skip + _EVENTS_MAX
     return visit.page(
         "history.html", run=run, values=values, skip=skip, size=_EVENTS_MAX, has_more=has_more
     )
+
+
+async def _value(visit: Visit) -> Response:
+    """One value of a history, which was too large for the page of its run."""
+    run = await _handle(visit).describe()
+    handle = visit.client.get_handle(run.workflow_id, run.run_id)
+    event = await read_event(handle, visit.number("event"), visit.number("at"))
+    return visit.page("value.html", run=run, event=event, types=types_of(run))
 
 
 def _handle(visit: Visit) -> WorkflowHandle[Any]:

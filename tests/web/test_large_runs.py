@@ -1,0 +1,119 @@
+"""The page of a run with many steps or children, its fork button, and its values."""
+
+import html
+import re
+
+import pytest
+
+import flowactor as fa
+from flowactor.web import histories
+from tests.processes.tab import Tab, needs_browser
+from tests.web.large_runs import Album, Photo, app, publish_photo, shrink_one
+
+pytestmark = pytest.mark.long
+COVER, BROKEN = Photo(number=1), Photo(number=107)
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    """Replaces the node of the other tests."""
+    data = tmp_path_factory.mktemp("node")
+    config = fa.NodeConfig(data=data, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
+    with fa.sync.Node(app, config) as running:
+        yield running
+
+
+def reach(run, kind, count=1):
+    found = (event for event in run.events() if event.kind == kind)
+    for _ in range(count):
+        next(found)
+
+
+def link(page, pattern):
+    return html.unescape(re.search(pattern, page)[1])
+
+
+def test_counts_cover_the_whole_run(node, visitor, monkeypatch):
+    """They span pages of the history, follow new events, and start again with a new history."""
+    monkeypatch.setattr(histories, "PAGE_ITEMS_MAX", 70)
+    run = node.client.start(Album.run, COVER, id="steps")
+    run.signal(Album.add, 110)
+    reach(run, "step_completed", 109)
+    reach(run, "step_failed")
+    page = visitor.get("/run?id=steps").text
+    assert "109 of 110 done, 1 failed" in page
+    assert "photo 107 is not a JPEG file" in page
+    assert page.count('class="step"') == 20
+    last = visitor.get(link(page, 'rel="last" href="(.*?)"')).text
+    assert last.count('class="step"') == 10
+    assert 'class="group step" open' in last
+    run.signal(Album.add, 5)
+    reach(run, "step_completed", 114)
+    assert "114 of 115 done, 1 failed" in visitor.get("/run?id=steps").text
+    run.signal(Album.add, -1)
+    next(event for event in run.events() if event.detail == "continued as new")
+    run.signal(Album.add, 6)
+    run.signal(Album.add, 0)
+    run.result(timeout=30)
+    page = visitor.get("/run?id=steps").text
+    assert "6 of 6 done" in page
+    assert page.index("<h3>Result") < page.index('id="timeline"')
+    assert "$type" not in page
+
+
+def test_children_are_grouped_by_type(node, visitor):
+    """The timeline and the list of children both count them."""
+    run = node.client.start(Album.run, COVER, True, id="children")
+    run.signal(Album.add, 22)
+    run.signal(Album.add, 0)
+    run.result(timeout=30)
+    page = visitor.get("/run?id=children").text
+    assert page.count('title="22 of 22 done"') == 2
+    assert page.count('<tr id="member-') == 20
+    assert "not shown" not in page
+
+
+def test_the_fork_button_says_what_it_does(node, visitor):
+    """It speaks of a failed step only if there is one."""
+    node.client.start(shrink_one.run, BROKEN, id="failed").wait(30)
+    node.client.start(shrink_one.run, COVER, id="completed").wait(30)
+    node.client.start(Album.run, COVER, id="terminated").terminate()
+    cancelled = node.client.start(Album.run, COVER, id="cancelled")
+    cancelled.cancel()
+    cancelled.wait(30)
+    for name, title in {
+        "failed": "Retry from the failed step",
+        "completed": "Run again from a step",
+        "terminated": "Continue where it stopped",
+        "cancelled": "Continue from before the cancellation",
+    }.items():
+        page = visitor.get(f"/run?id={name}").text
+        assert link(page, r'id="do-fork">\s*<summary class="button">(.*?)…') == title
+
+
+def test_large_values_get_a_page_of_their_own(node, visitor):
+    """The run's page does not hold all of them in memory, but links to the rest."""
+    node.client.start(publish_photo.run, Photo(number=-1), 3, id="large").wait(30)
+    address = link(visitor.get("/run?id=large").text, r'href="(/history[^"]*)">Show 1.5 MB')
+    assert "xxxxx" in visitor.get(address).text
+    assert visitor.get(address + "1").status_code in (400, 404)
+
+
+@needs_browser
+def test_an_open_group_stays_open(node, tmp_path):
+    """It survives live updates, paging and a reload, and the closed page is short."""
+    run = node.client.start(Album.run, COVER, id="live")
+    run.signal(Album.add, 30)
+    with Tab(tmp_path) as tab:
+        tab.device(1200, 800)
+        tab.open(f"http://{node.web_address}/run?id=live")
+        tab.see("30 of 30 done", "#timeline")
+        assert tab.evaluate("document.body.scrollHeight") < 1600
+        tab.press(".group.step > summary")
+        run.signal(Album.add, 15)
+        tab.see("1–20 of 45", "#timeline")  # noqa: RUF001
+        tab.command("Page.reload")
+        tab.see("1–20 of 45", "#timeline")  # noqa: RUF001
+        tab.press(".group.step [rel=next]")
+        tab.see("21–40 of 45", "#timeline")  # noqa: RUF001
+        assert not tab.errors
