@@ -13,6 +13,7 @@ from flowactor.web.pages import (
     calls,
     cluster,
     login,
+    overview,
     queues,
     run,
     run_list,
@@ -43,6 +44,7 @@ class Page:
 
 
 PAGES: Final = (
+    Page("/overview", overview.show, title="Overview"),
     Page("/", run_list.show, title="Runs"),
     Page("/actors", actors.show, title="Actors"),
     Page("/run", run.show),

@@ -5,9 +5,10 @@ Nothing is stored for this purpose. SQLite counts ranges of the indexes that lis
 runs before it.
 """
 
+import heapq
 import json
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -38,8 +39,11 @@ _RECENT_RUNS_IN_ALL: Final = 4000
 """The workflow types share this many durations, so that many types do not slow down the page."""
 _RECENT_RUNS_MIN: Final = 20
 """Fewer durations have no meaningful 95th percentile."""
-_ERROR_TYPES_MAX: Final = 200
-"""The error types of one workflow type that are counted. Only generated classes exceed this."""
+_FAILED_RUNS_MAX: Final = 3000
+"""Errors are counted among this many of the newest failed runs. SQLite looks up the row for every
+entry of an index on an expression, which costs 30 times as much as counting other entries.
+"""
+_FAILURES: Final = (RunStatus.FAILED, RunStatus.TIMED_OUT)
 
 _IN_CELL: Final = "WHERE type = :type AND status = :status"
 _BY_START: Final = f"FROM {BY_START} {_IN_CELL}"
@@ -81,9 +85,12 @@ def compute_statistics(asked: GetStatistics, select: Select) -> RunStatistics:
     recent_max = min(RECENT_RUNS_MAX, max(_RECENT_RUNS_MIN, share))
     parts = [reader.of_type(name, cells, recent_max) for name, cells in sizes.items()]
     found = joined(parts, asked.buckets)
+    failing = [each for each in found.types if each.failed]
+    errors = sorted(reader.errors(failing), key=lambda error: -error.count)
     keeps = [records.decode(keep) for (keep,) in select("SELECT keep FROM retentions", {})]
     spans = [found.retention_ns, *(ns for k in keeps for ns in (k.completed_ns, k.failed_ns))]
-    return evolve(found, retention_ns=min(filter(None, spans), default=0), slots=stored.slots)
+    retention_ns = min(filter(None, spans), default=0)
+    return evolve(found, errors=tuple(errors), retention_ns=retention_ns, slots=stored.slots)
 
 
 class _Reader:
@@ -107,7 +114,7 @@ class _Reader:
         return bool(version == ACTOR_VERSION)
 
     def of_type(self, name: str, sizes: Counter[RunStatus], recent_max: int) -> RunStatistics:
-        """The statistics of one workflow type, which has ``sizes`` runs with each status."""
+        """The statistics of one workflow type, without errors. ``sizes`` are its cells."""
 
         def ended(*statuses: RunStatus) -> tuple[int, ...]:
             each = (self._series(_BY_END, "closed_ns", name, s) for s in statuses if sizes[s])
@@ -115,14 +122,13 @@ class _Reader:
 
         starts = (self._series(_BY_START, "started_ns", name, status) for status in sizes)
         started, completed = added(starts, self._buckets), ended(RunStatus.COMPLETED)
-        failed = ended(RunStatus.FAILED, RunStatus.TIMED_OUT)
+        failed = ended(*_FAILURES)
         newest = f"""
             SELECT closed_ns, started_ns {_BY_END} AND closed_ns >= :since_ns {self._listed}
             ORDER BY closed_ns DESC, started_ns DESC LIMIT {recent_max}
         """
         recent = tuple(self._rows(newest, name, RunStatus.COMPLETED))
         now_open = sum(count for status, count in sizes.items() if status.is_open)
-        errors = [*self._timeouts(name), *self._errors(name)] if any(failed) else []
         spans = (self._retention(name, status) for status in sizes if not status.is_open)
         return RunStatistics(
             started,
@@ -130,8 +136,7 @@ class _Reader:
             failed,
             ended(RunStatus.CANCELLED, RunStatus.TERMINATED),
             (TypeStatistics(name, sum(started), sum(completed), sum(failed), now_open, recent),),
-            tuple(error for error in errors if error.count),
-            min(filter(None, spans), default=0),
+            retention_ns=min(filter(None, spans), default=0),
         )
 
     def _series(self, cell: str, column: str, name: str, status: RunStatus) -> list[int]:
@@ -140,31 +145,40 @@ class _Reader:
         ((counts,),) = self._rows(sql, name, status)
         return list(reversed(json.loads(counts)))
 
-    def _timeouts(self, name: str) -> Iterator[ErrorCount]:
-        yield ErrorCount(name, "", *self._count_and_last(_BY_END, name, RunStatus.TIMED_OUT))
+    def errors(self, types: Sequence[TypeStatistics]) -> Iterator[ErrorCount]:
+        """Count the errors of the newest failed runs of these workflow types."""
+        since_ns = self._oldest_counted_failure(types)
+        with_error = f"{_BY_ERROR} AND {ERROR_TYPE} = :error"
+        for name in (each.workflow_type for each in types):
+            for error in ("", *self._error_types(name)):
+                rows = with_error if error else _BY_END
+                rows += f" AND closed_ns >= :from_ns {self._listed}"
+                sql = f"SELECT (SELECT count(*) {rows}), (SELECT max(closed_ns) {rows})"
+                status = RunStatus.FAILED if error else RunStatus.TIMED_OUT
+                ((count, last_ns),) = self._rows(sql, name, status, error=error, from_ns=since_ns)
+                if count:
+                    yield ErrorCount(name, error, count, last_ns)
 
-    def _errors(self, name: str) -> Iterator[ErrorCount]:
-        rows = f"{_BY_ERROR} AND {ERROR_TYPE} = :error"
-        for error in islice(self._error_types(name), _ERROR_TYPES_MAX):
-            yield ErrorCount(
-                name, error, *self._count_and_last(rows, name, RunStatus.FAILED, error)
-            )
+    def _oldest_counted_failure(self, types: Sequence[TypeStatistics]) -> int:
+        """All types are cut off at the same time, so that their counts remain comparable."""
+        if sum(each.failed for each in types) <= _FAILED_RUNS_MAX:
+            return self._period["since_ns"]
+        sql = f"SELECT closed_ns {_BY_END} {self._listed} ORDER BY closed_ns DESC"
+        cells = (
+            self._select(sql, {"type": each.workflow_type, "status": status.value})
+            for each in types
+            for status in _FAILURES
+        )
+        (closed_ns,) = next(islice(heapq.merge(*cells, reverse=True), _FAILED_RUNS_MAX - 1, None))
+        return int(closed_ns)
 
     def _error_types(self, name: str) -> Iterator[str]:
         """Jump through the index from one error type to the next."""
         sql = f"SELECT {ERROR_TYPE} {_BY_ERROR} AND {ERROR_TYPE} > :error ORDER BY 1 LIMIT 1"
         error = ""
-        while found := self._rows(sql, name, RunStatus.FAILED, error):
+        while found := self._rows(sql, name, RunStatus.FAILED, error=error):
             ((error,),) = found
             yield error
-
-    def _count_and_last(
-        self, rows: str, name: str, status: RunStatus, error: str = ""
-    ) -> tuple[int, int]:
-        rows += f" AND closed_ns >= :since_ns {self._listed}"
-        sql = f"SELECT (SELECT count(*) {rows}), (SELECT max(closed_ns) {rows})"
-        ((count, last_ns),) = self._rows(sql, name, status, error)
-        return count, last_ns or 0
 
     def _retention(self, name: str, status: RunStatus) -> int:
         """The retention of the run that ended last. Its start may have set one of its own."""
@@ -176,8 +190,6 @@ class _Reader:
                 return int(keep.completed_ns if status is RunStatus.COMPLETED else keep.failed_ns)
         return 0
 
-    def _rows(
-        self, sql: str, name: str, status: RunStatus, error: str = ""
-    ) -> list[tuple[Any, ...]]:
-        cell = {"type": name, "status": status.value, "error": error}
-        return list(self._select(sql, self._period | cell))
+    def _rows(self, sql: str, name: str, status: RunStatus, **more: Any) -> list[tuple[Any, ...]]:
+        cell = {"type": name, "status": status.value}
+        return list(self._select(sql, {**self._period, **cell, **more}))

@@ -1,0 +1,161 @@
+"""The overview: what the cluster has done lately, and what needs attention."""
+
+import math
+import shlex
+from collections.abc import Awaitable, Callable, Iterator
+from datetime import datetime
+from typing import Any, Final
+
+import anyio
+from attrs import evolve, frozen
+from starlette.responses import Response
+
+from flowactor.client import Client
+from flowactor.cluster.protocol.group_health import is_silent, node_state, undelivered, warnings
+from flowactor.cluster.protocol.problems import Problem
+from flowactor.cluster.protocol.statistics import ErrorCount, RunStatistics, TypeStatistics
+from flowactor.cluster.protocol.views import ClusterView
+from flowactor.errors import FlowactorError, InvalidInput
+from flowactor.identity import ACTOR_VERSION, describe_version
+from flowactor.limits import DELIVER_SECONDS
+from flowactor.web.charts import PERIODS, Period, bucket_labels, chart_of
+from flowactor.web.visit import Visit
+
+_DEFAULT_PERIOD: Final = "24h"
+_ERRORS_SHOWN: Final = 10
+_ANSWER_SECONDS: Final = 5.0
+"""How long the page waits for each of its parts. It is needed most when something is down."""
+
+
+@frozen
+class Durations:
+    """How long the last ``runs`` completed runs of a type took, in nanoseconds."""
+
+    runs: int
+    median: int
+    p95: int
+    longest: int
+
+
+@frozen
+class Alert:
+    """Something that needs attention, with the address of the page that tells more."""
+
+    summary: str
+    link: str
+    advice: str = ""
+
+
+async def show(visit: Visit) -> Response:
+    """The figures of one period. A part that cannot be read is replaced by the reason."""
+    name = visit.asked("period") or _DEFAULT_PERIOD
+    if name not in PERIODS:
+        raise InvalidInput(f"{name!r:.40} is not a valid period: use one of {', '.join(PERIODS)}")
+    period, client = PERIODS[name], visit.client
+    start = period.start(visit.site.clock.now_ns())
+    found, unavailable = await _read_all(
+        runs=lambda: client.cluster.statistics(start, period.bucket, period.buckets),
+        status=lambda: _status(client),
+        queues=client.queues.list,
+    )
+    runs, view = found.get("runs"), found.get("status")
+    return visit.page(
+        "overview.html",
+        periods=PERIODS,
+        period=period,
+        start=start,
+        runs=runs,
+        view=view,
+        queues=sorted(found.get("queues", ()), key=lambda queue: -queue.waiting),
+        unavailable=unavailable,
+        alerts=list(_alerts(visit, view)) if view else [],
+        startable=_startable(visit, view) if view else [],
+        **(_figures(period, start, runs) if runs else {}),
+    )
+
+
+async def _read_all(
+    **parts: Callable[[], Awaitable[object]],
+) -> tuple[dict[str, Any], dict[str, str]]:
+    """Read the parts concurrently. Returns those that arrived, and why the others did not."""
+    found: dict[str, Any] = {}
+    reasons = dict.fromkeys(parts, f"the cluster did not answer within {_ANSWER_SECONDS:g} s")
+
+    async def read(name: str) -> None:
+        try:
+            found[name] = await parts[name]()
+            del reasons[name]
+        except FlowactorError as error:
+            reasons[name] = str(error)
+
+    with anyio.move_on_after(_ANSWER_SECONDS):
+        async with anyio.create_task_group() as tasks:
+            for name in parts:
+                tasks.start_soon(read, name)
+    return found, reasons
+
+
+async def _status(client: Client) -> ClusterView:
+    """The status, with each group as its leader sees it, so that all nodes show the same."""
+    view, everywhere = await client.status(), await client.cluster.view(everywhere=True)
+    return evolve(view, groups=everywhere.groups, nodes=everywhere.nodes, remote_groups=())
+
+
+def _alerts(visit: Visit, view: ClusterView) -> Iterator[Alert]:
+    """The problems, followed by everything else that ``flowactor status`` shows as wrong."""
+    problems, cluster = view.problems, visit.url("/cluster")
+    yield from (Alert(each.summary, _link(visit, each), each.advice) for each in problems)
+    told = {problem.summary for problem in problems}
+    lines = [line for line in warnings(view) if line not in told and len(view.nodes) > 1]
+    lines += [f"node {node.node} is {node_state(node)}" for node in view.nodes if is_silent(node)]
+    yield from (Alert(line, cluster) for line in (*lines, *undelivered(view, DELIVER_SECONDS)))
+
+
+def _link(visit: Visit, problem: Problem) -> str:
+    links = {
+        "parked_runs": visit.url("/", status="parked"),
+        "failed_messages": visit.url("/actors", type=problem.name, status="failing"),
+        "schedule_failing": visit.url("/schedules"),
+        "queue_stalled": visit.url("/queues"),
+        "no_worker": visit.url("/workers"),
+    }
+    return links.get(problem.kind, visit.url("/cluster"))
+
+
+def _startable(visit: Visit, view: ClusterView) -> list[str]:
+    """The workflow types that the nodes have, without the actors."""
+    actor = f" {describe_version(ACTOR_VERSION)}"
+    known = (name for node in view.nodes for name in node.workflows if not name.endswith(actor))
+    return sorted(filter(visit.may_see, {name.rpartition(" ")[0] for name in known}))
+
+
+def _figures(period: Period, start: datetime, runs: RunStatistics) -> dict[str, Any]:
+    ended = {"failed": runs.failed, "stopped": runs.stopped, "completed": runs.completed}
+    active = (each for each in runs.types if each.started or each.completed or each.failed)
+    series = (runs.started, runs.completed, runs.failed, runs.stopped)
+    return {
+        "charts": {
+            "started": chart_of(period, start, {"started": runs.started}),
+            "ended": chart_of(period, start, ended),
+        },
+        "buckets": list(zip(bucket_labels(period, start), *series, strict=True)),
+        "types": [(each, _durations(each)) for each in sorted(active, key=lambda t: -t.started)],
+        "errors": runs.errors[:_ERRORS_SHOWN],
+        "terms_of": _terms_of,
+    }
+
+
+def _terms_of(error: ErrorCount) -> str:
+    """The search terms that find the runs with this error."""
+    if not error.error_type:
+        return "status=timed_out"
+    return f"status=failed error_type={shlex.quote(error.error_type)}"
+
+
+def _durations(runs: TypeStatistics) -> Durations | None:
+    """Percentiles are taken by nearest rank, so each is the duration of a real run."""
+    lengths = sorted(closed_ns - started_ns for closed_ns, started_ns in runs.recent)
+    if not lengths:
+        return None
+    median, p95 = (lengths[math.ceil(len(lengths) * percent / 100) - 1] for percent in (50, 95))
+    return Durations(len(lengths), median, p95, lengths[-1])
