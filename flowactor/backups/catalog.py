@@ -123,11 +123,20 @@ def prune(store: Store, new: Backup, keep: int | None) -> Iterator[str]:
         if is_idle and not _has_manifest(name, objects):
             delete_backup(store, name)
     if keep is not None:
-        ours = [each for each in _catalog(store, folders).backups if each.origin == new.origin]
-        for old in ours[:-keep]:
-            if _age_order(old) < _age_order(new):
-                delete_backup(store, old.name)
-                yield old.name
+        for name in beyond_keep(_catalog(store, folders).backups, new, keep):
+            delete_backup(store, name)
+            yield name
+
+
+def beyond_keep(backups: Sequence[Backup], new: Backup, keep: int) -> list[str]:
+    """Return the names of the backups that ``prune`` deletes once ``new`` is complete."""
+    ours = {
+        each.name: each
+        for each in (*backups, new)
+        if cluster_in_name(each.name) == new.cluster and each.origin == new.origin
+    }
+    oldest = sorted(ours.values(), key=_age_order)[:-keep]
+    return [old.name for old in oldest if _age_order(old) < _age_order(new)]
 
 
 def delete_backup(store: Store, name: str) -> None:

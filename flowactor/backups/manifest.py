@@ -11,6 +11,7 @@ import datetime as dt
 import hashlib
 import json
 import re
+import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -61,6 +62,25 @@ class GroupCopy:
 
 
 @frozen
+class CollectedBlobs:
+    """What a backup has deleted from one store of blobs, or what a dry run would delete.
+
+    Attributes:
+        where: the location of the store.
+        deleted: the ids of the deleted blobs, and the names of abandoned uploads.
+        size_bytes: their total size.
+        kept: how many blobs remain. None if there is a warning.
+        warning: why blobs could not be deleted. Usually empty.
+    """
+
+    where: str
+    deleted: tuple[str, ...] = ()
+    size_bytes: int = 0
+    kept: int | None = None
+    warning: str = ""
+
+
+@frozen
 class Backup:
     """A complete backup of a cluster.
 
@@ -75,7 +95,10 @@ class Backup:
         keys: the ids of the encryption keys that its values need. None if they are unknown, because
             the backup could not be searched.
         deleted: for a new backup, the names of the older backups that ``keep`` has deleted.
-        warning: for a new backup, why older backups could not be deleted. Usually empty.
+        warning: for a new backup, why older backups or blobs could not be deleted. Usually empty.
+        blob_ids: the blobs that it refers to. None if it was taken without ``blobs``.
+        collected: for a new backup, what it has deleted from each store of blobs. Each item has
+            ``where``, ``deleted`` (the ids), ``size_bytes``, ``kept`` (a number) and ``warning``.
     """
 
     name: str
@@ -86,6 +109,8 @@ class Backup:
     groups: tuple[GroupCopy, ...] = field(repr=False)
     deleted: tuple[str, ...] = field(default=(), eq=False)
     warning: str = field(default="", eq=False)
+    blob_ids: tuple[str, ...] | None = field(default=None, repr=False, kw_only=True)
+    collected: tuple[CollectedBlobs, ...] = field(default=(), eq=False, repr=False, kw_only=True)
     keys: tuple[str, ...] | None = ()
 
     @property
@@ -131,6 +156,7 @@ def encode_manifest(backup: Backup) -> bytes:
         "time_ns": backup.time_ns,
         "level": backup.level,
         "keys": backup.keys,
+        "blob_ids": backup.blob_ids,
         "groups": [
             {
                 "group": copy.group,
@@ -171,7 +197,18 @@ def decode_manifest(name: str, data: bytes, where: str) -> Backup:
     cluster, origin = document["cluster"], document["origin"]
     keys = document.get("keys", ())
     keys = None if keys is None else tuple(keys)
-    return Backup(name, cluster, origin, document["time_ns"], document["level"], groups, keys=keys)
+    listed = document.get("blob_ids")
+    blob_ids = None if listed is None else tuple(map(sys.intern, listed))  # backups share most ids
+    return Backup(
+        name,
+        cluster,
+        origin,
+        document["time_ns"],
+        document["level"],
+        groups,
+        keys=keys,
+        blob_ids=blob_ids,
+    )
 
 
 def _encode_part(part: Part) -> dict[str, object]:

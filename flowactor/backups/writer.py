@@ -37,6 +37,7 @@ T = TypeVar("T")
 CLEANUP_SECONDS: Final = 5.0
 """How long a failed or cancelled backup waits for its parts to be deleted. A store that hangs must
 not keep a node from stopping."""
+_STARTED: Final = "started"
 _PROBE: Final = "flowactor-write-test"
 _KEYS_UNKNOWN: Final = (
     "the backup is complete, but the encryption keys that it needs could not be listed: check that"
@@ -127,20 +128,30 @@ class BackupWriter:
             with trio.move_on_after(CLEANUP_SECONDS, shield=True), suppress(FlowactorError):
                 await self._folder.run(self._folder.discard)
 
+    async def announce(self) -> None:
+        """Make the folder visible at once, so that no other backup deletes blobs meanwhile."""
+        await self._folder.run(partial(self._folder.store.put, f"{self.name}/{_STARTED}", b""))
+
     def group(self, group: GroupId, start: Snapshot) -> "GroupWriter":
         """Begin a group whose state was copied at the log position ``start``."""
         assert group not in self._groups, f"group {group} is written twice"
         self._groups[group] = GroupWriter(self._folder, group, start)
         return self._groups[group]
 
-    async def commit(self, *, keep: int | None = None) -> Backup:
+    def draft(self) -> Backup:
+        """Return the backup whose groups are all finished, without committing it."""
+        assert MANAGEMENT_GROUP in self._groups, "a backup needs the management group"
+        copies = tuple(writer.copy for _, writer in sorted(self._groups.items()))
+        return evolve(self._empty, groups=copies)
+
+    async def commit(
+        self, *, keep: int | None = None, blob_ids: tuple[str, ...] | None = None
+    ) -> Backup:
         """Write the manifest, and then delete the cluster's backups beyond the newest ``keep``.
 
         A failure to delete does not fail the backup. It is reported in ``Backup.warning``.
         """
-        assert MANAGEMENT_GROUP in self._groups, "a backup needs the management group"
-        copies = tuple(writer.copy for _, writer in sorted(self._groups.items()))
-        backup = evolve(self._empty, groups=copies)
+        backup = evolve(self.draft(), blob_ids=blob_ids)
         return await self._folder.run(partial(self._commit, backup, checked_keep(keep)))
 
     def _commit(self, backup: Backup, keep: int | None) -> Backup:
@@ -155,6 +166,9 @@ class BackupWriter:
         backup = evolve(backup, keys=self._key_ids())
         store.put(f"{self.name}/{MANIFEST}", encode_manifest(backup))
         self._folder.is_complete = True
+        if (started := f"{self.name}/{_STARTED}") in sizes:
+            with suppress(FlowactorError):  # a backup without ``keep`` needs no right to delete
+                store.delete(started)
         deleted: list[str] = []
         warning = "" if backup.keys is not None else _KEYS_UNKNOWN
         try:

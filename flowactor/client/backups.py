@@ -4,8 +4,9 @@ The procedure is in ``docs/internals/packages/backups.md``. Everything here runs
 loop of the connection, except for the user's progress callback.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from inspect import iscoroutinefunction
 from os import PathLike
@@ -15,6 +16,14 @@ from typing import Final, TypeVar
 import trio
 from attrs import Factory, define, evolve
 
+from flowactor.backups.blob_collection import (
+    BlobCollector,
+    BlobLocations,
+    checked_blobs,
+    checked_grace,
+)
+from flowactor.backups.blob_search import blob_ids_of
+from flowactor.backups.catalog import beyond_keep, list_backups
 from flowactor.backups.manifest import Backup
 from flowactor.backups.writer import BackupWriter, GroupWriter, check_writable, checked_keep
 from flowactor.client.backup_age import record_backup
@@ -56,11 +65,12 @@ from flowactor.limits import (
 from flowactor.placement import MANAGEMENT_GROUP
 from flowactor.ports import Entropy
 from flowactor.storage import Image
-from flowactor.stores import Store, open_store
+from flowactor.stores import Store, off_loop, open_store
 
 T = TypeVar("T")
 Progress = Callable[[int, int], object]
 """Gets the number of bytes stored so far, and the total."""
+Finish = Callable[[BackupWriter], Awaitable[Backup]]
 
 STARTS_MAX: Final = 3
 """How often a backup starts from the beginning, if copies are lost while they are being stored."""
@@ -82,18 +92,59 @@ async def make_backup(
     keep: int | None,
     entropy: Entropy,
     progress: Progress | None = None,
+    blobs: Sequence[Store] = (),
+    blob_grace: float | timedelta | None = None,
+    dry_run: bool = False,
 ) -> Backup:
     """See ``Client.backup``."""
-    keep = checked_keep(keep)
+    keep, grace_seconds = checked_keep(keep), checked_grace(blob_grace)
     await check_writable(store)
+    finish = partial(_finish, store, keep, lists_blobs=bool(blobs), dry_run=dry_run)
+    take = partial(_take, sender, store, entropy, progress, finish)
+    if not blobs:
+        backup = await take()
+        return backup if dry_run else await _recorded(sender, backup)
+    collector = BlobCollector(store, blobs, grace_seconds, entropy.token_hex(8), is_dry_run=dry_run)
+    slowest = max((store, *blobs), key=lambda each: each.blocks)
+    await off_loop(slowest, collector.begin)
+    backup = await take()
+    backup = backup if dry_run else await _recorded(sender, backup)
+    try:
+        collected = await off_loop(slowest, partial(collector.collect, backup))
+    finally:
+        collector.is_cancelled = True  # a cancellation does not wait for the thread
+    warnings = (backup.warning, *(each.warning for each in collected))
+    return evolve(backup, collected=collected, warning="; ".join(filter(None, warnings)))
+
+
+async def _finish(
+    store: Store, keep: int | None, writer: BackupWriter, *, lists_blobs: bool, dry_run: bool
+) -> Backup:
+    """Complete a backup whose parts are written. A dry run leaves it to be discarded."""
+    backup = writer.draft()
+    if lists_blobs:
+        with suppress(FlowactorError):  # the collector tries again, and reports the error
+            blob_ids = await off_loop(store, partial(blob_ids_of, store, backup))
+            backup = evolve(backup, blob_ids=blob_ids)
+    if not dry_run:
+        return await writer.commit(keep=keep, blob_ids=backup.blob_ids)
+    kept = (await off_loop(store, partial(list_backups, store))).backups
+    return evolve(backup, deleted=tuple(beyond_keep(kept, backup, keep) if keep else ()))
+
+
+async def _take(
+    sender: RequestSender,
+    store: Store,
+    entropy: Entropy,
+    progress: Progress | None,
+    finish: Finish,
+) -> Backup:
     reason = ""
     for _ in range(STARTS_MAX):
         try:
-            backup = await _Attempt(sender, entropy, progress).run(store, keep)
+            return await _Attempt(sender, entropy, progress).run(store, finish)
         except _CopyLost as lost:
             reason = str(lost)
-        else:
-            return await _recorded(sender, backup)
     raise Unavailable(
         f"the backup was interrupted {STARTS_MAX} times, most recently because {reason}. Try again"
         " when the cluster is stable"
@@ -145,13 +196,13 @@ class _Attempt:
         self._done_bytes = self._total_bytes = 0
         self._window = 1
 
-    async def run(self, store: Store, keep: int | None) -> Backup:
+    async def run(self, store: Store, finish: Finish) -> Backup:
         """Make the backup, and drop all copies whatever the outcome."""
         outcome: Promise[Backup] = Promise()
         try:
             async with trio.open_nursery() as self._tasks:
                 try:
-                    outcome.set(await self._store(store, keep, *await self._copy_and_cut()))
+                    outcome.set(await self._store(store, finish, *await self._copy_and_cut()))
                 except Exception as error:  # noqa: BLE001  # raised below, not in a group
                     outcome.fail(error)
                 self._tasks.cancel_scope.cancel()
@@ -243,7 +294,7 @@ class _Attempt:
     # -- store ------------------------------------------------------------------------------------
 
     async def _store(
-        self, store: Store, keep: int | None, cut: Cut, ends: Mapping[GroupId, int]
+        self, store: Store, finish: Finish, cut: Cut, ends: Mapping[GroupId, int]
     ) -> Backup:
         copied = {group: self._copies[group].copied.result() for group in ends}
         self._total_bytes = sum(each.size_bytes for each in copied.values())
@@ -256,6 +307,7 @@ class _Attempt:
             level=cut.cluster_level,
             token=self._entropy.token_hex(2),
         ) as writer:
+            await writer.announce()
             parts = {group: writer.group(group, each.start) for group, each in copied.items()}
             for group, part in parts.items():  # first, because the logs grow until they are read
                 await self._store_entries(self._copies[group], ends[group], part)
@@ -266,7 +318,7 @@ class _Attempt:
                     Image(each.start.index, each.size_bytes, each.digest), ends[group]
                 )
                 await self._drop(self._copies[group])
-            return await writer.commit(keep=keep)
+            return await finish(writer)
 
     async def _store_entries(self, copy: _Copy, last: int, part: GroupWriter) -> None:
         first = copy.copied.result().start.index + 1
@@ -346,7 +398,14 @@ class BackgroundBackup:
     """
 
     def __init__(
-        self, url: str | PathLike[str] | Store, keep: int | None, progress: Progress | None
+        self,
+        url: str | PathLike[str] | Store,
+        keep: int | None,
+        progress: Progress | None,
+        *,
+        blobs: BlobLocations,
+        blob_grace: float | timedelta | None,
+        dry_run: bool,
     ) -> None:
         given: object = progress  # callers need not respect the annotation
         if given is not None and (not callable(given) or iscoroutinefunction(given)):
@@ -354,8 +413,14 @@ class BackgroundBackup:
                 f"progress is {progress!r:.80}, but it must be a function that takes two numbers,"
                 " defined with def rather than async def"
             )
-        self._store: Final = open_store(url)
-        self._keep: Final = keep
+        self._make: Final = partial(
+            make_backup,
+            store=open_store(url),
+            keep=keep,
+            blobs=checked_blobs(blobs),
+            blob_grace=blob_grace,
+            dry_run=dry_run,
+        )
         self._progress: Final = progress
         self._outcome: Final[Promise[Backup]] = Promise()
         self._changed = trio.Event()
@@ -367,7 +432,7 @@ class BackgroundBackup:
     async def next_report(self, sender: RequestSender) -> tuple[int, int] | Backup:
         """Start the backup if necessary. Return its latest progress, or in the end its result."""
         if self._progress is None:
-            return await make_backup(sender, self._store, keep=self._keep, entropy=sender.entropy)
+            return await self._make(sender, entropy=sender.entropy)
         if self._token is None:
             self._token = trio.lowlevel.current_trio_token()
             if not self._is_cancelled:
@@ -395,12 +460,8 @@ class BackgroundBackup:
     async def _run(self, sender: RequestSender) -> None:
         with self._scope:
             try:
-                backup = await make_backup(
-                    sender,
-                    self._store,
-                    keep=self._keep,
-                    entropy=sender.entropy,
-                    progress=self._note_progress,
+                backup = await self._make(
+                    sender, entropy=sender.entropy, progress=self._note_progress
                 )
                 self._outcome.set(backup)
             except Exception as error:  # noqa: BLE001  # the caller gets it

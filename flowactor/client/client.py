@@ -80,6 +80,7 @@ from flowactor.workflow.starting.checks import checked_seconds
 from flowactor.workflow.starting.queues import queue_name
 
 if TYPE_CHECKING:
+    from flowactor.backups.blob_collection import BlobLocations
     from flowactor.backups.manifest import Backup
     from flowactor.stores import Store
 
@@ -540,6 +541,9 @@ class Client:
         *,
         keep: int | None = None,
         progress: Callable[[int, int], object] | None = None,
+        blobs: "BlobLocations" = (),
+        blob_grace: Span | None = None,
+        dry_run: bool = False,
     ) -> "Backup":
         """Back up the whole cluster to a directory or a bucket, such as ``"s3://bucket/orders"``.
 
@@ -554,6 +558,12 @@ class Client:
                 newest. By default, all are kept.
             progress: called from time to time with the bytes stored so far and the total. If the
                 loss of a node restarts the backup, the count starts again from 0.
+            blobs: the ``Blobs`` or their URLs. Afterwards, their blobs are deleted if no kept
+                backup refers to them. The result's ``warning`` says if that was not safe. A backup
+                does not copy blobs.
+            blob_grace: younger blobs are never deleted. The default is 7 days.
+            dry_run: discard the new backup and delete nothing. The result's ``deleted`` and
+                ``collected`` show what would have been deleted.
 
         Raises:
             Unavailable: a group has no majority, or the store cannot be reached. The message names
@@ -565,7 +575,9 @@ class Client:
         """
         from flowactor.client import backups  # most programs never need it
 
-        job = backups.BackgroundBackup(url, keep, progress)
+        job = backups.BackgroundBackup(
+            url, keep, progress, blobs=blobs, blob_grace=blob_grace, dry_run=dry_run
+        )
         try:
             while isinstance(report := await self._sender.run(job.next_report), tuple):
                 job.report(*report)

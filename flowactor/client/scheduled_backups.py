@@ -9,6 +9,7 @@ import os
 from collections.abc import Sequence
 from typing import Final
 
+from flowactor.backups.blob_collection import BlobLocations, checked_blobs, checked_grace
 from flowactor.backups.writer import checked_keep
 from flowactor.client.backups import make_backup
 from flowactor.client.bulk_run import OwnNode
@@ -43,6 +44,9 @@ class Backups:
         every: an interval to use instead of ``cron``.
         timezone: the time zone of ``cron``.
         keep: how many of this cluster's backups to keep. By default, none is deleted.
+        blobs: the ``Blobs`` or their URLs. After each backup, their blobs are deleted if no kept
+            backup refers to them. A backup does not copy blobs.
+        blob_grace: younger blobs are never deleted. The default is 7 days.
 
     Raises:
         ConfigurationError: a setting is invalid.
@@ -56,10 +60,14 @@ class Backups:
         every: Span | None = None,
         timezone: str = "UTC",
         keep: int | None = None,
+        blobs: BlobLocations = (),
+        blob_grace: Span | None = None,
     ) -> None:
         try:
             self._store: Final = open_store(url)
             self._keep: Final = checked_keep(keep)
+            self._blobs: Final = checked_blobs(blobs)
+            self._blob_grace: Final = checked_grace(blob_grace)
             self.workflow: Final = self._define_workflow()
             start = call(BACKUP_TYPE, retention=_RUNS_KEPT)
             self.schedule: Final = Schedule(
@@ -88,11 +96,22 @@ class Backups:
     async def _take(self) -> str:
         """Take a backup, and return its name."""
         has_node = SERVE.get(None) is not None  # a simulation of the core depth has none
-        if not has_node or (has_mock_clock() and self._store.blocks):
+        is_real = any(store.blocks for store in (self._store, *self._blobs))
+        if not has_node or (has_mock_clock() and is_real):
             return "skipped in virtual time"  # a test of the app must not write to its real store
         entropy = SystemEntropy()
         sender = RequestSender(OwnNode(), entropy)
-        backup = await make_backup(sender, self._store, keep=self._keep, entropy=entropy)
+        backup = await make_backup(
+            sender,
+            self._store,
+            keep=self._keep,
+            entropy=entropy,
+            blobs=self._blobs,
+            blob_grace=self._blob_grace,
+        )
+        for each in backup.collected:
+            if each.deleted:
+                logger.info("deleted %d unreferenced blobs from %s", len(each.deleted), each.where)
         if backup.warning:
             logger.warning("%s: %s", backup.name, backup.warning)
         return backup.name

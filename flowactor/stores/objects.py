@@ -30,6 +30,8 @@ _ENDPOINT: Final = re.compile(r"https?://[!-~]+")
 _PANIC: Final = "PanicException"
 _REFUSALS: Final = ("PermissionDeniedError", "UnauthenticatedError", "FileNotFoundError", _PANIC)
 _REFUSED: Final = re.compile(r"status code: (?:30\d|40[0-7])|redirect|builder error")
+_TRANSIENT: Final = re.compile("RequestTimeout|NoSuchUpload")
+"""The second is the answer if a slow request to complete an upload was repeated."""
 
 
 class _Runtime:
@@ -183,7 +185,7 @@ class ObjectStore:
             return missing(self, key)
         what = f"cannot {action} {f'{self.where}/{key}'.rstrip('/')} ({reason})"
         is_refused = type(error).__name__ in _REFUSALS or _REFUSED.search(reason)
-        if self._opened is None or (is_refused and "RequestTimeout" not in reason):
+        if self._opened is None or (is_refused and not _TRANSIENT.search(reason)):
             return ConfigurationError(
                 f"{what}: check the bucket, the endpoint, the region, the credentials and their"
                 " permissions"

@@ -11,6 +11,7 @@ import pytest
 from flowactor.errors import ConfigurationError, Unavailable
 from flowactor.fork_safety import FORKS
 from flowactor.stores import objects, open_store, read_object
+from flowactor.stores.objects import ObjectStore
 from tests.stores.s3 import KEY, SECRET
 
 
@@ -140,3 +141,11 @@ def test_a_server_that_is_down_is_unavailable(s3, monkeypatch):
         with pytest.raises(Unavailable, match="cannot write s3://bucket/a") as raised:
             open_store(f"s3://bucket?endpoint={endpoint}").put("a", b"")
     assert "hunter2" not in everything_in(raised.value)
+
+
+def test_a_lost_multipart_upload_can_be_retried():
+    """The server's 404 does not mean that the bucket is wrong, which would end a step's retries."""
+    store = ObjectStore("s3", "bucket", "", {})
+    store._opened = object()
+    error = FileNotFoundError("status code: 404 Not Found: <Code>NoSuchUpload</Code>")
+    assert isinstance(store._translate(error, "write", "key"), Unavailable)

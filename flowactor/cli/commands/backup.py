@@ -7,9 +7,12 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import attrs
 import click
 from rich.filesize import decimal
 
+from flowactor.backups.blob_collection import checked_grace
+from flowactor.backups.blob_search import check_blobs_exist
 from flowactor.backups.catalog import find_backup, list_backups, newest_backups
 from flowactor.backups.manifest import Backup
 from flowactor.backups.restore import not_empty, restore_backup
@@ -26,9 +29,10 @@ from flowactor.cli.options import (
 from flowactor.cli.output import Output, is_terminal
 from flowactor.client import Client
 from flowactor.client.connection.system import SystemEntropy
+from flowactor.client.search import parse_span
 from flowactor.client.views.starting import time_text
 from flowactor.cluster.system_clock import SystemClock
-from flowactor.errors import ConfigurationError, KeyMissing, StorageCorrupt
+from flowactor.errors import ConfigurationError, InvalidInput, KeyMissing, StorageCorrupt
 from flowactor.security.key_file import read_ring
 from flowactor.storage import DirectoryDisk
 from flowactor.storage.directory import ENCRYPTED_FILE, LOCK_FILE
@@ -41,6 +45,20 @@ def _store(_: click.Context, __: click.Parameter, url: str) -> Store:
         return open_store(url)
     except ConfigurationError as error:
         raise click.BadParameter(str(error)) from None
+
+
+def _stores(context: click.Context, option: click.Parameter, urls: list[str]) -> list[Store]:
+    return [_store(context, option, url) for url in urls]
+
+
+def _grace(_: click.Context, __: click.Parameter, text: str | None) -> float | None:
+    if text is None:
+        return None
+    try:
+        span = parse_span(text)
+        return checked_grace(float(text) if span is None else span)
+    except (ValueError, InvalidInput):
+        raise click.BadParameter("write an age such as 12h or 7d, or a number of seconds") from None
 
 
 store_argument = click.argument("store", metavar="URL", callback=_store)
@@ -65,20 +83,61 @@ def backup() -> None:
     metavar="N",
     help="Afterwards, delete this cluster's backups except for the newest N.",
 )
+@click.option(
+    "--blobs",
+    multiple=True,
+    callback=_stores,
+    metavar="URL",
+    help="Afterwards, delete the blobs at this location that no kept backup refers to. Repeatable.",
+)
+@click.option(
+    "--blob-grace",
+    callback=_grace,
+    metavar="AGE",
+    help="Never delete younger blobs: 12h, 30d, or a number of seconds. The default is 7d.",
+)
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Show what --keep and --blobs would delete. The new backup is discarded.",
+)
 @client_command
-async def create(client: Client, output: Output, store: Store, keep: int | None) -> None:
+async def create(
+    client: Client,
+    output: Output,
+    *,
+    store: Store,
+    keep: int | None,
+    blobs: list[Store],
+    blob_grace: float | None,
+    dry_run: bool,
+) -> None:
     """Back up one instant of the whole cluster while it keeps running.
 
     This command reads the data from the nodes and writes it to URL. It needs the role admin.
     """
+    if blob_grace is not None and not blobs:
+        raise InvalidInput("--blob-grace has no effect without --blobs URL")
     with _progress_bar(output, "backing up") as progress:
-        made = await client.backup(store, keep=keep, progress=progress)
+        made = await client.backup(
+            store, keep=keep, progress=progress, blobs=blobs, blob_grace=blob_grace, dry_run=dry_run
+        )
     if output.as_json:
-        output.document({**_document(made), "deleted": made.deleted, "warning": made.warning})
+        outcome = {"deleted": made.deleted, "warning": made.warning, "dry_run": dry_run}
+        collected = list(map(attrs.asdict, made.collected))
+        output.document({**_document(made), **outcome, "collected": collected})
         return
-    output.text(f"created {made.name} ({decimal(made.size_bytes)}) in {store.where}")
+    created, deleted = ("would create", "would delete") if dry_run else ("created", "deleted")
+    output.text(f"{created} {made.name} ({decimal(made.size_bytes)}) in {store.where}")
     for name in made.deleted:
-        output.text(f"deleted {name}")
+        output.text(f"{deleted} {name}")
+    for each in made.collected:
+        for name in each.deleted if dry_run else ():
+            output.text(f"{deleted} {name}")
+        if each.deleted or not each.warning:
+            count = f"{len(each.deleted)} blob{'s' * (len(each.deleted) != 1)}"
+            kept = "" if each.kept is None else f", keeping {each.kept}"
+            output.text(f"{deleted} {count} ({decimal(each.size_bytes)}) from {each.where}{kept}")
     if made.warning:
         output.complain(f"warning: {made.warning}")
 
@@ -126,8 +185,17 @@ def list_command(store: Store, as_json: bool) -> None:
 @store_argument
 @name_argument
 @keys_option("Also check that this key file has the keys that the backup needs.")
+@click.option(
+    "--blobs",
+    multiple=True,
+    callback=_stores,
+    metavar="URL",
+    help="Also check that the backup's blobs exist. Give it once for each location of blobs.",
+)
 @json_option
-def verify(store: Store, name: str | None, keys: Path | None, as_json: bool) -> None:
+def verify(
+    store: Store, name: str | None, blobs: list[Store], keys: Path | None, as_json: bool
+) -> None:
     """Check that the backup NAME, or the newest one of each cluster, can be restored.
 
     This restores the backup into a temporary directory, so TMPDIR needs room for it. No workflow
@@ -138,7 +206,7 @@ def verify(store: Store, name: str | None, keys: Path | None, as_json: bool) -> 
     def body() -> Exit:
         try:
             chosen = newest_backups(store) if name is None else [find_backup(store, name)]
-            *others, newest = (_verify(store, found, output) for found in chosen)
+            *others, newest = (_verify(store, found, blobs, output) for found in chosen)
             if keys is not None:
                 _check_keys(chosen, keys)
         except (StorageCorrupt, KeyMissing) as error:
@@ -173,7 +241,7 @@ def _print_keys(output: Output, found: Backup) -> None:
         output.text(f"Its values need the {noun} {_keys_text(found)}, so nodes need --keys.")
 
 
-def _verify(store: Store, found: Backup, output: Output) -> dict[str, Any]:
+def _verify(store: Store, found: Backup, blobs: list[Store], output: Output) -> dict[str, Any]:
     """Verify one backup, and return its JSON document. Without --json, also print the result."""
     with (
         TemporaryDirectory(prefix="flowactor-verify-") as folder,
@@ -181,12 +249,15 @@ def _verify(store: Store, found: Backup, output: Output) -> dict[str, Any]:
         _progress_bar(output, "verifying") as progress,
     ):
         content = verify_backup(store, found, disk, progress)
+    checked = {"blobs": check_blobs_exist(store, found, blobs)} if blobs else {}
     if not output.as_json:
         runs = ", ".join(f"{count} {status}" for status, count in content.runs.items())
         output.text(f"{found.name} is intact ({decimal(found.size_bytes)})")
         output.text(f"runs: {runs or 'none'}; actors: {content.actors}")
+        if checked:
+            output.text(f"blobs: {checked['blobs']}, none missing")
         _print_keys(output, found)
-    return {**_document(found), "runs": content.runs, "actors": content.actors}
+    return {**_document(found), "runs": content.runs, "actors": content.actors, **checked}
 
 
 @backup.command()

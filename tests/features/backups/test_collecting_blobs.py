@@ -1,0 +1,107 @@
+"""Backups of a real node keep every blob that it refers to, and delete the others."""
+
+import os
+from dataclasses import dataclass, field
+
+import pytest
+import trio
+
+import flowactor as fa
+from flowactor.backups.catalog import list_backups
+from flowactor.stores import MemoryStore, open_store
+from tests.cluster.harness import cluster
+from tests.stores.s3 import s3, s3_server  # noqa: F401
+
+
+@fa.actor
+@dataclass
+class BlobShelf:
+    files: fa.Map[str, fa.Blob[str]] = field(default_factory=fa.Map)
+
+    @fa.update
+    async def add(self, blob: fa.Blob[str]) -> None:
+        self.files["only"] = blob
+
+
+@fa.workflow
+async def hold_blob(blob: fa.Blob[str], padding: str = "") -> None:
+    pass
+
+
+APP = fa.App([BlobShelf, hold_blob])
+
+
+def ids(store):
+    return {found.key for found in store.list() if found.key.startswith("fablob_")}
+
+
+async def test_runs_actors_and_variables_keep_their_blobs(tmp_path, autojump_clock):
+    """A deleted run loses its blob, and a dry run predicts that without changing anything."""
+    backups, files = MemoryStore(), MemoryStore(lambda: round(trio.current_time() * 1e9))
+    blobs = fa.Blobs(files)
+    run, actor, variable, dropped = [await blobs.put(text) for text in "abcd"]
+    async with cluster(tmp_path, APP, 1) as c:
+        client = c.client(1)
+        await client.execute(hold_blob, run, "x" * 20_000)
+        await client.execute(hold_blob, dropped, id="dropped")
+        await client.get_actor(BlobShelf, "shelf").update(BlobShelf.add, actor)
+        await client.variable("newest", fa.Blob[str]).set(variable)
+        old = await client.backup(backups)
+        await client.get_handle("dropped").delete()
+        await trio.sleep(5)
+        assert (await client.backup(MemoryStore(), blobs=blobs, dry_run=True)).collected[
+            0
+        ].kept == 4
+        before = backups.list(), files.list()
+        options = {"keep": 1, "blobs": [blobs], "blob_grace": 1}
+        dry = await client.backup(backups, dry_run=True, **options)
+        assert (backups.list(), files.list()) == before
+        real = await client.backup(backups, **options)
+    assert (dry.deleted, dry.collected) == (real.deleted, real.collected)
+    assert (real.deleted, real.collected[0].deleted) == ((old.name,), (dropped.id,))
+    assert ids(files) == set(real.blob_ids) == {run.id, actor.id, variable.id}
+
+
+async def test_a_backup_is_visible_before_its_first_part(tmp_path, autojump_clock):
+    """A concurrent backup must know that it cannot delete blobs yet."""
+    seen = []
+
+    class Watched(MemoryStore):
+        def put(self, key, data):
+            if "/group-" in key:
+                seen.append(list_backups(self).incomplete)
+            super().put(key, data)
+
+    async with cluster(tmp_path, APP, 1) as c:
+        backup = await c.client(1).backup(Watched())
+    assert seen[0] == (backup.name,)
+
+
+@pytest.mark.long
+async def test_scheduled_backups_collect(tmp_path, autojump_clock):
+    """With virtual time, that is limited to stores in memory."""
+    files = MemoryStore(lambda: round(trio.current_time() * 1e9))
+    await fa.Blobs(files).put("unreferenced")
+    for number, blobs in enumerate(([fa.Blobs(files), tmp_path / "real"], fa.Blobs(files))):
+        assert ids(files)
+        app = fa.App([], backups=fa.Backups(MemoryStore(), every=5, blobs=blobs, blob_grace=1))
+        async with cluster(tmp_path / str(number), app, 1):
+            await trio.sleep(12)
+    assert not ids(files)
+    assert not (tmp_path / "real").exists()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("options", [{}, {"compress": True}], ids=["plain", "compressed"])
+def test_collecting_in_s3(tmp_path, s3, options):  # noqa: F811
+    """A real server dates the blobs, and a reference counts inside an envelope too."""
+    bucket = s3.new_bucket()
+    blobs = fa.Blobs(url := f"s3://{bucket}/files")
+    kept, dropped, young = map(blobs.put_sync, "abc")
+    for blob in (kept, dropped):
+        os.utime(s3.folder / bucket / "files" / blob.id, (1, 1))
+    config = fa.NodeConfig(data=tmp_path / "data", listen="127.0.0.1:0", bootstrap=True, **options)
+    with fa.sync.Node(APP, config) as node:
+        node.client.execute(hold_blob, kept, "x" * 20_000)
+        assert not node.client.backup(f"s3://{bucket}/backups", blobs=url).warning
+    assert ids(open_store(url)) == {kept.id, young.id}
