@@ -40,8 +40,8 @@ def cells_with(needle: bytes, store: Store, name: str, copy: GroupCopy) -> Itera
         with closing(disk.connect(_STATE)) as connection:
             connection.execute("PRAGMA locking_mode = EXCLUSIVE").fetchall()
             for table, column in connection.execute(_COLUMNS).fetchall():
-                cell = f"CAST({_quoted(column)} AS BLOB)"  # a text would end at a zero byte
-                select = f"SELECT {cell} FROM {_quoted(table)} WHERE instr({cell}, ?)"  # noqa: S608
+                cell = f"CAST({_quoted(str(column))} AS BLOB)"  # a text would end at a zero byte
+                select = f"SELECT {cell} FROM {_quoted(str(table))} WHERE instr({cell}, ?)"  # noqa: S608
                 for (data,) in connection.execute(select, (needle,)):
                     yield data
 

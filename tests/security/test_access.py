@@ -69,6 +69,7 @@ async def test_no_request_reaches_a_run_of_another_type(tmp_path, autojump_clock
     """Each kind is tried, by workflow id and by run id, on a node that must relay it."""
     filtered = {"FollowEvents", "SelectRuns", "GetStatistics"}
     harmless = {"OpenSession", "DescribeCluster", "DescribeHosts", "CheckReady", "CheckSafeToStop"}
+    harmless.add("DescribeKeys")  # the ids of keys, but no secrets
     harmless.add("DescribeWorkers")  # counts and names of steps, but no runs
     async with cluster(tmp_path, APP, 4) as group:
         admin = group.client(1)

@@ -1,6 +1,6 @@
 """The fault tolerance of groups: which voters are available, and how many more may fail."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from attrs import frozen
 
@@ -72,7 +72,7 @@ class GroupHealth:
         yield self.silent, "is silent" if len(self.silent) == 1 else "are silent"
 
 
-def named(nodes: tuple[int, ...]) -> str:
+def named(nodes: Sequence[int]) -> str:
     """``node 3``, or ``nodes 3, 5``."""
     return ("node " if len(nodes) == 1 else "nodes ") + ", ".join(map(str, nodes))
 
