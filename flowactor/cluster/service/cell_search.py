@@ -66,6 +66,16 @@ class _Source(NamedTuple):
         return f"{'NOT ' * self.is_excluded}EXISTS (SELECT 1 {rows})"
 
 
+def _merged(sources: Sequence[_Source], *more: str) -> str:
+    """Select the entries that all sources have. With an ``ORDER BY``, SQLite merges them lazily."""
+    first, *rest = sources
+    sql = f"SELECT started_ns, run_id {first.rows(_STARTED, *more)}"
+    for each in rest:
+        operator = "EXCEPT" if each.is_excluded else "INTERSECT"
+        sql += f" {operator} SELECT started_ns, run_id {each.rows(_STARTED, *more)}"
+    return sql
+
+
 class CellSearch:
     """The matching runs of one cell.
 
@@ -111,6 +121,8 @@ class CellSearch:
             self._others if is_implied and not self._conditions else runs + self._others
         )
         self._short: Final = self._shortest() if among is None else _Source(_GIVEN, "TRUE")
+        if criteria.id_prefix and self._short is None:
+            self._skip_to_oldest()
 
     def _parameter(self, value: object) -> str:
         name = f"value{len(self._values)}"
@@ -179,6 +191,14 @@ class CellSearch:
                 best, most = source, found
         return best
 
+    def _skip_to_oldest(self) -> None:
+        """A list by id looks up each run until it has a page. Ids often grow with time, so it pays
+        to find out first how old a match can be.
+        """
+        if included := [each for each in self._others if not each.is_excluded]:
+            oldest = self._query(f"{_merged(included)} ORDER BY 1, 2 LIMIT 1")
+            self._values["since_ns"] = oldest[0][0] if oldest else REQUEST_NUMBER_MAX
+
     def _looked_up(self, first: _Source, *more: str) -> str:
         """Select the entries of one source that all the others have too."""
         others, columns = self._all, "started_ns, run_id"
@@ -193,12 +213,7 @@ class CellSearch:
         """Select the start time and run id of each match."""
         if self._short is not None:
             return self._looked_up(self._short, *more)
-        first, *rest = self._all
-        sql = f"SELECT started_ns, run_id {first.rows(_STARTED, *more)}"
-        for each in rest:
-            operator = "EXCEPT" if each.is_excluded else "INTERSECT"
-            sql += f" {operator} SELECT started_ns, run_id {each.rows(_STARTED, *more)}"
-        return sql
+        return _merged(self._all, *more)
 
     # -- results ----------------------------------------------------------------------------------
 
@@ -249,10 +264,6 @@ class CellSearch:
             rows = f"({self._matches()}) CROSS JOIN {BY_START} USING (started_ns, run_id)"
             sql = f"SELECT started_ns, run_id FROM {rows} WHERE {_IN_CELL} AND {is_later}"
         else:
-            if self._short is None and self._others:
-                # Ids often grow with time. Starting at the oldest match then saves many lookups.
-                oldest = self._query(f"{self._matches()} ORDER BY 1, 2 LIMIT 1")
-                place["since_ns"] = oldest[0][0] if oldest else REQUEST_NUMBER_MAX
             sql = self._looked_up(_Source(BY_ID, _IN_CELL), is_later)
         return self._keys(f"{sql} ORDER BY workflow_id, started_ns DESC, run_id", limit, **place)
 
