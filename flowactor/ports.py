@@ -168,31 +168,26 @@ class Transport(Protocol):
 
 
 @attrs.frozen
-class PartialIndex:
-    """An index of the rows that meet the SQL condition ``where``. Its ``terms`` are SQL
-    expressions. It is called ``TABLE_by_NAME``, and needs a new ``name`` whenever it changes.
-    """
-
-    name: str
-    terms: tuple[str, ...]
-    where: str
-
-
-@attrs.frozen
 class DerivedTable:
-    """A local table that SQL derives from the rows of a ``Table``, in order to index columns of
-    several tables together. It is not replicated state, and needs a new ``name`` if it changes.
+    """A local table that SQL derives from the rows of a ``Table``, in order to index computed
+    values or columns of other tables. It is not replicated state. If it changes, rename it.
 
-    ``query`` selects the ``columns`` and ends with a ``WHERE`` clause. The first column is the key,
-    and is also a column of the source. A row is derived whenever its source row is written, so
-    the query may take from other tables only what is written earlier and never changes. The
-    index is called ``NAME_index``.
+    A row is derived whenever its source row is written. So it may use other tables only for values
+    that are written earlier and never change.
+
+    Attributes:
+        columns: the first one is the key, and is also a column of the source.
+        query: a ``SELECT`` without ``WHERE`` for these columns.
+        when: a column of the source and the rest of a condition for it, such as ``a IS NOT NULL``.
+            It chooses the source rows, and must stay true for a row until that is deleted.
+        indexes: as for a ``Table``.
     """
 
     name: str
     columns: tuple[tuple[str, str], ...]
     query: str
-    index: tuple[str, ...]
+    when: str
+    indexes: tuple[tuple[str, ...], ...]
 
 
 @attrs.frozen
@@ -213,7 +208,6 @@ class Table:
     tallies: tuple[tuple[str, ...], ...] = ()
     rare: tuple[str, ...] = ()
     large: str = ""
-    partial_indexes: tuple[PartialIndex, ...] = ()
     derived: tuple[DerivedTable, ...] = ()
 
 

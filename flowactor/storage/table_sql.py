@@ -105,7 +105,6 @@ def conversion(
 ) -> Conversion:
     """How to give a rowid to a table with large rows that an older version has created."""
     assert not table.rare, "these indexes would stay with the old table"
-    assert not table.partial_indexes, "these indexes would stay with the old table"
     assert not table.tallies, "their triggers would stay with the old table"
     assert not table.derived, "their triggers would stay with the old table"
 
@@ -145,22 +144,15 @@ def _create_indexes(connection: apsw.Connection, table: Table) -> None:
     own.
     """
     wanted = _indexes(table)
-    partial = {f"{table.name}_by_{index.name}": index for index in table.partial_indexes}
     found: list[Any] = connection.execute(
         "SELECT name FROM pragma_index_list(?)", (table.name,)
     ).fetchall()
     for (name,) in found:
-        is_wanted = name.removesuffix(_CONVERTED) in wanted or name in partial
-        if name.startswith(f"{table.name}_by_") and not is_wanted:
+        if name.startswith(f"{table.name}_by_") and name.removesuffix(_CONVERTED) not in wanted:
             connection.execute(f"DROP INDEX {_name(name)}")
     for name, index in wanted.items():
         if (name + _CONVERTED,) not in found:
             _create_index(connection, name, table.name, index)
-    for name, each in partial.items():
-        connection.execute(
-            f"CREATE INDEX IF NOT EXISTS {_name(name)} ON {_name(table.name)}"
-            f" ({', '.join(each.terms)}) WHERE {each.where}"
-        )
 
 
 def _drop_other_tallies(connection: apsw.Connection, table: Table) -> None:
@@ -212,22 +204,26 @@ def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str,
 
 def _create_derived(connection: apsw.Connection, table: Table, derived: DerivedTable) -> None:
     """Create and fill a derived table. Triggers keep it up to date, as they do for tallies."""
-    if connection.table_exists("main", derived.name):
-        return
+    own = Table(derived.name, derived.columns[:1], derived.columns[1:], derived.indexes)
+    if not connection.table_exists("main", own.name):
+        _create_table(connection, own, own.name)
+        _derive(connection, table, derived)
+    _create_indexes(connection, own)
+
+
+def _derive(connection: apsw.Connection, table: Table, derived: DerivedTable) -> None:
     name, source, key = _name(derived.name), _name(table.name), _name(derived.columns[0][0])
-    _create_table(
-        connection, Table(derived.name, derived.columns[:1], derived.columns[1:]), derived.name
-    )
     same_row = " AND ".join(f"{_name(column)} = NEW.{_name(column)}" for column, _ in table.key)
     connection.execute(f"""
-        INSERT INTO {name} {derived.query};
-        CREATE TRIGGER {_name(derived.name + "_put")} AFTER INSERT ON {source} BEGIN
-            INSERT OR REPLACE INTO {name} {derived.query} AND {same_row};
+        INSERT INTO {name} {derived.query} WHERE {derived.when};
+        CREATE TRIGGER {_name(derived.name + "_put")} AFTER INSERT ON {source}
+        WHEN NEW.{derived.when} BEGIN
+            INSERT OR REPLACE INTO {name} {derived.query} WHERE {same_row};
         END;
-        CREATE TRIGGER {_name(derived.name + "_delete")} AFTER DELETE ON {source} BEGIN
+        CREATE TRIGGER {_name(derived.name + "_delete")} AFTER DELETE ON {source}
+        WHEN OLD.{derived.when} BEGIN
             DELETE FROM {name} WHERE {key} = OLD.{key};
         END""")
-    _create_index(connection, f"{derived.name}_index", derived.name, derived.index)
 
 
 def _listed(columns: list[tuple[Any, ...]]) -> str:

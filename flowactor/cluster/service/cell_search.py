@@ -20,7 +20,7 @@ from flowactor.machine.messages.relations import BY_PARENT
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import text_of
 from flowactor.machine.retention.index import BY_NAME, BY_VALUE, phase_of
-from flowactor.machine.rows.tables import BY_END, BY_ID, BY_START, ERROR_TYPE
+from flowactor.machine.rows.tables import BY_END, BY_ID, BY_START, ERRORS_BY_START
 from flowactor.storage import Select
 
 # ruff: noqa: S608  # strings from clients are passed as parameters
@@ -34,7 +34,6 @@ SHORT_MAX: Final = 1000
 
 _IN_CELL: Final = "type = :type AND status = :status"
 _IN_PHASE: Final = "type = :type AND phase = :phase"
-_BY_ERROR: Final = "runs INDEXED BY runs_by_error_started_ns"
 _AFTER_EVERY_STRING: Final = "CAST(x'ff' AS TEXT)"
 """This byte never occurs in UTF-8."""
 _PREFIX: Final = f"workflow_id >= :from_id AND workflow_id < :prefix || {_AFTER_EVERY_STRING}"
@@ -141,9 +140,7 @@ class CellSearch:
             yield _Source(BY_PARENT, f"parent = {parameter(criteria.parent)} AND type = :type")
         if criteria.error_type:
             names = ", ".join(map(parameter, self._error_types(criteria.error_type))) or "NULL"
-            yield _Source(
-                _BY_ERROR, f"{_IN_CELL} AND failure IS NOT NULL AND {ERROR_TYPE} IN ({names})"
-            )
+            yield _Source(ERRORS_BY_START, f"type = :type AND error IN ({names})")
         for name, value in criteria.attributes:
             equal = f"name = {parameter(name)} AND value = {parameter(text_of(value))}"
             yield _Source(BY_VALUE, f"{equal} AND {_IN_PHASE}")
@@ -160,12 +157,14 @@ class CellSearch:
 
     def _error_types(self, given: str) -> Iterator[str]:
         """The qualified names that ``given`` stands for. This jumps from one name to the next."""
+        if self._values["status"] != RunStatus.FAILED.value:
+            return
         if "." in given:
             yield given
             return
-        rows = f"FROM {_BY_ERROR} WHERE {_IN_CELL} AND failure IS NOT NULL AND {ERROR_TYPE} > :last"
+        rows = f"FROM {ERRORS_BY_START} WHERE type = :type AND error > :last"
         name = ""
-        while found := self._query(f"SELECT {ERROR_TYPE} {rows} ORDER BY 1 LIMIT 1", last=name):
+        while found := self._query(f"SELECT error {rows} ORDER BY 1 LIMIT 1", last=name):
             name = found[0][0]
             if name.rpartition(".")[2] == given:
                 yield name

@@ -30,7 +30,7 @@ from flowactor.codec import records
 from flowactor.errors import InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.rows.tables import BY_END, BY_START, ERROR_TYPE, INTEGER_MAX, LISTED
+from flowactor.machine.rows.tables import BY_END, BY_START, ERRORS_BY_END, INTEGER_MAX, LISTED
 from flowactor.storage import Select
 
 # ruff: noqa: S608  # strings from clients are passed as parameters
@@ -40,17 +40,13 @@ _RECENT_RUNS_IN_ALL: Final = 4000
 _RECENT_RUNS_MIN: Final = 20
 """Fewer durations have no meaningful 95th percentile."""
 _FAILED_RUNS_MAX: Final = 3000
-"""Errors are counted among this many of the newest failed runs. SQLite looks up the row for every
-entry of an index on an expression, which costs 30 times as much as counting other entries.
-"""
+"""Errors are counted for at most this many of the newest failed runs."""
 _FAILURES: Final = (RunStatus.FAILED, RunStatus.TIMED_OUT)
 
 _IN_CELL: Final = "WHERE type = :type AND status = :status"
 _BY_START: Final = f"FROM {BY_START} {_IN_CELL}"
 _BY_END: Final = f"FROM {BY_END} {_IN_CELL}"
-_BY_ERROR: Final = (
-    f"FROM runs INDEXED BY runs_by_error_closed_ns {_IN_CELL} AND failure IS NOT NULL"
-)
+_BY_ERROR: Final = f"FROM {ERRORS_BY_END} WHERE type = :type"
 _ANY_HIDDEN: Final = """
     SELECT 1 FROM slots CROSS JOIN runs_per_slot_type_status ON slot BETWEEN first AND last
     WHERE state NOT IN ('served', 'leaving') LIMIT 1
@@ -148,11 +144,14 @@ class _Reader:
     def errors(self, types: Sequence[TypeStatistics]) -> Iterator[ErrorCount]:
         """Count the errors of the newest failed runs of these workflow types."""
         since_ns = self._oldest_counted_failure(types)
-        with_error = f"{_BY_ERROR} AND {ERROR_TYPE} = :error"
+        with_error = f"{_BY_ERROR} AND error = :error"
+        if self._listed:
+            run = f"SELECT 1 FROM runs WHERE runs.run_id = errors.run_id {self._listed}"
+            with_error += f" AND EXISTS ({run})"
         for name in (each.workflow_type for each in types):
             for error in ("", *self._error_types(name)):
-                rows = with_error if error else _BY_END
-                rows += f" AND closed_ns >= :from_ns {self._listed}"
+                rows = with_error if error else f"{_BY_END} {self._listed}"
+                rows += " AND closed_ns >= :from_ns"
                 sql = f"SELECT (SELECT count(*) {rows}), (SELECT max(closed_ns) {rows})"
                 status = RunStatus.FAILED if error else RunStatus.TIMED_OUT
                 ((count, last_ns),) = self._rows(sql, name, status, error=error, from_ns=since_ns)
@@ -174,7 +173,7 @@ class _Reader:
 
     def _error_types(self, name: str) -> Iterator[str]:
         """Jump through the index from one error type to the next."""
-        sql = f"SELECT {ERROR_TYPE} {_BY_ERROR} AND {ERROR_TYPE} > :error ORDER BY 1 LIMIT 1"
+        sql = f"SELECT error {_BY_ERROR} AND error > :error ORDER BY 1 LIMIT 1"
         error = ""
         while found := self._rows(sql, name, RunStatus.FAILED, error=error):
             ((error,),) = found

@@ -19,10 +19,11 @@ _PARENTS: Final = DerivedTable(
     (RUN_ID, ("parent", "TEXT"), ("type", "TEXT"), ("started_ns", "INTEGER")),
     # An encoded ``Address`` has one byte for the array, three for the tag, and then the id.
     f"SELECT run_id, {string_at('parent', 5)}, type, started_ns"  # noqa: S608  # constants only
-    " FROM relations CROSS JOIN runs USING (slot, run_id) WHERE parent IS NOT NULL",
-    index=("parent", "type", "started_ns"),
+    " FROM relations CROSS JOIN runs USING (slot, run_id)",
+    when="parent IS NOT NULL",
+    indexes=(("parent", "type", "started_ns"),),
 )
-BY_PARENT: Final = "parents INDEXED BY parents_index"
+BY_PARENT: Final = "parents INDEXED BY parents_by_parent_type_started_ns"
 """The children of each workflow id, for a ``FROM`` clause."""
 
 RELATIONS: Final = declare_table(

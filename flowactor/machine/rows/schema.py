@@ -9,7 +9,7 @@ from functools import cache
 from importlib import import_module
 from typing import Final
 
-from flowactor.ports import DerivedTable, PartialIndex, Table
+from flowactor.ports import DerivedTable, Table
 
 Columns = tuple[tuple[str, str], ...]
 """The names and SQLite types of columns."""
@@ -36,7 +36,6 @@ def declare_table(
     tallies: tuple[tuple[str, ...], ...] = (),
     rare: tuple[str, ...] = (),
     large: str = "",
-    partial_indexes: tuple[PartialIndex, ...] = (),
     derived: tuple[DerivedTable, ...] = (),
 ) -> Table:
     """Add a table to the schema. Call this at module level.
@@ -52,7 +51,7 @@ def declare_table(
         f"the table {name!r} is declared after the schema was read: import its module from a"
         " module of flowactor.machine, such as the request that writes the table"
     )
-    table = Table(name, key, columns, indexes, tallies, rare, large, partial_indexes, derived)
+    table = Table(name, key, columns, indexes, tallies, rare, large, derived)
     _declared[name] = (order, table)
     return table
 

@@ -16,7 +16,7 @@ from flowactor.machine.state import (
     RunState,
     RunSummary,
 )
-from flowactor.ports import PartialIndex
+from flowactor.ports import DerivedTable
 
 META_KEY: Final = ("machine",)
 
@@ -48,13 +48,27 @@ def string_at(column: str, place: int) -> str:
 END AS TEXT)"""
 
 
-ERROR_TYPE: Final = string_at("failure", 3)
-"""An SQL expression for the ``error_type`` of a failed run, which is never encrypted.
+_ERRORS: Final = DerivedTable(
+    "errors",
+    (
+        RUN_ID,
+        ("type", "TEXT"),
+        ("error", "TEXT"),
+        ("started_ns", "INTEGER"),
+        ("closed_ns", "INTEGER"),
+    ),
+    f"SELECT run_id, type, {string_at('failure', 3)}, started_ns, closed_ns FROM runs",  # noqa: S608
+    when="status = 'failed'",
+    indexes=(("type", "error", "started_ns"), ("type", "error", "closed_ns")),
+)
+"""The ``error_type`` of each failed run, which is never encrypted.
 
 An encoded ``Failure`` is a CBOR array. One byte for its length and one for the record's tag are
-followed by this string. Since the type is derived in SQL, it can be indexed for runs that any
-version has written.
+followed by this string. An index on the expression would not do: SQLite would still read each row.
 """
+ERRORS_BY_START, ERRORS_BY_END = (
+    f"errors INDEXED BY errors_by_{'_'.join(each)}" for each in _ERRORS.indexes
+)
 
 RUN_COLUMNS: Final = (
     ("workflow_id", "TEXT"),
@@ -103,10 +117,7 @@ RUNS: Final = declare_table(
         ("type", "status", "closed_ns", "started_ns"),
         ("type", "status", "workflow_id", "started_ns", "closed_ns", "version"),
     ),
-    partial_indexes=tuple(
-        PartialIndex(f"error_{by}", ("type", "status", ERROR_TYPE, by), "failure IS NOT NULL")
-        for by in ("started_ns", "closed_ns")
-    ),
+    derived=(_ERRORS,),
     tallies=(("type", "status", "version"), ("slot", "type", "status")),
     order=13,
 )

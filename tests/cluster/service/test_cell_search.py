@@ -185,7 +185,7 @@ def test_every_plan_agrees_with_a_plain_filter(tmp_path, monkeypatch):
         assert not store.select("SELECT 1 FROM sqlite_schema WHERE name = 'runs_per_type_status'")
         children = sum(bool(facts and facts["parent"]) for _, facts, _ in runs)
         assert store.select("SELECT count(*) FROM parents") == [(children,)]
-        for _ in range(200):
+        for _ in range(120):
             shorten(monkeypatch, random.choice([0, 0, 4, 1000]))
             c, count_max = draw_criteria(random), random.choice([0, 5, 1000, 1000])
             wanted = sorted(

@@ -26,9 +26,7 @@ from flowactor.ports import RowWrite
 from flowactor.storage import DirectoryDisk, InlineWorker, StateStore
 from tests.cluster.harness import cluster
 
-OLDER_TABLES = [
-    evolve(table, indexes=(), tallies=(), partial_indexes=(), derived=()) for table in TABLES
-]
+OLDER_TABLES = [evolve(table, indexes=(), tallies=(), derived=()) for table in TABLES]
 LETTERS = "ab%_é\U0010ffff"
 
 

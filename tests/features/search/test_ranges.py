@@ -118,8 +118,10 @@ async def test_searches_and_actions_span_groups(autojump_clock, tmp_path):
         first = await heavy.page(2)
         rest = await heavy.page(after=first.runs[-1])
         assert sorted(run.workflow_id for run in first.runs + rest.runs) == parcels[2:]
-        async with browser_of(client) as http:
-            found = (await http.get("/api/runs", params={"q": "kg>8 kg<16"})).json()
+        async with httpx.AsyncClient(
+            transport=httpx.ASGITransport(fa.web.api(client, APP))
+        ) as http:
+            found = (await http.get("http://shop.test/runs", params={"q": "kg>8 kg<16"})).json()
             assert sorted(run["id"] for run in found["runs"]) == ["other", "parcel-3"]
         assert await heavy.terminate() == 3
         assert await ids(client.select(status="terminated")) == parcels[2:]
