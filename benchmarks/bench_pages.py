@@ -58,6 +58,7 @@ def paths() -> Iterator[str]:
     for workflow_id in ("20-steps", "2000-steps", "200-children", "open-0", "Cart/c-00000"):
         yield f"/run?id={workflow_id}"
     yield "/history?id=2000-steps"
+    yield "/overview?period=30d"  # all runs are in this period
     yield from ("/?status=failed", "/?status=failing", "/?type=refund&since=7d")
     for search in SEARCHES:
         yield f"/?q={search}"

@@ -18,6 +18,7 @@ from flowactor.cluster.protocol.views import ClusterView
 from flowactor.errors import FlowactorError, InvalidInput
 from flowactor.identity import ACTOR_VERSION, describe_version
 from flowactor.limits import DELIVER_SECONDS
+from flowactor.security import Role
 from flowactor.web.charts import PERIODS, Period, bucket_labels, chart_of
 from flowactor.web.visit import Visit
 
@@ -69,6 +70,7 @@ async def show(visit: Visit) -> Response:
         queues=sorted(found.get("queues", ()), key=lambda queue: -queue.waiting),
         unavailable=unavailable,
         alerts=list(_alerts(visit, view)) if view else [],
+        may_start=visit.user.may(Role.OPERATOR),
         startable=_startable(visit, view) if view else [],
         **(_figures(period, start, runs) if runs else {}),
     )

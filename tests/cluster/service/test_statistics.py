@@ -5,9 +5,12 @@ from functools import partial
 from random import Random
 
 import pytest
+import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.statistics import GetStatistics, joined
+from flowactor.cluster.api.statistics import statistics_everywhere
+from flowactor.cluster.protocol.requests import Request
+from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics, joined
 from flowactor.cluster.service import statistics
 from flowactor.cluster.service.statistics import check_period, compute_statistics
 from flowactor.machine import TABLES
@@ -100,3 +103,22 @@ def test_an_invalid_period_is_refused(period):
     """A node never runs a query without an end, or with times that SQLite cannot hold."""
     with pytest.raises(fa.InvalidInput, match="must"):
         check_period(GetStatistics(*period))
+
+
+async def test_a_silent_group_and_a_moving_slot_are_reported(autojump_clock):
+    """The answer has the figures of the other groups, and says why it is incomplete."""
+    slots = {1: ((0, 699),), 2: ((700, 1023),), 3: ((700, 700),)}
+
+    async def ask(_, group):
+        if group not in slots:
+            await trio.sleep_forever()
+        return RunStatistics(*[(1, 0, 0, 2)] * 4, slots=slots[group])
+
+    async def of_groups(*groups):
+        request = Request(0, 10_000, "", 0, 0, PERIOD)
+        found = await statistics_everywhere(request, PERIOD, lambda: groups, ask)
+        return found.started, found.missing, found.is_moving
+
+    assert await of_groups(1, 2) == ((2, 0, 0, 4), (), False)
+    assert await of_groups(1, 2, 3) == ((3, 0, 0, 6), (), True)
+    assert await of_groups(1, 4) == ((1, 0, 0, 2), ((4, "it did not answer within 3 s"),), False)
