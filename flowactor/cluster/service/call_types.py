@@ -4,7 +4,7 @@ Nothing here is replicated, so only the nodes that a request passes through need
 """
 
 import inspect
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from flowactor.cluster.protocol import validation
@@ -36,7 +36,8 @@ async def read_call_type(context: RequestContext, request: Request, body: ReadCa
     if not body.kind:
         return CallType(version, handlers)
     signature, text = _call_of(definition, body.kind, body.name)
-    found = await context.code.call(partial(_input_of, signature, body.arguments))
+    convert = partial(_input_of, signature, body.arguments)
+    found = await context.code.call(convert if body.arguments else partial(_type_of, signature))
     return CallType(version, handlers, inspect.cleandoc(text or ""), found)
 
 
@@ -54,6 +55,12 @@ def _call_of(definition: WorkflowDefinition, kind: str, name: str) -> tuple[Sign
         raise InvalidInput(f"the kind of a call is {START}, {', '.join(finders)}, not {kind!r:.80}")
     handler = finders[kind](name)
     return handler.signature, handler.function.__doc__
+
+
+@lru_cache(256)
+def _type_of(signature: Signature) -> TypedInput:
+    """The schema of a nested model takes tens of milliseconds, during which workflows wait."""
+    return _input_of(signature, "")
 
 
 def _input_of(signature: Signature, text: str) -> TypedInput:
