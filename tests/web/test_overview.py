@@ -149,9 +149,9 @@ async def test_an_account_sees_only_its_workflow_types(tmp_path, autojump_clock)
 
 @pytest.mark.long
 async def test_whatever_is_left_out_is_stated(tmp_path, autojump_clock, monkeypatch):
-    """This covers older durations, older errors and runs that retention has deleted."""
+    """This covers older durations, rare errors and runs that retention has deleted."""
     monkeypatch.setattr(statistics, "RECENT_RUNS_MAX", 2)
-    monkeypatch.setattr(statistics, "_FAILED_RUNS_MAX", 1)
+    monkeypatch.setattr("flowactor.web.pages.overview._ERRORS_SHOWN", 1)
     async with cluster(
         tmp_path, fa.App(WORKFLOWS, retention=fa.Retention(completed=7200)), 1
     ) as group:
@@ -161,8 +161,7 @@ async def test_whatever_is_left_out_is_stated(tmp_path, autojump_clock, monkeypa
         await work(client)
         page = words(await get(client, "/overview?period=1h"))
         assert "3.0 s 10 s 10 s the last 2 runs" in page
-        assert "Counted among 1 recent runs of the 5 that failed" in page
-        assert "Last seen Timed out overview_order 1" in page
+        assert "Less frequent errors account for 3 more" in page
         assert "Retention" not in page
         await client.execute(overview_order, 0, retention=fa.Retention(completed=600))
         assert "deletes some runs 10 min after" in await get(client, "/overview?period=1h")

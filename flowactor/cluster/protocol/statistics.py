@@ -82,8 +82,7 @@ class RunStatistics:
         completed, failed, stopped: the number of runs that ended in each bucket. ``failed``
             includes runs that timed out, and ``stopped`` runs were cancelled or terminated.
         types: every workflow type that has stored runs, by name.
-        errors: most frequent first. Each group looks only at its newest few thousand failed runs,
-            so the counts may add up to less than ``failed``.
+        errors: most frequent first.
         retention_ns: the shortest retention that the apps declare or that recent runs have; 0 if
             none was found.
         slots: in the answer of one group, the ranges of hash slots that it has counted.

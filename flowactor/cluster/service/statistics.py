@@ -5,11 +5,9 @@ Nothing is stored for this purpose. SQLite counts ranges of the indexes that lis
 runs before it.
 """
 
-import heapq
 import json
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from collections.abc import Iterator
 from typing import Any, Final
 
 from attrs import evolve
@@ -28,7 +26,6 @@ from flowactor.cluster.protocol.statistics import (
 from flowactor.cluster.service.listing import select_runs
 from flowactor.codec import records
 from flowactor.errors import InvalidInput
-from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.tables import BY_END, BY_START, ERRORS_BY_END, INTEGER_MAX, LISTED
 from flowactor.storage import Select
@@ -37,11 +34,8 @@ from flowactor.storage import Select
 
 _RECENT_RUNS_IN_ALL: Final = 4000
 """The workflow types share this many durations, so that many types do not slow down the page."""
-_RECENT_RUNS_MIN: Final = 20
-"""Fewer durations have no meaningful 95th percentile."""
-_FAILED_RUNS_MAX: Final = 3000
-"""Errors are counted for at most this many of the newest failed runs."""
-_FAILURES: Final = (RunStatus.FAILED, RunStatus.TIMED_OUT)
+_SHARES: Final = (20, 50, 100, 200, 500, 1000)
+"""The round numbers that a type may get. Fewer durations have no meaningful 95th percentile."""
 
 _IN_CELL: Final = "WHERE type = :type AND status = :status"
 _BY_START: Final = f"FROM {BY_START} {_IN_CELL}"
@@ -71,22 +65,19 @@ def check_period(asked: GetStatistics) -> None:
 
 def compute_statistics(asked: GetStatistics, select: Select) -> RunStatistics:
     """Answer from one snapshot of the file."""
-    stored = select_runs(SelectRuns(Criteria(asked.types), 0, 0), 0, select)
+    stored = select_runs(SelectRuns(Criteria(asked.types, actors=False), 0, 0), 0, select)
     reader = _Reader(asked, select)
     sizes: dict[str, Counter[RunStatus]] = {}
     for name, status, count in stored.counts:
-        if not reader.has_actors(name, RunStatus(status)):
-            sizes.setdefault(name, Counter())[RunStatus(status)] = count
-    share = _RECENT_RUNS_IN_ALL // max(1, len(sizes))
-    recent_max = min(RECENT_RUNS_MAX, max(_RECENT_RUNS_MIN, share))
+        sizes.setdefault(name, Counter())[RunStatus(status)] = count
+    fitting = (share for share in _SHARES if share * len(sizes) <= _RECENT_RUNS_IN_ALL)
+    recent_max = min(RECENT_RUNS_MAX, max(fitting, default=_SHARES[0]))
     parts = [reader.of_type(name, cells, recent_max) for name, cells in sizes.items()]
     found = joined(parts, asked.buckets)
-    failing = [each for each in found.types if each.failed]
-    errors = sorted(reader.errors(failing), key=lambda error: -error.count)
     keeps = [records.decode(keep) for (keep,) in select("SELECT keep FROM retentions", {})]
     spans = [found.retention_ns, *(ns for k in keeps for ns in (k.completed_ns, k.failed_ns))]
     retention_ns = min(filter(None, spans), default=0)
-    return evolve(found, errors=tuple(errors), retention_ns=retention_ns, slots=stored.slots)
+    return evolve(found, retention_ns=retention_ns, slots=stored.slots)
 
 
 class _Reader:
@@ -104,13 +95,8 @@ class _Reader:
             "end_ns": INTEGER_MAX,
         }
 
-    def has_actors(self, name: str, status: RunStatus) -> bool:
-        """Whether the runs of a cell are keyed actors."""
-        ((version,),) = self._rows(f"SELECT version {_BY_START} LIMIT 1", name, status)
-        return bool(version == ACTOR_VERSION)
-
     def of_type(self, name: str, sizes: Counter[RunStatus], recent_max: int) -> RunStatistics:
-        """The statistics of one workflow type, without errors. ``sizes`` are its cells."""
+        """The statistics of one workflow type, which has ``sizes`` runs with each status."""
 
         def ended(*statuses: RunStatus) -> tuple[int, ...]:
             each = (self._series(_BY_END, "closed_ns", name, s) for s in statuses if sizes[s])
@@ -118,12 +104,8 @@ class _Reader:
 
         starts = (self._series(_BY_START, "started_ns", name, status) for status in sizes)
         started, completed = added(starts, self._buckets), ended(RunStatus.COMPLETED)
-        failed = ended(*_FAILURES)
-        newest = f"""
-            SELECT closed_ns, started_ns {_BY_END} AND closed_ns >= :since_ns {self._listed}
-            ORDER BY closed_ns DESC, started_ns DESC LIMIT {recent_max}
-        """
-        recent = tuple(self._rows(newest, name, RunStatus.COMPLETED))
+        failed = ended(RunStatus.FAILED, RunStatus.TIMED_OUT)
+        recent = self._recent(name, recent_max)
         now_open = sum(count for status, count in sizes.items() if status.is_open)
         spans = (self._retention(name, status) for status in sizes if not status.is_open)
         return RunStatistics(
@@ -132,7 +114,8 @@ class _Reader:
             failed,
             ended(RunStatus.CANCELLED, RunStatus.TERMINATED),
             (TypeStatistics(name, sum(started), sum(completed), sum(failed), now_open, recent),),
-            retention_ns=min(filter(None, spans), default=0),
+            tuple(self._errors(name)) if any(failed) else (),
+            min(filter(None, spans), default=0),
         )
 
     def _series(self, cell: str, column: str, name: str, status: RunStatus) -> list[int]:
@@ -141,35 +124,31 @@ class _Reader:
         ((counts,),) = self._rows(sql, name, status)
         return list(reversed(json.loads(counts)))
 
-    def errors(self, types: Sequence[TypeStatistics]) -> Iterator[ErrorCount]:
-        """Count the errors of the newest failed runs of these workflow types."""
-        since_ns = self._oldest_counted_failure(types)
+    def _recent(self, name: str, limit: int) -> tuple[tuple[int, int], ...]:
+        """The end and start times of the runs that completed last. They are fetched as one value,
+        because this thread has to wait for the interpreter lock after each row.
+        """
+        sql = f"""SELECT json_group_array(json_array(closed_ns, started_ns)) FROM (
+            SELECT closed_ns, started_ns {_BY_END} AND closed_ns >= :since_ns {self._listed}
+            ORDER BY closed_ns DESC, started_ns DESC LIMIT {limit}
+        )"""
+        ((times,),) = self._rows(sql, name, RunStatus.COMPLETED)
+        return tuple(sorted(((end, start) for end, start in json.loads(times)), reverse=True))
+
+    def _errors(self, name: str) -> Iterator[ErrorCount]:
+        """Count the runs that timed out, and the failed runs of each error type."""
         with_error = f"{_BY_ERROR} AND error = :error"
         if self._listed:
             run = f"SELECT 1 FROM runs WHERE runs.run_id = errors.run_id {self._listed}"
             with_error += f" AND EXISTS ({run})"
-        for name in (each.workflow_type for each in types):
-            for error in ("", *self._error_types(name)):
-                rows = with_error if error else f"{_BY_END} {self._listed}"
-                rows += " AND closed_ns >= :from_ns"
-                sql = f"SELECT (SELECT count(*) {rows}), (SELECT max(closed_ns) {rows})"
-                status = RunStatus.FAILED if error else RunStatus.TIMED_OUT
-                ((count, last_ns),) = self._rows(sql, name, status, error=error, from_ns=since_ns)
-                if count:
-                    yield ErrorCount(name, error, count, last_ns)
-
-    def _oldest_counted_failure(self, types: Sequence[TypeStatistics]) -> int:
-        """All types are cut off at the same time, so that their counts remain comparable."""
-        if sum(each.failed for each in types) <= _FAILED_RUNS_MAX:
-            return self._period["since_ns"]
-        sql = f"SELECT closed_ns {_BY_END} {self._listed} ORDER BY closed_ns DESC"
-        cells = (
-            self._select(sql, {"type": each.workflow_type, "status": status.value})
-            for each in types
-            for status in _FAILURES
-        )
-        (closed_ns,) = next(islice(heapq.merge(*cells, reverse=True), _FAILED_RUNS_MAX - 1, None))
-        return int(closed_ns)
+        for error in ("", *self._error_types(name)):
+            rows = with_error if error else f"{_BY_END} {self._listed}"
+            rows += " AND closed_ns >= :since_ns"
+            sql = f"SELECT (SELECT count(*) {rows}), (SELECT max(closed_ns) {rows})"
+            status = RunStatus.FAILED if error else RunStatus.TIMED_OUT
+            ((count, last_ns),) = self._rows(sql, name, status, error=error)
+            if count:
+                yield ErrorCount(name, error, count, last_ns)
 
     def _error_types(self, name: str) -> Iterator[str]:
         """Jump through the index from one error type to the next."""
