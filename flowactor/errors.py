@@ -475,6 +475,9 @@ class EndlessLoop(FlowactorError):
 class DeterminismViolation(FlowactorError):
     """The workflow's code does not match its recorded history."""
 
+    _mismatch: object = None
+    """The two commands that differ, if the error was raised by a replay in this process."""
+
 
 class InternalError(FlowactorError):
     """A bug in flowactor broke this request. The node keeps running; its events contain the

@@ -24,6 +24,7 @@ from flowactor.errors import (
     WorkflowFailed,
     WorkflowTerminated,
     WorkflowTimedOut,
+    by_code,
 )
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.replies import RunStatus, Started
@@ -68,6 +69,8 @@ async def wait_for_end(
 
 def outcome(ended: Ended, result_type: Any) -> Any:
     """Return the result of a closed run, or raise the error it ended with."""
+    if ended.withheld is not None:
+        raise by_code(ended.withheld.code, ended.withheld.message)
     match ended.status:
         case RunStatus.COMPLETED:
             return payloads.decode_payload(ended.result, result_type, "result")

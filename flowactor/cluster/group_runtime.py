@@ -9,6 +9,7 @@ from flowactor.cluster.group.replicas import Replica
 from flowactor.cluster.protocol.peers import Peers
 from flowactor.cluster.runs.crash_tracking import TrackedCalls
 from flowactor.cluster.runs.flight_recorder import FlightRecorder
+from flowactor.cluster.runs.large_sealing import LargeSealing
 from flowactor.cluster.runs.message_delivery import Courier, RoutedGroups
 from flowactor.cluster.runs.owner_leases import CommonLevel, OwnerLeases
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
@@ -88,6 +89,7 @@ class GroupRuntime:
         runner = StepRunner(
             group, observer, steps, calls, self._spans, others.request, step_client, workers
         )
+        runner.run_by_size = LargeSealing(replica, code).run
         make = _actor_factory(group, app, node, incarnation, runner, calls, clock, observer, code)
         young = YoungRuns(node, app, clock, warm_seconds)
         self.run_actors: Final = self._run_actors(replica, node, make, observer, calls, idle, young)

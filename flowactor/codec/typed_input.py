@@ -12,6 +12,7 @@ from attrs import frozen
 
 from flowactor.codec import payloads
 from flowactor.codec.api_json import decode_api_json
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.payload_schema import Schema, Schemas
 from flowactor.codec.payload_types import TypeMismatch, type_name
 from flowactor.codec.record_layouts import record
@@ -37,7 +38,7 @@ class TypedInput:
     """
 
     schema: str
-    payload: bytes = b""
+    payload: NotPayload = b""
     problems: tuple[tuple[str, str], ...] = ()
 
 

@@ -6,6 +6,7 @@ for diagnostics and never compared: moving a line is not a determinism violation
 
 from attrs import field, frozen
 
+from flowactor.codec.payload_marks import NotPayload, Payload, StateRows
 from flowactor.codec.record_layouts import record, since
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import StepKey, TimerKey
@@ -46,7 +47,7 @@ class ScheduleStep:
 
     step: StepKey
     name: str
-    arguments: bytes
+    arguments: Payload
     retry: RetryRule
     start_to_close_ns: int = 0
     schedule_to_close_ns: int = 0
@@ -89,7 +90,7 @@ class SetVariable:
     """Set a replicated variable of the run: a checkpoint."""
 
     name: str
-    value: bytes
+    value: Payload
     site: str = field(default="", eq=False)
 
 
@@ -101,7 +102,7 @@ class AnswerUpdate:
     """
 
     id: str
-    result: bytes = b""
+    result: Payload = b""
     failure: Failure | None = None
     refused: bool = False
     name: str = ""
@@ -163,6 +164,7 @@ class MarkUndo:
         unexplained: set if ``on_failure`` may refer to a step before the block. It is the number
             of commands before that call.
         error: the type and the message of the exception that left the block.
+        sealed_error: that exception in encrypted form. ``error`` then has no real message.
     """
 
     level = 6
@@ -174,6 +176,7 @@ class MarkUndo:
     error: tuple[str, str]
     is_finished: bool
     site: str = field(default="", eq=False)
+    sealed_error: Failure | None = since(6, default=None)  # noqa: RUF009
 
 
 @record(703)
@@ -195,14 +198,14 @@ class SendValue:
     level = 4
 
     stream: str
-    value: bytes
+    value: Payload
     site: str = field(default="", eq=False)
 
 
 @record(26)
 @fast_frozen
 class CompleteRun:
-    result: bytes
+    result: Payload
     site: str = field(default="", eq=False)
 
 
@@ -252,8 +255,8 @@ class EndMessage:
     number: int
     name: str
     idle_ns: int
-    cleared: tuple[bytes, ...] = ()
-    writes: tuple[tuple[bytes, bytes], ...] = ()
+    cleared: tuple[NotPayload, ...] = ()
+    writes: StateRows = ()
     failure: Failure | None = None
     site: str = field(default="", eq=False)
     level: int = since(6, default=4)
@@ -269,7 +272,7 @@ class ContinueAsNew:
     ``signals`` are the names of the signals that the version it leaves can handle.
     """
 
-    arguments: bytes
+    arguments: Payload
     unread: int = 0
     site: str = field(default="", eq=False)
     version: int = since(6, default=0)

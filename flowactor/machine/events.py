@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import Payload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import RunId, StepKey, TimerKey
@@ -48,7 +49,7 @@ class RunStarted:
     that the previous version handled. The new version must not drop those.
     """
 
-    arguments: bytes
+    arguments: StartInput
     level: int = since(2, default=1)
     position: int = since(4, default=0)
     origin: Origin | None = since(4, default=None)  # a field
@@ -63,7 +64,7 @@ class StepCompleted:
 
     step: StepKey
     attempt: int
-    result: bytes
+    result: Payload
 
 
 @record(12)
@@ -89,7 +90,7 @@ class SignalReceived:
     """``arguments`` is the payload of the handler's argument tuple."""
 
     name: str
-    arguments: bytes
+    arguments: Payload
     trace: str = since(4, default="")
 
 
@@ -100,7 +101,7 @@ class UpdateReceived:
 
     id: str
     name: str
-    arguments: bytes
+    arguments: Payload
     trace: str = since(4, default="")
 
 
@@ -110,7 +111,7 @@ class PromiseSettled:
     """A promise was resolved with the payload ``value``, or rejected with ``failure``."""
 
     key: str
-    value: bytes = b""
+    value: Payload = b""
     failure: Failure | None = None
 
 
@@ -126,7 +127,7 @@ class Outcome:
     """How a run or an update has ended. ``refused`` applies only to an update. Since level 4."""
 
     status: RunStatus
-    result: bytes = b""
+    result: Payload = b""
     failure: Failure | None = None
     reason: str = ""
     refused: bool = False
@@ -163,7 +164,7 @@ class Reminder:
 
     name: str
     key: str
-    arguments: bytes
+    arguments: Payload
     due_ns: int
     set_by: int
     redelivered: bool = since(6, default=False)

@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record, since
 
 
@@ -34,7 +35,7 @@ class Failure:
 
     error_type: str
     message: str
-    details: bytes = b""
+    details: Payload = b""
     cause: "Failure | None" = None
     notes: tuple[str, ...] = ()
     retryable: bool = True

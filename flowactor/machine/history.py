@@ -11,6 +11,7 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.codec import records
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import NodeId, StepKey
@@ -102,10 +103,10 @@ class Checkpoint:
 
     step: StepKey
     key: str
-    value: bytes
+    value: Payload
     attempt: int = 0
     previous: int = 0
-    arguments: bytes = b""
+    arguments: Payload = b""
 
 
 @record(75)

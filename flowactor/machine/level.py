@@ -258,6 +258,11 @@ RANGE_SEARCHES: Final = 6
 """Nodes that know this level can select runs by ranges of attributes, by parent, by error type and
 by whether they are actors. Their indexes are local, so no replicated rule depends on it.
 """
+SEALED_VALUES: Final = 6
+"""From this level on, nodes may compress and encrypt the values that they propose. The state
+machine keeps a fork's inherited checkpoints if it cannot compare their sealed arguments.
+"""
+
 RESUMED_STEPS: Final = 6
 """From this level on, a fork records which unfinished steps of its origin it resumes."""
 RUN_STATISTICS: Final = 6

@@ -22,6 +22,11 @@ def is_sealed_failure(failure: Failure) -> bool:
     return is_sealed(failure.details) and failure.message.startswith(_MESSAGE)
 
 
+def names_a_key(text: str) -> bool:
+    """True if this text may have been made from the message of a sealed failure."""
+    return _MESSAGE in text
+
+
 def seal_failure(failure: Failure, sealer: Sealer) -> Failure:
     """Return the stored form of a failure. It is unchanged if no key is in use, or if it is already
     sealed.

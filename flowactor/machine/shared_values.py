@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from flowactor.codec import records
 from flowactor.codec.context_envelope import without_context
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import RunId
@@ -57,7 +58,7 @@ class SharedAdvance:
     epoch: int
     position: int
     values: tuple[SharedValue, ...]
-    rest: bytes
+    rest: NotPayload
 
     def whole(self, stored: Callable[[int], bytes | None]) -> bytes | None:
         """Return the encoded ``Advance``. See ``restored``."""

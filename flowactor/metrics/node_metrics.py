@@ -287,7 +287,7 @@ def _problem_readings(
             health = GroupHealth(group.group, voters, silent=tuple(sorted(set(voters) - up)))
             yield "flowactor_group_spare_voters", (str(group.group),), health.spare
         if isinstance(machine := group.machine, Machine):
-            found += findings_of(machine, group.clock.now_ns())
+            found += findings_of(machine, group.clock.now_ns(), group.sealer)
             for name, _ in machine.declarations.served_queues():
                 yield "flowactor_queue_stalled", (name,), 0
             for name in islice(machine.actors.watch.schedules().values(), METRIC_SERIES_MAX):

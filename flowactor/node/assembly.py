@@ -55,6 +55,7 @@ from flowactor.limits import LOOK_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node.identity import identify_node
 from flowactor.node.membership import Membership
+from flowactor.node.sealing import watch_sealing
 from flowactor.node_config import NodeConfig, World, note_encryption, open_inspector, open_sealer
 from flowactor.observability import EventSink
 from flowactor.observability.events import NodeStarted, NodeStopped
@@ -166,6 +167,8 @@ class Assembly:
                     await self.steps.open_resources(self._app.lifespan, resources, nursery)
                 self._recorder = closing.enter_context(open_recorder(disk, observe))
                 home = self._assemble(nursery, closing)
+                if self.sealer.is_on:
+                    nursery.start_soon(self._watch_sealing, name="keys")
                 nursery.start_soon(self.failure.wait, name="failure of the node")
                 self.is_running, self.metrics.is_stopping = True, False
                 observe(NodeStarted(self.node_id, self.membership.identity.cluster, self.address))
@@ -426,7 +429,13 @@ class Assembly:
             backups=BackupService(membership.identity.cluster, self.node_id, replicas, links),
             peers=links,
             reach=links.check_reachable,
+            has_keys=self.sealer.keys is not None,
             observer=self._observe,
+        )
+
+    async def _watch_sealing(self) -> None:
+        await watch_sealing(
+            self.sealer, self.runtimes, lambda: self.controller.topology, self._links
         )
 
     async def _start_groups(self) -> None:
@@ -435,6 +444,7 @@ class Assembly:
 
     def _start_group(self, replica: Replica) -> None:
         """Start the runtime of an execution group that has a replica on this node."""
+        replica.group.sealer = self.sealer
         self.runtimes[replica.group.group] = GroupRuntime(
             replica,
             app=self._app,

@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.errors import ConfigurationError
 from flowactor.identity import NodeId
@@ -24,7 +25,7 @@ class Configuration:
     voters: tuple[NodeId, ...] = ()
     learners: tuple[NodeId, ...] = ()
     outgoing: tuple[NodeId, ...] = ()
-    context: bytes = b""
+    context: NotPayload = b""
 
     def check(self) -> None:
         """Check that this is valid as a founding configuration or as the target of a change.

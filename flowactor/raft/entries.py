@@ -2,6 +2,7 @@
 
 import enum
 
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.fast_frozen import fast_frozen
 
@@ -24,4 +25,4 @@ class Entry:
     term: int
     index: int
     kind: EntryKind
-    data: bytes
+    data: NotPayload

@@ -12,7 +12,7 @@ import trio
 
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import EventLoop, current_loop
-from flowactor.errors import Overloaded, Refused, WorkflowMisuse
+from flowactor.errors import Overloaded, Refused, UnsealError, WorkflowMisuse
 from flowactor.fork_safety import FORKS
 from flowactor.limits import STREAM_BUFFER_BYTES_MAX
 from flowactor.steps.asyncio_inline import call_trio, in_inline_loop
@@ -41,8 +41,10 @@ class Recorded(Protocol):
     def __bool__(self) -> bool:
         """True if there are any."""
 
-    def page(self, cursor: int | None) -> CheckpointPage:
-        """Read the page at ``cursor``, or the first page for None."""
+    def page(
+        self, cursor: int | None, done: Callable[[CheckpointPage | UnsealError], object]
+    ) -> None:
+        """Read the page at ``cursor``, or the first page for None. ``done`` may be called later."""
 
 
 class AttemptReports:
@@ -58,6 +60,7 @@ class AttemptReports:
         is_over: the attempt has ended, so further reports do not count.
         alive_at: when the body began or sent its last heartbeat; infinite until it begins.
         heartbeats, values_sent, bytes_sent: totals, for the span of the attempt.
+        unreadable: why a checkpoint cannot be opened. The node then parks the run.
         recorded: the step's checkpoints. It is set before the body begins.
     """
 
@@ -65,6 +68,7 @@ class AttemptReports:
 
     def __init__(self, on_news: Callable[["AttemptReports"], None], *, is_plain: bool) -> None:
         self.last_details = b""
+        self.unreadable: UnsealError | None = None
         self.is_recorded = True
         self.is_over = False
         self.alive_at = math.inf
@@ -176,19 +180,29 @@ class AttemptReports:
         return bool(self.recorded)
 
     def _read(self, answer: _Answer, cursor: int | None) -> None:
+        def done(page: CheckpointPage | UnsealError) -> None:
+            if isinstance(page, UnsealError):
+                self.unreadable = page
+                self._on_news(self)
+            answer(_attempt_is_over() if self.unreadable or self.is_over else page)
+
         try:
-            answer(_attempt_is_over() if self.is_over else self.recorded.page(cursor))
+            if self.is_over:
+                answer(_attempt_is_over())
+            else:
+                self.recorded.page(cursor, done)
         except (Cancelled, Exception) as error:  # noqa: BLE001  # the body raises it
             answer(error)
 
     def _load_page(self, answer: _Answer) -> None:
         def add(page: CheckpointPage | BaseException) -> None:
-            if isinstance(page, tuple):
+            if isinstance(page, tuple) and self._loading is before:  # or another call was faster
                 values.update(page[0])  # older results come later, and win
                 self._loading = values, page[1]
             answer(page)
 
-        values, cursor = self._loading or ({}, None)
+        before = self._loading
+        values, cursor = before or ({}, None)
         self._read(add, cursor)
 
     def _queue(self, answer: _Answer, values_sent: int, key: str, value: bytes) -> None:

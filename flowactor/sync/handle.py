@@ -393,16 +393,20 @@ class WorkflowHandle(Generic[R]):
     def export(self) -> ExportedHistory:
         """Export the history of an open or closed run, for a replay elsewhere
         (``flowactor.testing.replay``), for ``Client.import_run``, or to save it (``to_bytes``).
+        Encrypted values stay encrypted.
 
         Raises:
             NotFound: the run does not exist.
         """
+        return self._export(opened=False)
+
+    def _export(self, *, opened: bool) -> ExportedHistory:
         rows: list[bytes] = []
         stamps: list[tuple[int, NodeId]] = []
         details = None
         run_id, started_ns, total, after, offset = self.run_id, 0, 1, 0, 0
         while after < total:
-            body = ExportHistory(self.id, run_id, after, offset)
+            body = ExportHistory(self.id, run_id, after, offset, opened)
             part = expect(self._sender.read(body), HistoryPart)
             if not part.pieces:
                 raise MalformedDataError(f"a node has {after} rows of {total} of {self.id}")
@@ -450,13 +454,13 @@ def read_origin(
         Overloaded: the run keeps continuing as new while it is read.
     """
     run = WorkflowHandle[Any](sender, workflow_id, run_id, Any)
-    origin = run.export()
+    origin = run._export(opened=True)  # noqa: SLF001
     for _ in range(FORK_READS_MAX):
         if not (era := era_of(origin)):
             return origin, []
         answers = _read_answers(sender, workflow_id, run_id)
         if origin.status == "open":  # the history must have every update that was just read
-            origin = run.export()
+            origin = run._export(opened=True)  # noqa: SLF001
         if era_of(origin) == era:
             return origin, answers
     raise Overloaded(f"{workflow_id!r} continues as new too often to be forked: pause it first")

@@ -22,6 +22,7 @@ import trio
 
 from flowactor.codec import records
 from flowactor.codec.cbor import has_too_many_collections
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.errors import MalformedDataError, Refused, Unavailable
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, HELLO_BYTES_MAX, PROTOCOL_VERSION
@@ -106,7 +107,7 @@ class HelloReply:
     """
 
     refusal: str = ""
-    proof: bytes = b""
+    proof: NotPayload = b""
     gone: str = ""
 
 

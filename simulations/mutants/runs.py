@@ -19,6 +19,7 @@ from flowactor.cluster.runs.owner_leases import OwnerLeases
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.user_code import Ticket, hosted_run
+from flowactor.codec.sealing import Sealer
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
 from flowactor.machine import advance, steps
 from flowactor.machine.commands import RetryRule, ScheduleStep
@@ -146,9 +147,11 @@ def timers_lost_at_restart(original: Original, state: LiveState, run: RunState) 
 
 
 @mutant(hosted_run.history_events, rule="idle_runs_are_replayed", workload=SWARM)
-def last_events_not_replayed(original: Original, rows: Iterable[bytes]) -> list[Activated]:
+def last_events_not_replayed(
+    original: Original, rows: Iterable[bytes], sealer: Sealer
+) -> list[Activated]:
     """A run that comes back to memory has not received the events of its last activation."""
-    activations: list[Activated] = list(original(rows))
+    activations: list[Activated] = list(original(rows, sealer))
     if len(activations) > 1:
         activations[-1] = evolve(activations[-1], events=())
     return activations

@@ -27,6 +27,7 @@ from flowactor.limits import (
 )
 from flowactor.observability.events import ObservedEvent
 from flowactor.ports import Clock, Disk, Entropy, Worker
+from flowactor.security.keys import KeyRing, Keys
 from flowactor.storage import DirectoryDisk
 from flowactor.storage.workers import InlineWorker
 from tests.cluster.wires import Wires
@@ -94,6 +95,8 @@ class Member:
     seed: str = ""
     level: int = LEVEL
     leave: bool = False
+    keys: Keys | None = None
+    compress: bool = False
 
     @property
     def address(self) -> str:
@@ -126,6 +129,8 @@ class Cluster:
         level: int = LEVEL,
         idle_runs: Mapping[int, int] | None = None,
         warm_seconds: float = 0,
+        ring: KeyRing | None = None,
+        compress: bool = False,
     ) -> None:
         self.wires = Wires()
         self.members = {
@@ -134,6 +139,8 @@ class Cluster:
             )
             for number in range(1, size + 1)
         }
+        for member in self.members.values():
+            member.keys, member.compress = ring and Keys(ring), compress
         self.events: list[tuple[int, ObservedEvent]] = []
         self.hooks: list[Hook] = []
         self.disk = disk
@@ -313,6 +320,7 @@ class Cluster:
             join=(member.seed,) if member.seed else (),
             insecure=True,
             leave=member.leave,
+            compress=member.compress,
             owner_lease_seconds=self._lease_seconds,
             idle_runs=self._idle_runs.get(member.number, IDLE_RUNS_MAX),
             on_event=lambda event: self._observe(member, event),
@@ -325,6 +333,7 @@ class Cluster:
             compaction=self.compaction,
             pace=lambda: self.pace,
             level=member.level,
+            keys=member.keys,
             warm_seconds=self._warm_seconds,
             idle_seconds=0 if self._idle_runs else IDLE_SECONDS_PER_ACTIVATION,
         )

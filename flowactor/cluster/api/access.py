@@ -1,7 +1,8 @@
 """Access control: answers only what an account may ask, and reports who changed what.
 
 Each node checks the requests of its own clients. It then passes them on, with no trace of the
-account: so roles never reach a log, and other nodes need not know them.
+account: so roles never reach a log, and other nodes need not know them. A request only says whether
+its caller may see encrypted values.
 """
 
 from collections.abc import Callable
@@ -70,6 +71,8 @@ class Access:
         what = _name_of(type(body).__name__)
         if account.types:
             serve = TypeRights(account, serve, what).request
+        if account.role is Role.READER:
+            request = attrs.evolve(request, hides_values=True)
         try:
             account.check(body.needs, what)
             answer = await serve(request)
@@ -79,6 +82,12 @@ class Access:
         except BaseException:
             self._acted(body, "unknown")  # a change is applied even if its client hangs up
             raise
+        if (
+            isinstance(answer, Rejected)
+            and answer.code == Forbidden.__name__
+            and request.hides_values
+        ):
+            self._tell(AccountRefused, body, answer.message)
         self._acted(body, _outcome_of(answer))
         return answer
 

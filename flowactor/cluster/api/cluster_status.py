@@ -180,7 +180,7 @@ def _group_view(group: GroupActor[Any]) -> GroupView:
         by_leader=status.role is Role.LEADER,
         undelivered=outbox.unanswered if outbox else 0,
         waited_ms=outbox.waited_ns(group.clock.now_ns()) // 1_000_000 if outbox else 0,
-        findings=findings_of(group.machine, group.clock.now_ns()) if outbox else (),
+        findings=findings_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
     )
 
 

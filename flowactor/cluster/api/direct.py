@@ -10,9 +10,11 @@ from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.service.context import RequestContext
 from flowactor.codec.payloads import at_level
 from flowactor.errors import FlowactorError, Unavailable
+from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.replies import Ending, Moved, Rejected, Reply
 from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
+from flowactor.machine.sealed_records import sealed
 from flowactor.machine.sessions import is_expired
 
 VariableChange = WriteVariable | CompareAndSetVariable
@@ -24,13 +26,17 @@ def begin_change(
     body: VariableChange,
     done: Callable[[Answer | None], None],
     rejection: Callable[[Request, FlowactorError], Rejected],
-) -> Callable[[], None]:
+) -> Callable[[], None] | None:
     """Send the change to the variable's actor. See ``DirectChannel.begin``.
 
     Raises:
         FlowactorError: the change is refused, and nothing happened.
     """
     body = at_level(body, context.group.machine.level)
+    if context.group.sealer.is_on:
+        if context.leases.awaits_sealing or len(body.value or b"") >= LARGE_BYTES_MIN:
+            return None
+        body = sealed_change(context, body)
     operation = ClientOperation(request.session, request.sequence, request.acknowledged, body)
 
     def on_outcome(outcome: Reply | FlowactorError) -> None:
@@ -46,3 +52,8 @@ def begin_change(
     return context.variables.begin_write(
         body.name, operation, request.timeout_ms / 1000, on_outcome
     )
+
+
+def sealed_change(context: RequestContext, body: VariableChange) -> VariableChange:
+    """Return a change in the form in which it enters the log."""
+    return sealed(body, context.group.sealer)

@@ -19,6 +19,7 @@ from flowactor.cluster.api.cluster_status import ClusterStatus
 from flowactor.cluster.api.direct import VariableChange, begin_change
 from flowactor.cluster.api.event_feed import EventFeed
 from flowactor.cluster.api.inspector import Inspector
+from flowactor.cluster.api.readers import check_reader
 from flowactor.cluster.api.run_lists import list_everywhere, select_everywhere
 from flowactor.cluster.api.statistics import statistics_everywhere
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
@@ -94,6 +95,7 @@ class Router:
         overview: builds views of the cluster.
         reach: raises ``Refused`` if this node cannot connect to an address.
         observer: told when the node is overloaded.
+        has_keys: this node can decrypt values.
 
     Attributes:
         admission: limits the changes that are in progress.
@@ -114,7 +116,9 @@ class Router:
         peers: Peers,
         reach: Callable[[str], Awaitable[None]],
         observer: Observer = ignore,
+        has_keys: bool = False,
     ) -> None:
+        self._has_keys: Final = has_keys
         self.admission: Final = Admission(observer, self._why_stuck)
         self._reach: Final = reach
         self._node: Final = node
@@ -136,6 +140,8 @@ class Router:
         """
         try:
             validation.check_limits(request)
+            if request.hides_values and self._has_keys:
+                check_reader(request.body)
             return await self._answer(request)
         except FlowactorError as error:
             return self._rejection(request, error)

@@ -54,6 +54,7 @@ from flowactor.cluster.protocol.peer_messages import (
     SnapshotMessage,
 )
 from flowactor.codec.records import encode
+from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Mailbox, Promise
 from flowactor.errors import Overloaded, StorageError, StoragePoisoned, Unavailable
 from flowactor.identity import GroupId, NodeId
@@ -90,6 +91,7 @@ from flowactor.raft import (
     WritePersisted,
 )
 
+_NO_SEALING: Final = Sealer()
 _PROPOSAL_TOKEN: Final = 0
 """One proposal per step at most. Reads number their tokens from 1."""
 _ASIDE_TOKEN: Final = -1
@@ -123,6 +125,7 @@ class GroupActor(Generic[M]):
         status: the status of the core at its last change.
         is_leader: derived from ``status``, stored because it is read very often.
         ticking: the schedule of the group's next wake-up.
+        sealer: seals the values that this node proposes, and opens those that it reads.
         known: what this node has encoded since the last tick; see ``decode_batch``.
         kept_logs: for each backup in progress, the index above which it needs the log.
     """
@@ -189,6 +192,7 @@ class GroupActor(Generic[M]):
         self._deferred_entries: Final = DeferredEntries(partial(self.defer, self._apply_committed))
         self._stamps: Final = BatchStamps(self.clock)
         self._flushes: Final = Flushes(clock)
+        self.sealer = _NO_SEALING
         self.known: Final[dict[bytes, Advance]] = {}
         self.kept_logs: Final[dict[str, int]] = {}
         self.ticking: Final = Ticking(clock)

@@ -12,7 +12,9 @@ from typing import Any, Final
 from flowactor.cluster.protocol.findings import Cause, Finding
 from flowactor.codec import records
 from flowactor.codec.payloads import decode_payload
+from flowactor.codec.sealing import Sealer
 from flowactor.codec.truncation import shortened
+from flowactor.errors import UnsealError
 from flowactor.identity import SCHEDULE_TYPE, RunId
 from flowactor.limits import ACTOR_PAGE_ROWS, FINDINGS_MAX, NANOSECONDS, QUEUE_STALLED_SECONDS
 from flowactor.machine import Machine
@@ -29,12 +31,12 @@ _PARKED_RUNS_MAX: Final = 1000
 """How many parked runs are checked for whether they block a schedule."""
 
 
-def findings_of(machine: Machine, now_ns: int) -> tuple[Finding, ...]:
+def findings_of(machine: Machine, now_ns: int, sealer: Sealer | None = None) -> tuple[Finding, ...]:
     """Everything that is wrong with the group's runs, queues, schedules and actors."""
     kinds = (
         _parked_runs(machine),
         _failing_schedules(machine),
-        _blocked_schedules(machine),
+        _blocked_schedules(machine, sealer or Sealer()),
         _stalled_queues(machine, now_ns),
         _failed_messages(machine),
     )
@@ -66,12 +68,12 @@ def _failing_schedules(machine: Machine) -> Iterator[Finding]:
             yield Finding(Cause.REFUSED, name, 1, shortened(attempt.detail, _DETAIL_BYTES_MAX))
 
 
-def _blocked_schedules(machine: Machine) -> Iterator[Finding]:
+def _blocked_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]:
     """The schedules that wait for a parked run. A rollback of the app can leave such runs."""
     parked = (run.workflow_id for run in islice(machine.parked.values(), _PARKED_RUNS_MAX))
     by_schedule = {each.partition("@")[0]: each for each in parked if time_in_id(each)}
     for name, workflow_id in sorted(by_schedule.items()):
-        schedule = _active_schedule(machine, f"{SCHEDULE_TYPE}/{name}")
+        schedule = _active_schedule(machine, f"{SCHEDULE_TYPE}/{name}", sealer)
         if schedule is not None and schedule.overlap not in ("allow_all", "terminate_other"):
             detail = (
                 f"its run {workflow_id} is parked, and must end first. Terminate that run, or"
@@ -80,7 +82,7 @@ def _blocked_schedules(machine: Machine) -> Iterator[Finding]:
             yield Finding(Cause.REFUSED, name, 1, shortened(detail, _DETAIL_BYTES_MAX))
 
 
-def _active_schedule(machine: Machine, actor: str) -> Schedule | None:
+def _active_schedule(machine: Machine, actor: str, sealer: Sealer) -> Schedule | None:
     """A schedule, unless it is paused. Other groups know only its declaration."""
     if machine.elsewhere(actor):
         declaration = machine.declarations.known.get(actor)
@@ -88,7 +90,11 @@ def _active_schedule(machine: Machine, actor: str) -> Schedule | None:
     rows, run = machine.actors.rows, machine.find(actor, "")
     if run is None or _read(rows, run.run_id, ATTRIBUTE + b"paused", bool):
         return None
-    schedule: Schedule | None = _read(rows, run.run_id, ATTRIBUTE + b"schedule", Schedule | None)
+    try:
+        row = sealer.open(rows.get(run.run_id, ATTRIBUTE + b"schedule"))
+    except UnsealError:
+        return None  # the parked runs are reported anyway
+    schedule: Schedule | None = decode_payload(row, Schedule | None, "schedule") if row else None
     return schedule
 
 

@@ -7,6 +7,7 @@ the copies of one backup. The procedure is in ``docs/internals/packages/backups.
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.machine.level import BACKUPS
@@ -71,7 +72,7 @@ class Copied:
 
     start: Snapshot
     size_bytes: int
-    digest: bytes
+    digest: NotPayload
 
 
 @record(1185)
@@ -182,7 +183,7 @@ class ReadCopy(_BackupRequest):
 class CopyData:
     """A chunk of a copy."""
 
-    data: bytes
+    data: NotPayload
 
 
 @record(1195)

@@ -5,6 +5,7 @@ from typing import Final
 from attrs import evolve, frozen
 
 from flowactor.cluster.protocol.selection import Criteria
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.errors import InvalidInput
 from flowactor.identity import RunId
@@ -40,7 +41,7 @@ class StartBulk:
     action: str
     reason: str = ""
     name: str = ""
-    payload: bytes = b""
+    payload: Payload = b""
     arguments: str = "[]"
     version: int = 0
 

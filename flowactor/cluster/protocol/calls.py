@@ -4,6 +4,7 @@ from typing import Any
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import NotPayload, Payload, StateRows
 from flowactor.codec.payloads import payload_to_json
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
@@ -112,7 +113,7 @@ class StreamPage:
     """Payloads in their order. ``is_last``: the run has ended, and no more follow."""
 
     run_id: RunId
-    values: tuple[bytes, ...]
+    values: tuple[Payload, ...]
     is_last: bool
 
 
@@ -132,7 +133,7 @@ class HeartbeatView:
     """The last recorded details of a pending step, and the time of its last report."""
 
     step: str
-    details: bytes
+    details: Payload
     reported_ns: int
 
 
@@ -157,7 +158,7 @@ class ReadActorRows:
 
     workflow_id: str
     run_id: str
-    first: bytes
+    first: NotPayload
 
 
 @record(793)
@@ -165,8 +166,8 @@ class ReadActorRows:
 class ActorRowsPage:
     """The fields of a ``StatePage``."""
 
-    rows: tuple[tuple[bytes, bytes], ...]
-    end: bytes
+    rows: StateRows
+    end: NotPayload
 
 
 @record(915)
@@ -205,7 +206,7 @@ class FailedMessage:
     kind: str
     name: str
     key: str
-    payload: bytes
+    payload: Payload
     failure: Failure
     failed_ns: int
 
@@ -241,7 +242,7 @@ class CheckCall:
 
     workflow_type: str
     version: int
-    payload: bytes = b""
+    payload: Payload = b""
     arguments: str = ""
 
 

@@ -29,8 +29,8 @@ _Serve = Callable[[Request], Awaitable[Answer]]
 async def serve_old_client(serve: _Serve, request: Request) -> Answer:
     """Answer a request of such a client."""
     match request.body:
-        case ExportHistory() as asked:
-            return await _export(serve, request, asked)
+        case ExportHistory() as asked:  # it can neither replay nor fork a sealed history
+            return await _export(serve, request, evolve(asked, opened=True))
         case ForkRun() as fork:
             return await _fork(serve, request, fork)
         case _:
@@ -107,7 +107,7 @@ async def _fork(serve: _Serve, request: Request, fork: ForkRun) -> Answer:
     if not isinstance(first, RunStarted) or first.level < SCHEDULED_TIMES:
         return await serve(request)
     origin = fork.plan.origin
-    asked = ExportHistory(origin.workflow_id, origin.run_id, after=1, offset=0)
+    asked = ExportHistory(origin.workflow_id, origin.run_id, after=1, offset=0, opened=True)
     with suppress(NotFound):  # a repeated request may find its origin deleted
         part = await _whole_rows(serve, evolve(request, group=0), asked)
         if isinstance(part, Rejected) and part.code != NotFound.__name__:

@@ -5,6 +5,7 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.cluster.protocol.requests import Request, Response
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import GroupId, NodeId
@@ -34,7 +35,7 @@ class Forward:
     """
 
     group: GroupId
-    operations: tuple[bytes, ...]
+    operations: tuple[NotPayload, ...]
 
 
 @record(312)
@@ -83,7 +84,7 @@ class SnapshotOffer:
     number: int
     snapshot: Snapshot
     size_bytes: int
-    digest: bytes
+    digest: NotPayload
 
 
 @record(317)
@@ -92,9 +93,9 @@ class SnapshotChunk:
     """A chunk of the offered copy, at ``offset``, with the CRC-32 of ``data``."""
 
     group: GroupId
-    digest: bytes
+    digest: NotPayload
     offset: int
-    data: bytes
+    data: NotPayload
     checksum: int
 
 

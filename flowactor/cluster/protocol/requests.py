@@ -32,6 +32,7 @@ from flowactor.cluster.protocol.views import ClusterView, ReplicasView
 from flowactor.cluster.protocol.worker_views import WorkersView
 from flowactor.codec import payloads
 from flowactor.codec.context_envelope import without_context
+from flowactor.codec.payload_marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
 from flowactor.fast_frozen import fast_frozen
@@ -43,6 +44,7 @@ from flowactor.machine.level import (
     QUEUE_APART,
     REPEATABLE_SIGNALS,
     RETENTION,
+    SEALED_VALUES,
     UPDATE_TURNS,
 )
 from flowactor.machine.messages.operations import Deliver, Delivered
@@ -111,7 +113,7 @@ class Query:
     workflow_id: str
     run_id: str
     name: str
-    arguments: bytes
+    arguments: Payload
 
 
 @record(203)
@@ -299,7 +301,8 @@ class DescribeReplicas:
 @frozen
 class ExportHistory:
     """The stored rows of a run's history above number ``after``, skipping the first ``offset``
-    bytes. Start with 0 and 0.
+    bytes. Start with 0 and 0. With ``opened``, the values in the rows are plain, as the planning of
+    a fork needs them.
     """
 
     needs = Role.READER
@@ -308,6 +311,7 @@ class ExportHistory:
     run_id: str
     after: int
     offset: int
+    opened: bool = since(SEALED_VALUES, default=False)
 
 
 @record(242)
@@ -412,6 +416,7 @@ class Request:
             first time.
         group: the group to ask; 0: the group that serves the id in ``body``.
         trace: the context of the caller's span (``machine.traces``).
+        hides_values: the caller must not see encrypted values. The client's node sets this.
     """
 
     number: int
@@ -424,6 +429,7 @@ class Request:
     opened_ns: int = 0
     group: int = 0
     trace: str = since(TRACES, default="")
+    hides_values: bool = since(SEALED_VALUES, default=False)
 
     def for_level(self, level: int) -> "Request":
         """The request for a node that knows ``level``: without fields that it could not decode."""
@@ -432,6 +438,11 @@ class Request:
             request = evolve(self, body=evolve(body, criteria=body.criteria.by_attribute()))
         if level < UPDATE_TURNS and isinstance(body, BeginVariableUpdate | EndVariableUpdate):
             request = evolve(self, body=ReadVariable(body.name))
+        if level < SEALED_VALUES:  # a cluster with such a node has no sealed values
+            if isinstance(body, ExportHistory):
+                request = evolve(self, body=evolve(body, opened=False))
+            if self.hides_values:
+                request = evolve(request, hides_values=False)
         return evolve(request, trace="") if self.trace and level < TRACES else request
 
 
@@ -440,19 +451,22 @@ class Request:
 class PayloadAnswer:
     """A payload."""
 
-    payload: bytes
+    payload: Payload
 
 
 @record(231)
 @frozen
 class Ended:
-    """The status of a run, with its ``result`` or ``failure`` if it has one."""
+    """The status of a run, with its ``result`` or ``failure`` if it has one. If those are only
+    placeholders for encrypted values, ``withheld`` says why.
+    """
 
     run_id: RunId
     status: RunStatus
-    result: bytes = b""
+    result: Payload = b""
     failure: Failure | None = None
     reason: str = ""
+    withheld: Rejected | None = since(SEALED_VALUES, default=None)  # noqa: RUF009
 
 
 class _Decodable:
@@ -487,7 +501,7 @@ class EventView(_Decodable):
     kind: str
     detail: str
     node: NodeId
-    payload: bytes = b""
+    payload: Payload = b""
 
     @property
     def value(self) -> Any:
@@ -545,7 +559,7 @@ class VariableView:
     """``value`` None: the variable does not exist, and ``version`` is 0."""
 
     name: str
-    value: bytes | None
+    value: Payload | None
     version: int
 
 
@@ -567,7 +581,7 @@ class HistoryPart:
     run_id: RunId
     started_ns: int
     rows: int
-    pieces: tuple[bytes, ...]
+    pieces: tuple[NotPayload, ...]
     next_after: int
     next_offset: int
     stamps: tuple[tuple[int, NodeId], ...] = since(IMPORTS, default=())

@@ -10,6 +10,7 @@ from flowactor.cluster.protocol.calls import (
 from flowactor.cluster.protocol.family import FamilyView
 from flowactor.cluster.protocol.repair_views import RepairView
 from flowactor.cluster.protocol.selection import VersionCount
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId
 from flowactor.machine.failures import Failure
@@ -63,7 +64,7 @@ class RunView:
     started_ns: int
     closed_ns: int
     reason: str
-    variables: tuple[tuple[str, bytes], ...] = ()
+    variables: tuple[tuple[str, Payload], ...] = ()
     steps: tuple[StepView, ...] = ()
     timers: tuple[tuple[str, int], ...] = ()
     inbox: int = 0

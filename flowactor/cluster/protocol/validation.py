@@ -39,6 +39,7 @@ from flowactor.codec.payload_types import TypeMismatch
 from flowactor.codec.payloads import at_level
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.codec.records import encode, to_plain
+from flowactor.codec.sealing import plain_size
 from flowactor.errors import (
     FlowactorError,
     InternalError,
@@ -61,7 +62,7 @@ from flowactor.machine.actors.refusals import NOT_STARTED
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.forks.plan import ForkedFrom, ForkPlan
-from flowactor.machine.level import CONTEXTS, FAITHFUL_FORKS, UPDATES
+from flowactor.machine.level import CONTEXTS, FAITHFUL_FORKS, SEALED_VALUES, UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.machine.retention.attributes import Filing, check_filing
@@ -175,7 +176,7 @@ def _fields(cls: type) -> tuple[tuple[str, type], ...]:
 
 
 def _plain(hint: Any) -> type:
-    if isinstance(hint, types.UnionType):
+    if typing.get_origin(hint) in (types.UnionType, typing.Union):
         (hint,) = (member for member in typing.get_args(hint) if member is not type(None))
     plain: type = getattr(hint, "__supertype__", None) or typing.get_origin(hint) or hint
     return plain
@@ -200,7 +201,8 @@ def _check(name: str, value: Any, kind: type) -> None:
             advice = blob_advice() if name == "arguments" else ""
             raise InvalidInput(f"{name} has {size} bytes, {limit} are allowed{advice}")
     elif isinstance(value, bytes):
-        if len(value) > PAYLOAD_BYTES_MAX:
+        # The result of an imported run may be sealed, which adds some bytes.
+        if (plain_size(value) if name == "result" else len(value)) > PAYLOAD_BYTES_MAX:
             raise InvalidInput(
                 f"{name}: {len(value)} bytes are more than the {PAYLOAD_BYTES_MAX} allowed"
                 + blob_advice()
@@ -359,6 +361,8 @@ def readable_at(level: int, serve: Serve) -> Serve:
     async def serve_readable(request: Request) -> Answer:
         is_old = level < FAITHFUL_FORKS
         answer = await (serve_old_client(serve, request) if is_old else serve(request))
+        if isinstance(answer, Ended) and answer.withheld and level < SEALED_VALUES:
+            return answer.withheld
         answer = _readable_fields(answer, level)
         has_old_payloads = level < UPDATES and isinstance(answer, _WITH_PAYLOADS)
         return at_level(answer, level) if has_old_payloads else answer

@@ -18,6 +18,7 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.machine.failures import Failure, Frame
 
@@ -87,8 +88,8 @@ class Report:
 
     number: int
     is_heartbeat: bool = True
-    details: bytes | str | None = None
-    values: tuple[tuple[str, bytes | str], ...] = ()
+    details: Payload | str | None = None
+    values: tuple[tuple[str, Payload | str], ...] = ()
     lines: tuple[Logged, ...] = ()
     is_preparing: bool = False
 
@@ -117,7 +118,7 @@ class Ended:
     """The body has ended with a value or an error."""
 
     number: int
-    outcome: bytes | str | Raised | Failure | OutOfTime
+    outcome: Payload | str | Raised | Failure | OutOfTime
 
 
 @record(1284)
@@ -154,7 +155,7 @@ class SaveCheckpoint:
     number: int
     request: int
     key: str
-    value: bytes
+    value: Payload
 
 
 @record(1290)
@@ -210,13 +211,13 @@ class Begin:
     number: int
     adopt: bool
     step: str
-    arguments: bytes | str
+    arguments: Payload | str
     key: str
     attempt: int
     slots: int
     timeout_ms: int
     heartbeat_ms: int
-    details: bytes | str | None
+    details: Payload | str | None
     workflow_id: str
     run_id: str
     workflow_type: str
@@ -273,7 +274,7 @@ class CheckpointAnswer:
 
     number: int
     request: int
-    values: tuple[tuple[str, bytes], ...] = ()
+    values: tuple[tuple[str, Payload], ...] = ()
     cursor: int = 0
     error: Failure | None = None
 

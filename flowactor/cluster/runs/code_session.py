@@ -74,7 +74,7 @@ class CodeClient(Protocol):
     def on_activated(self, ticket: Ticket, request: Activate, outcome: Activated) -> None:
         """The code has handled new events."""
 
-    def on_diverged(self, mismatch: str) -> None:
+    def on_diverged(self, diverged: Diverged) -> None:
         """The code disagrees with the committed history."""
 
     def on_blocked(self, reason: str, *, counts: bool) -> None:
@@ -254,7 +254,7 @@ class CodeSession:
                 self.continues = answer.continues
             case Diverged():
                 was_activating = self.activating is not None
-                self._client.on_diverged(answer.mismatch)
+                self._client.on_diverged(answer)
                 if was_activating:  # that ends a turn, and it takes another one to park the run
                     self._client.wake()
             case Blocked():

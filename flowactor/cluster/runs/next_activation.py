@@ -5,6 +5,7 @@ from typing import Final
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.user_code import Activate, Activated
+from flowactor.codec.sealing import plain_size
 from flowactor.identity import StepKey
 from flowactor.limits import (
     ACTIVATION_BYTES_MAX,
@@ -86,7 +87,8 @@ def _fitting(run: RunState, numbers: list[int], *, takes_all: bool) -> tuple[int
     """Return how many of these inbox events fit into one activation, and their size."""
     size = 0
     for count, number in enumerate(numbers):
-        more = len(getattr(run.inbox[number], "arguments", b""))
+        arguments = getattr(run.inbox[number], "arguments", b"")
+        more = plain_size(arguments) if type(arguments) is bytes else len(arguments)
         if count and size + more > LARGE_IN_FLIGHT_BYTES_MAX and not takes_all:
             return count, size
         size += more

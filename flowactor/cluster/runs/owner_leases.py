@@ -19,7 +19,14 @@ from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import NANOSECONDS, RESEND_SECONDS, TICK_SECONDS
-from flowactor.machine.level import APP_ROLLBACKS, KEYED_ACTORS, RETENTION, SUSPECTS, RaiseLevel
+from flowactor.machine.level import (
+    APP_ROLLBACKS,
+    KEYED_ACTORS,
+    RETENTION,
+    SEALED_VALUES,
+    SUSPECTS,
+    RaiseLevel,
+)
 from flowactor.machine.operations import AnnounceNode, ReassignRuns
 from flowactor.machine.queues.declarations import Declare, DeclareApp
 from flowactor.machine.queues.declared import Declaration
@@ -176,10 +183,19 @@ class OwnerLeases:
         A group of the first level cannot read them. It is None until the group has risen: such a
         run could kill this process as soon as it is announced, and so keep the group down.
         """
+        if self.awaits_sealing:
+            return None
         suspects = self._calls.suspects
         if suspects and self._group.machine.level >= SUSPECTS:
             return evolve(self._announcement, suspects=suspects)
         return None if suspects and self._awaits_level() else self._announcement
+
+    @property
+    def awaits_sealing(self) -> bool:
+        """True if this node seals values, but the group cannot store them yet. The node is not
+        announced until then, so it owns no runs and records no values.
+        """
+        return self._group.sealer.is_on and self._group.machine.level < SEALED_VALUES
 
     @property
     def is_busy(self) -> bool:

@@ -43,6 +43,19 @@ class PendingProposals:
         proposal = self._proposals[key] = _Proposal(operation, 0)
         self._send(proposal)
 
+    def reserve(self, key: Hashable) -> Callable[[bytes], None]:
+        """Like ``add``, for an operation that is not encoded yet. The returned function proposes
+        it, unless it was settled or replaced meanwhile.
+        """
+        proposal = self._proposals[key] = _Proposal(b"", 0)
+
+        def fill(operation: bytes) -> None:
+            if self._proposals.get(key) is proposal:
+                proposal.operation = operation
+                self._send(proposal)
+
+        return fill
+
     def __contains__(self, key: Hashable) -> bool:
         return key in self._proposals
 
@@ -67,7 +80,7 @@ class PendingProposals:
             return
         now_ns, age_ns = self._clock.monotonic_ns(), int(older_than_seconds * NANOSECONDS)
         for proposal in self._proposals.values():
-            if now_ns - proposal.at_ns >= age_ns << proposal.doublings:
+            if proposal.operation and now_ns - proposal.at_ns >= age_ns << proposal.doublings:
                 proposal.doublings = min(proposal.doublings + 1, DOUBLINGS_MAX) if age_ns else 0
                 self._send(proposal)
 

@@ -9,6 +9,7 @@ from attrs import evolve
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import CodeSource, InlineCode, Replay, UserCode, query_history
+from flowactor.codec.sealing import Sealer
 from flowactor.errors import Unavailable
 from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.limits import PAGE_BYTES_MAX, REPLAY_PAGE_ROWS
@@ -115,11 +116,12 @@ def with_state(source: CodeSource, group: ExecutionGroup, side: UserCode) -> Cod
 def source_of(
     run: RunState | RunSummary,
     definition: WorkflowDefinition,
+    sealer: Sealer,
     call: CallUserCode = without_trio,
 ) -> CodeSource:
     """Return what an interpreter of the run needs. ``call`` calls its code."""
     info = RunInfo(run.workflow_id, run.run_id, run.workflow_type, run.version, run.started_ns)
-    return CodeSource(definition, info, call)
+    return CodeSource(definition, info, call, sealer)
 
 
 def query_by_replay(
@@ -133,4 +135,4 @@ def query_by_replay(
     and parked. Raises like ``query_history``.
     """
     rows = HistoryPages(group, run.run_id, InlineCode())
-    return query_history(source_of(run, definition), rows, name, arguments)
+    return query_history(source_of(run, definition, group.sealer), rows, name, arguments)

@@ -13,7 +13,8 @@ activation.
 
 If the owner's code does not match the history, the owner parks the run. Every other node then
 replays it, and asks to become the owner if its own code matches. A process never asks for a run
-that has diverged in it, so a run cannot be passed back and forth between the same processes.
+that has diverged in it, so a run cannot be passed back and forth between the same processes. A
+value that cannot be opened counts as such a mismatch, until the keys of the process change.
 """
 
 from collections.abc import Callable, Sequence
@@ -37,13 +38,14 @@ from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import (
     Activate,
     Activated,
+    Diverged,
     InlineCode,
     Ticket,
     UserCode,
 )
 from flowactor.codec.records import as_string, encode
 from flowactor.concurrency import Mailbox, MailboxClosed
-from flowactor.errors import Overloaded, Unavailable
+from flowactor.errors import Overloaded, Unavailable, UnsealError
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, describe_key
 from flowactor.limits import (
@@ -138,7 +140,7 @@ class RunActor:
         run = group.machine.runs[run_id]
         self._workflow_id: Final = run.workflow_id
         self._is_keyed: Final = run.version == ACTOR_VERSION
-        source = None if definition is None else source_of(run, definition, call)
+        source = None if definition is None else source_of(run, definition, group.sealer, call)
         self._side: Final = side or InlineCode()
         source = source and with_state(source, group, self._side)
         self._code: Final = CodeSession(run_id, source, self._side, self)
@@ -149,6 +151,8 @@ class RunActor:
         self._proposed: Advance | None = None  # the activation that this owner is ahead of the log
         self._sources: Sequence[Source] = ()  # recorded values that activations need not repeat
         self._is_mismatch = False  # ``diverged`` is about the code, so other code may do better
+        self._divergence: Diverged | None = None  # the details, if the code has reported it
+        self._has_new_keys = False  # since the last attempt to open a value failed
         self._advance_refused = False  # an Advance was refused since the last turn
         self._blocked = 0  # how often in a row the code was interrupted
         self._check_steps = True
@@ -179,6 +183,18 @@ class RunActor:
         """End the actor: the run has left this group. If it comes back, it gets a new actor."""
         self._has_left = True
         self.tell(Recheck())
+
+    def keys_changed(self) -> None:
+        """Try again if a value could not be opened. The failure may still be on its way here."""
+        self._has_new_keys = True
+        if self.needs_key:
+            self.wake()
+
+    @property
+    def needs_key(self) -> bool:
+        """True if ``diverged`` is about a value that this node cannot open."""
+        known = self._divergence
+        return known is not None and known.needs_key and known.mismatch == self.diverged
 
     def retire(self) -> None:
         """End the actor because the run has moved to another version. Waiting queries fail with
@@ -306,6 +322,8 @@ class RunActor:
 
     def _catch_up(self, run: RunState) -> None:
         """Replay the history if the interpreter missed a committed activation."""
+        if self._has_new_keys and self.needs_key and not self._is_owner(run):  # an owner parks it
+            self.diverged, self._has_new_keys = "", False
         is_behind = self._followed != run.position
         if (is_behind or run.parking is Parking.KILLS) and self._code.is_open:
             self._discard_code()
@@ -359,11 +377,11 @@ class RunActor:
         else:
             self._code.follow(committed)
 
-    def on_diverged(self, mismatch: str) -> None:
+    def on_diverged(self, diverged: Diverged) -> None:
         """See ``CodeClient``."""
         self._discard_code()
-        self.diverged, self._is_mismatch = mismatch, True
-        self._observer(RunDiverged(self.run_id, self._workflow_id, mismatch))
+        self.diverged, self._is_mismatch, self._divergence = diverged.mismatch, True, diverged
+        self._observer(RunDiverged(self.run_id, self._workflow_id, diverged.mismatch))
 
     def on_blocked(self, reason: str, *, counts: bool) -> None:
         """See ``CodeClient``. The next turn tries again, from the history. If this node only
@@ -401,6 +419,8 @@ class RunActor:
             if run.has_mismatch:
                 self._try_to_recover(run)
             return
+        if self._steps.unreadable is not None:
+            self._lose_steps(self._steps.unreadable)
         self._steps.propose(run, self._group.machine.progress)
         if self._is_held:
             self._stop_dropped(run)
@@ -439,6 +459,7 @@ class RunActor:
         """The epoch has changed: discard everything that was executed or decided in the old one."""
         self._ownership = (run.epoch, owning)
         self.cancel_steps()
+        self._steps.unreadable = None
         self._results.clear()
         self._proposals.clear()
         self._check_steps = True
@@ -457,7 +478,9 @@ class RunActor:
             kind = f"version {run.version}" if run.version else "actor"
             reason = f"{run.workflow_type} {kind} is not registered on node {self._node}"
         else:
-            reason = self.diverged
+            reason, known = self.diverged, self._divergence
+            if known and known.mismatch == reason and self._group.sealer.keys is not None:
+                reason = known.without_values
         if _PARK not in self._proposals:
             is_mismatch = self._definition is None or self._is_mismatch
             is_mismatch &= self._group.machine.level >= PARKED_RUNS_RECOVER
@@ -519,7 +542,8 @@ class RunActor:
             self._proposed, self._blocked = advance, 0
             kept, encoded = kept_bytes(outcome.encoded), outcome.encoded
             sources = with_sources(self._sources, request.events, SAME_ROW)
-            if sources and machine.level >= SHARED_VALUES:
+            # Equal values have different ciphertexts, so there is nothing to share.
+            if sources and machine.level >= SHARED_VALUES and not self._group.sealer.encrypts:
                 read = partial(machine.history_row_from, self.run_id)
                 kept = shortened(advance, kept, sources, read)
                 encoded = as_string(kept)
@@ -547,6 +571,12 @@ class RunActor:
 
     # -- steps ------------------------------------------------------------------------------------
 
+    def _lose_steps(self, error: UnsealError) -> None:
+        """A step must not go on without its checkpoints or its last heartbeat, so the run parks."""
+        self._steps.unreadable = None
+        self.cancel_steps()
+        self.on_diverged(Diverged.unreadable(error))
+
     def _stop_dropped(self, run: RunState) -> None:
         for step in [step for step in self._bodies if step not in run.steps]:
             _, scope = self._bodies.pop(step)
@@ -567,6 +597,9 @@ class RunActor:
             known = self._bodies.get(step)
             if known is None or known[0] != pending.attempt:
                 due.append((step, pending.attempt))
+                if pending.attempt > 1 and not self._steps.can_resume(run, step):
+                    self.wake()
+                    return
         calls = self._code.calls
         if unknown := [step for step, _ in due if step not in calls]:
             self._code.find_steps(unknown)
@@ -599,7 +632,7 @@ class RunActor:
             self._step_ended(step, attempt, scope, outcome)
 
     def _step_ended(self, step: StepKey, attempt: int, by: object, outcome: Outcome | None) -> None:
-        if outcome is None or self._bodies.get(step) != (attempt, by):
+        if outcome is None or self._bodies.get(step) != (attempt, by) or self._steps.unreadable:
             return
         outcome = outcome_at_level(outcome, self._group.machine.level)
         if isinstance(outcome, bytes):
@@ -609,7 +642,7 @@ class RunActor:
         else:
             epoch, _ = self._ownership
             failed = FailAttempt(self.run_id, epoch, step, attempt, outcome)
-            self._proposals.add((step, attempt), encode(failed))
+            self._steps.record((step, attempt), failed)
         self.tell(Recheck())
 
     def _due(self, step: StepKey, begun: tuple[int, trio.CancelScope]) -> DueAttempt | None:

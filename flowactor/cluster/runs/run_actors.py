@@ -58,6 +58,7 @@ from flowactor.machine.commands import ContinueAsNew
 from flowactor.machine.notices import Notice
 from flowactor.machine.operations import ParkRun
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.sealed_records import opened_if_possible
 from flowactor.machine.state import StepState
 from flowactor.observability.events import ActorFailed, Observer, RunEnded, RunFailed
 from flowactor.workflow import error_texts
@@ -200,6 +201,16 @@ class RunActors:
         """Propose again at once, as proposals to the old leader may be lost."""
         if self._group.leader:
             self._propose_again(Recheck(lost_after_seconds=0))
+
+    def keys_changed(self) -> None:
+        """Let the runs with a value that could not be opened try again."""
+        for actor in self._actors.values():
+            actor.keys_changed()
+
+    def needs_key(self, run_id: RunId) -> bool:
+        """True if this node cannot follow the run because it cannot open a value."""
+        actor = self._actors.get(run_id)
+        return actor is not None and actor.needs_key
 
     def tick(self) -> None:
         """Wake some sleeping runs. From time to time also repeat lost proposals, as nothing else
@@ -420,7 +431,7 @@ class RunActors:
         workflow_id = run.workflow_id if run is not None else ""
         self._observer(RunEnded(notice.run_id, workflow_id, notice.status.value))
         if run is not None and run.failure is not None and run.owner == self._node:
-            texts = error_texts(run.failure)
+            texts = error_texts(opened_if_possible(run.failure, self._group.sealer))
             self._observer(RunFailed(run.run_id, run.workflow_id, run.workflow_type, *texts))
 
     def _owner_changed(self, notice: notices.OwnerChanged) -> None:
@@ -477,7 +488,9 @@ class RunActors:
             )
         except RestartLimitExceeded as error:
             if run_id in self._group.machine.runs:
-                reason = f"crashed on node {self._node}: {error.__cause__!r}"
+                cause = error.__cause__  # its message may contain values
+                what = repr(cause) if self._group.sealer.keys is None else type(cause).__name__
+                reason = f"crashed on node {self._node}: {what}"
                 self._given_up[run_id] = shortened(reason, TEXT_BYTES_MAX)
 
     def _lacks_actor(self, run_id: RunId) -> bool:

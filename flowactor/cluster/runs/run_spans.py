@@ -20,6 +20,7 @@ from flowactor.machine.messages.kinds import SendCancel, SendSignal, SendTermina
 from flowactor.machine.notices import Advanced, MessageSent, Notice, RunClosed
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import StartRun
+from flowactor.machine.sealed_records import opened_if_possible
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.machine.traces import TRACES, TraceContext
 from flowactor.observability.spans import (
@@ -193,7 +194,7 @@ class RunSpans:
             "flowactor.run.epoch": run.epoch,
             "flowactor.node": self._node,
         }
-        error = _error_of(run.failure)
+        error = _error_of(run.failure and opened_if_possible(run.failure, self._group.sealer))
         if run.status in _ENDED_BY_FORCE:
             error = SpanError(run.status.value)
         return EndedSpan(self._plan(run), run.started_ns, run.closed_ns, attributes, error)

@@ -2,7 +2,7 @@
 what comes meanwhile makes up the next one.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Final
 
 from attrs import define, field
@@ -12,10 +12,12 @@ from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.steps import DueAttempt, StepRunner
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
+from flowactor.errors import UnsealError
 from flowactor.identity import StepKey
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgress
-from flowactor.machine.operations import KeepResult
+from flowactor.machine.operations import FailAttempt, KeepResult
+from flowactor.machine.sealed_records import plain_bytes, sealed
 from flowactor.machine.state import RunState, StepState
 from flowactor.steps import Outcome
 from flowactor.steps.reports import AttemptReports
@@ -33,15 +35,20 @@ class _Reporting:
 
 
 class StepReports:
-    """The part of a run's actor that executes attempts together with their reports."""
+    """The part of a run's actor that executes attempts together with their reports.
 
-    __slots__ = ("_active", "_proposals", "_starts", "runner")
+    Attributes:
+        unreadable: set if something that an earlier attempt has recorded cannot be opened.
+    """
+
+    __slots__ = ("_active", "_proposals", "_starts", "runner", "unreadable")
 
     def __init__(self, runner: StepRunner, proposals: PendingProposals) -> None:
         self.runner: Final = runner
         self._proposals: Final = proposals
         self._active: Final[dict[AttemptReports, _Reporting]] = {}
         self._starts: StartRecords | None = None  # few runs need them
+        self.unreadable: UnsealError | None = None
 
     @property
     def has_news(self) -> bool:
@@ -85,6 +92,7 @@ class StepReports:
 
         def on_news(reports: AttemptReports) -> None:
             if not reports.is_over:
+                self.unreadable = self.unreadable or reports.unreadable
                 self._active.setdefault(reports, _Reporting(*attempt))
                 wake()
 
@@ -125,9 +133,27 @@ class StepReports:
                 sent.number += 1
                 place = (run.run_id, run.epoch, sent.step, sent.attempt, sent.number)
                 report = ReportProgress(*place, details, values, checkpoints)
-                self._proposals.add(reports, encode(report))
+                self.record(reports, report)
             elif reports.is_over and not sent.recorded.done:
                 sent.recorded.set(None)
+
+    def record(self, key: Hashable, operation: ReportProgress | FailAttempt | KeepResult) -> None:
+        """Seal and propose what a step has produced outside an activation."""
+        sealer = self.runner.sealer
+        if not sealer.is_on:
+            self._proposals.add(key, encode(operation))
+            return
+        propose = self._proposals.reserve(key)
+        size = plain_bytes(operation)
+        self.runner.run_by_size(size, lambda: encode(sealed(operation, sealer)), propose)
+
+    def can_resume(self, run: RunState, step: StepKey) -> bool:
+        """Return False, and set ``unreadable``, if the step's last heartbeat cannot be opened."""
+        try:
+            self.runner.last_details(run, step)
+        except UnsealError as error:
+            self.unreadable = error
+        return self.unreadable is None
 
     def keep_results(self, run: RunState, results: dict[StepKey, StepCompleted]) -> None:
         """Record the results of steps without an activation."""
@@ -136,7 +162,7 @@ class StepReports:
             if step not in run.steps:
                 del results[step]
             elif (key := (step, result.attempt)) not in self._proposals:
-                self._proposals.add(key, encode(KeepResult(run.run_id, run.epoch, result)))
+                self.record(key, KeepResult(run.run_id, run.epoch, result))
 
     def settle_failures(self, run: RunState) -> None:
         """Drop proposals of failed attempts that the machine has applied."""

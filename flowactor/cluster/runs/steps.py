@@ -19,13 +19,15 @@ from flowactor.cluster.runs.builtin_steps import ENGINE_STEPS, run_in_engine
 from flowactor.cluster.runs.crash_isolation import Trial
 from flowactor.cluster.runs.crash_tracking import TrackedCalls
 from flowactor.cluster.runs.flight_recorder import HARDLY
+from flowactor.cluster.runs.large_sealing import RunBySize, run_at_once
 from flowactor.cluster.runs.large_values import LargeValues
 from flowactor.cluster.runs.recorded_checkpoints import RecordedCheckpoints
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.worker_loans import Loan, NotHeld
 from flowactor.cluster.runs.workers import WorkerPool
+from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import single_error
-from flowactor.errors import StepTimedOut
+from flowactor.errors import StepTimedOut, UnsealError
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import GroupId, StepKey, describe_key
 from flowactor.limits import LOOK_SECONDS, NANOSECONDS
@@ -84,6 +86,7 @@ class StepRunner:
 
     Attributes:
         large_values: no step starts while too many bytes of results wait here.
+        run_by_size: seals and opens the values of steps.
     """
 
     def __init__(
@@ -99,6 +102,7 @@ class StepRunner:
     ) -> None:
         self._workers: Final = workers
         self.large_values: Final = LargeValues()
+        self.run_by_size: RunBySize = run_at_once
         self._group: Final = group
         self._observer: Final = observer
         self._client: Final = client
@@ -107,6 +111,15 @@ class StepRunner:
         self._executor: Final = executor
         self._slots: Final = self._executor.slots
         self._calls: Final = calls or TrackedCalls(GroupId(0))
+
+    @property
+    def sealer(self) -> Sealer:
+        """The sealer of the group."""
+        return self._group.sealer
+
+    def last_details(self, run: RunState, step: StepKey) -> bytes:
+        """Return the details of the step's last recorded heartbeat. Raises ``UnsealError``."""
+        return self._group.sealer.open(self._group.machine.progress.of(run.run_id, step).details)
 
     async def execute(
         self,
@@ -240,9 +253,14 @@ class StepRunner:
             original_run_id=self._group.machine.lineage.first_run_of(run.run_id, key),
             checkpoints=None if call.is_plain else Checkpoints(),
         )
-        reports.recorded = RecordedCheckpoints(self._group, run, pending)
+        reports.recorded = RecordedCheckpoints(self._group, run, pending, self.run_by_size)
         reports.is_recorded = level >= UPDATES
-        reports.last_details = self._group.machine.progress.of(run.run_id, key).details
+        if attempt > 1:
+            try:
+                reports.last_details = self.last_details(run, key)
+            except UnsealError:  # the key was removed just now: the restarted actor parks the run
+                taken.release()
+                raise
         self._observer(StepStarted(run.run_id, name, attempt))
         if isinstance(taken, Loan):  # its body cannot crash this process
             return Attempt(run, pending, name, call, info, taken, _nothing)

@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Final
 
 import trio
+from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.protocol import validation
@@ -35,7 +36,11 @@ from flowactor.cluster.runs.call_waiters import ADVANCED
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.interaction import require_updates_level, submit_update
+from flowactor.cluster.service.revealing import placeholder
 from flowactor.cluster.user_code import CodeSource, UserCode, query_rows
+from flowactor.codec import records
+from flowactor.codec.payloads import decode_payload, encode_payload
+from flowactor.codec.sealing import plain_size
 from flowactor.errors import InvalidInput, Refused, Unavailable, UnknownWorkflowType
 from flowactor.identity import (
     ACTOR_VERSION,
@@ -49,12 +54,20 @@ from flowactor.identity import (
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, RESEND_SECONDS
 from flowactor.machine import Machine, RunState
 from flowactor.machine.actors.failed_messages import KeptMessage
-from flowactor.machine.actors.rows import StatePage
+from flowactor.machine.actors.rows import REMINDER, StatePage
 from flowactor.machine.events import Reminder, ReplyReceived, SignalReceived, handler_name
 from flowactor.machine.level import KEYED_ACTORS
 from flowactor.machine.requests import RunControl, SignalRun, SkipMessage, UpdateRun
 from flowactor.machine.runs.inbox import waiting_signals
-from flowactor.workflow import Call, HandlerDefinition, RunInfo, Schedule, WorkflowDefinition
+from flowactor.machine.sealed_records import plain_bytes
+from flowactor.workflow import (
+    Call,
+    HandlerDefinition,
+    RunInfo,
+    Schedule,
+    ScheduleView,
+    WorkflowDefinition,
+)
 from flowactor.workflow.keyed.definition import DELETE
 
 _Message = UpdateRun | UpdateRunJson | SignalRun | SignalJson | Query | QueryJson
@@ -160,7 +173,20 @@ async def query(context: RequestContext, request: Request, body: Query | QueryJs
         await _require_actors_level(context)  # by then this node has declared queues and schedules
     await _wait_until_current(context, request, body.workflow_id)
     with actor_query(context.group, context.code, definition, body.workflow_id) as answer:
-        return PayloadAnswer(await context.code.call(answer, body.name, arguments))
+        result = await context.code.call(answer, body.name, arguments)
+    if request.hides_values and actor_type == SCHEDULE_TYPE and (ring := context.group.sealer.ring):
+        result = await context.code.call(_without_arguments, result, ring.active or "")
+    return PayloadAnswer(result)
+
+
+def _without_arguments(result: bytes, key_id: str) -> bytes:
+    """Replace the arguments in the view of a schedule by a placeholder."""
+    view = decode_payload(result, ScheduleView | None, "the view of a schedule")
+    if view is None:
+        return result
+    call = evolve(view.schedule.call, arguments=records.join([placeholder(key_id)]))
+    hidden = evolve(view, schedule=evolve(view.schedule, start=call))
+    return encode_payload(hidden, ScheduleView | None, "the view of a schedule")
 
 
 async def _wait_until_current(context: RequestContext, request: Request, actor_id: str) -> None:
@@ -204,7 +230,7 @@ def actor_query(
                 raise Unavailable(f"the state of {actor_id} was moved during the query")
             return machine.actors.rows.page(run_id, start, snapshot)
 
-        source = CodeSource(definition, info, without_trio, side.in_engine(read))
+        source = CodeSource(definition, info, without_trio, group.sealer, side.in_engine(read))
         yield partial(query_rows, source, read(b""), now_ns)
 
 
@@ -218,10 +244,16 @@ async def read_rows(context: RequestContext, request: Request, body: ReadActorRo
     run = await context.locate(request, body.workflow_id, body.run_id)
     page, size = context.group.machine.actors.rows.page(run.run_id, body.first), 0
     for at, (key, value) in enumerate(page.rows):
-        size += len(key) + len(value)
+        size += len(key) + _plain_size(key, value)
         if at and size > PAGE_BYTES_MAX:
             return ActorRowsPage(page.rows[:at], key)
     return ActorRowsPage(page.rows, page.end)
+
+
+def _plain_size(key: bytes, value: bytes) -> int:
+    if key.startswith(REMINDER):
+        return len(value) + plain_bytes(records.decode(value), only_sealed=True)
+    return plain_size(value)
 
 
 async def read_failed(

@@ -23,12 +23,14 @@ from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.cluster.protocol import requests, validation
 from flowactor.cluster.protocol.peers import Peers
 from flowactor.cluster.protocol.requests import Answer, Request, name_of
+from flowactor.cluster.runs.large_sealing import by_size
 from flowactor.cluster.runs.owner_leases import OwnerLeases
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.service.queries import RunQueries
 from flowactor.cluster.service.queued_starts import wait_until_queued
+from flowactor.cluster.service.revealing import Reveal, reveal_for
 from flowactor.cluster.user_code import UserCode, has_plain_types
 from flowactor.codec.context_envelope import has_context
 from flowactor.codec.payloads import at_level
@@ -38,6 +40,7 @@ from flowactor.errors import (
     NotFound,
     Unavailable,
     UnknownWorkflowType,
+    UnsealError,
 )
 from flowactor.identity import (
     ACTOR_VERSION,
@@ -63,10 +66,12 @@ from flowactor.machine.replies import (
 from flowactor.machine.requests import (
     ClientRequest,
     CompareAndSetVariable,
+    ImportRun,
     SignalRun,
     StartRun,
     WriteVariable,
 )
+from flowactor.machine.sealed_records import plain_bytes, sealed, sealed_copy
 from flowactor.machine.sessions import is_expired
 from flowactor.machine.state import RunSummary
 from flowactor.workflow import App, Signature
@@ -139,6 +144,8 @@ class RequestContext:
             await self.leases.announced()
             self.check_level(body)
         body = at_level(self.spans.with_trace(body, request), self.group.machine.level)
+        if self.group.sealer.is_on:
+            body = await self.seal(body)
         operation = ClientOperation(request.session, request.sequence, request.acknowledged, body)
         seconds = request.timeout_ms / 1000
         reply = await self._submit(operation, seconds)
@@ -155,6 +162,14 @@ class RequestContext:
         if start and start.place and not isinstance(reply, Rejected):
             await wait_until_queued(self.group, start.workflow_id)
         return reply
+
+    async def seal(self, body: ClientRequest) -> ClientRequest:
+        """Return a change in the form in which it enters the log."""
+        size = plain_bytes(body)
+        if size and self.leases.awaits_sealing:
+            await self.leases.announced()
+        seal = sealed_copy if isinstance(body, ImportRun) else sealed
+        return await by_size(self.code, size, partial(seal, body, self.group.sealer))
 
     async def _submit(self, operation: ClientOperation, seconds: float) -> _Outcome:
         """Return the outcome of an operation. If its run is about to end, the operation is proposed
@@ -200,6 +215,25 @@ class RequestContext:
         except Unavailable:
             raise Unavailable(explain_timeout(self.group, self.node, self.peers, seconds)) from None
         self.check_here(name_of(request.body))
+
+    def reveal(self, request: Request) -> Reveal:
+        """Return what opens stored values for the caller of this request."""
+        return reveal_for(self.group.sealer, hides=request.hides_values)
+
+    async def revealed(self, request: Request, answer: Answer) -> Answer:
+        """Return an answer with stored values in the form that its caller may see.
+
+        Raises:
+            UnsealError: see ``Reveal.answer``.
+        """
+        size = plain_bytes(answer, only_sealed=True)
+        if not size:
+            return answer
+        try:
+            return await by_size(self.code, size, partial(self.reveal(request).answer, answer))
+        except UnsealError as error:
+            error.outcome_unknown = not isinstance(request.body, requests.Read)
+            raise
 
     def find(self, workflow_id: str, run_id: str) -> RunSummary:
         """Return the run from this node's own state, which may be behind.

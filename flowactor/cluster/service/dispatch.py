@@ -26,6 +26,8 @@ from flowactor.cluster.service.context import (
     handler_table,
 )
 from flowactor.errors import Unavailable
+from flowactor.machine.level import SEALED_VALUES
+from flowactor.machine.record_values import holds_values
 
 HANDLERS: Final = handler_table(
     *runs.HANDLERS,
@@ -89,7 +91,10 @@ class GroupService:
         with trio.move_on_after(request.timeout_ms / 1000) as scope:
             self._in_progress[scope] = None
             try:
-                return await handler(context, request, body)
+                answer = await handler(context, request, body)
+                if holds_values(type(answer)):
+                    return await context.revealed(request, answer)
+                return answer
             finally:
                 del self._in_progress[scope]
         if self._is_closed:
@@ -100,4 +105,10 @@ class GroupService:
 
     def explain_timeout(self, timeout_seconds: float) -> str:
         """Return the probable reason why there was no outcome in time."""
+        if self.group.leader and self.context.leases.awaits_sealing:
+            return (
+                f"node {self.context.node} encrypts or compresses values, which needs level"
+                f" {SEALED_VALUES}, but {self.group.name} is at level {self.group.machine.level}:"
+                " check that all nodes are running and upgraded"
+            )
         return explain_timeout(self.group, self.context.node, self.context.peers, timeout_seconds)

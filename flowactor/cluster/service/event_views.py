@@ -4,7 +4,9 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from flowactor.cluster.protocol.requests import EventView
+from flowactor.cluster.service.revealing import Reveal
 from flowactor.codec import records
+from flowactor.codec.sealing import HEAD, plain_size
 from flowactor.identity import (
     GroupId,
     NodeId,
@@ -43,16 +45,19 @@ class HistoryRow(NamedTuple):
 
 def event_bytes(event: EventView) -> int:
     """Return the approximate size of an event in a message."""
-    return len(event.payload) + len(event.detail) + len(event.workflow_id)
+    return plain_size(event.payload) + len(event.detail) + len(event.workflow_id)
 
 
-def event_views(row: HistoryRow, group: GroupId) -> Iterator[EventView]:
-    """Yield the events in one history row of a group.
+def event_views(row: HistoryRow, group: GroupId, reveal: Reveal) -> Iterator[EventView]:
+    """Yield the events in one history row of a group. Their payloads are in the stored form.
 
     Their ordinals start at the row's ordinal. An activation is followed by the events it consumed
     and then by its commands (``machine.history.Journal``).
     """
-    entries = _entries(records.decode(row.data)) if row.data else ()
+    if not row.data:
+        return
+    record = records.decode(row.data)
+    entries = _entries(reveal.failures_in(record) if HEAD in row.data else record)
     for offset, (kind, detail, payload) in enumerate(entries):
         if kind:
             yield EventView(

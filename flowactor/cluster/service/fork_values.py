@@ -62,7 +62,7 @@ async def check_recorded(
     """
     left, after, offset, partial_row = dict(refusals), 0, 0, b""
     while left:
-        body = ExportHistory(origin.workflow_id, origin.run_id, after, offset)
+        body = ExportHistory(origin.workflow_id, origin.run_id, after, offset, opened=True)
         part = await serve(Request(0, timeout_ms, SessionId(""), 0, 0, body))
         if isinstance(part, Rejected):
             raise by_code(part.code, part.message)

@@ -29,6 +29,7 @@ from flowactor.cluster.runs.call_waiters import STREAMS
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.repeated_starts import with_digest
 from flowactor.codec import decode_payload, records
+from flowactor.codec.sealing import plain_size
 from flowactor.errors import (
     AlreadyClosed,
     AlreadyExists,
@@ -49,6 +50,7 @@ from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Done, Rejected, RunStatus
 from flowactor.machine.requests import SettlePromise, SignalRun, UpdateRun
 from flowactor.machine.requests.update import same_update
+from flowactor.machine.sealed_records import plain_bytes
 from flowactor.machine.state import RunSummary
 from flowactor.workflow import encode_failure, summary
 from flowactor.workflow.engine.failures import checked_failure
@@ -149,7 +151,7 @@ async def read_answers(context: RequestContext, request: Request, body: ReadAnsw
     found: list[AnswerUpdate] = []
     size = 0
     for answer in context.group.machine.updates.answers(run.run_id, body.first, PAGE_ITEMS_MAX + 1):
-        size += len(records.encode(answer))
+        size += len(records.encode(answer)) + plain_bytes(answer, only_sealed=True)
         if found and (size > PAGE_BYTES_MAX or len(found) == PAGE_ITEMS_MAX):
             return AnswersPage(tuple(found), answer.id)
         found.append(answer)
@@ -363,7 +365,7 @@ def _stream_page(machine: Machine, run: RunSummary, body: ReadStream) -> StreamP
     values: list[bytes] = []
     room = PAGE_BYTES_MAX
     for value in islice(machine.streams.read(run.run_id, body.name, body.after), PAGE_ITEMS_MAX):
-        room -= len(value)
+        room -= plain_size(value)
         if values and room < 0:
             break
         values.append(value)

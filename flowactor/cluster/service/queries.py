@@ -34,11 +34,13 @@ from flowactor.cluster.protocol.run_views import (
 )
 from flowactor.cluster.protocol.selection import Criteria, SelectRuns
 from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics
+from flowactor.cluster.runs.large_sealing import by_size
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.steps import idempotency_key
 from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.service.event_views import HistoryRow, event_bytes, event_views
 from flowactor.cluster.service.listing import check_selection, select_runs
+from flowactor.cluster.service.revealing import Reveal
 from flowactor.cluster.service.statistics import check_period, compute_statistics
 from flowactor.cluster.service.views import (
     actor_view,
@@ -47,15 +49,21 @@ from flowactor.cluster.service.views import (
     failing_steps,
     family_view,
     listed_view,
+    reason_of,
     run_view,
     with_hold,
     with_lineage,
 )
+from flowactor.cluster.user_code import UserCode
+from flowactor.codec import records
+from flowactor.codec.sealing import HEAD
 from flowactor.concurrency import Promise
 from flowactor.errors import InvalidInput, NotFound, StorageError, Unavailable
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
 from flowactor.machine.level import WORKERS
+from flowactor.machine.sealed_failures import names_a_key
+from flowactor.machine.sealed_records import opened, plain_bytes
 from flowactor.machine.shared_values import restored
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.storage import Select, StateFiles
@@ -116,10 +124,11 @@ class RunQueries:
         self._states: Final = states
         self._one_at_a_time: Final = trio.Semaphore(1)
 
-    def run(self, summary: RunSummary) -> RunView:
+    def run(self, summary: RunSummary, reveal: Reveal) -> RunView:
         """Return the view of a run, with its pending steps and timers."""
         live = self._group.machine.runs.get(summary.run_id)
-        view = run_view(summary, live, self._run_actors.diverged(summary.run_id))
+        diverged = self._run_actors.diverged(summary.run_id)
+        view = reveal.run_view(run_view(summary, live, diverged, reveal.failure))
         view = evolve(
             with_lineage(self._group.machine, view),
             calls=calls_view(self._group.machine, summary),
@@ -154,7 +163,7 @@ class RunQueries:
             raise NotFound(f"run {summary.workflow_id} has no variable {name!r}; it has: {known}")
         return PayloadAnswer(variables[name])
 
-    async def list_runs(self, asked: ListRuns) -> RunPage:
+    async def list_runs(self, asked: ListRuns, reveal: Reveal) -> RunPage:
         """Return a page of runs, newest first.
 
         Raises:
@@ -170,12 +179,13 @@ class RunQueries:
         found = await self._find(
             SelectRuns(criteria, asked.limit, REQUEST_NUMBER_MAX), asked.offset
         )
-        return RunPage(self._with_steps(found.runs) if asked.failing else found.runs, found.total)
+        runs = self._with_reasons(found.runs, reveal)
+        return RunPage(self._with_steps(runs, reveal) if asked.failing else runs, found.total)
 
-    async def select(self, asked: SelectRuns) -> SelectedRuns:
+    async def select(self, asked: SelectRuns, reveal: Reveal) -> SelectedRuns:
         """Return the matching runs after a list position. Raises like ``list_runs``."""
         found = await self._find(asked)
-        return evolve(found, runs=self._with_steps(found.runs))
+        return evolve(found, runs=self._with_steps(self._with_reasons(found.runs, reveal), reveal))
 
     async def statistics(self, asked: GetStatistics) -> RunStatistics:
         """Count the runs of a period. Raises ``InvalidInput`` if the period is not valid."""
@@ -208,14 +218,25 @@ class RunQueries:
             raise found
         return found
 
-    def _with_steps(self, runs: tuple[RunView, ...]) -> tuple[RunView, ...]:
+    def _with_reasons(self, runs: tuple[RunView, ...], reveal: Reveal) -> tuple[RunView, ...]:
+        """The query has made its views from the stored errors, which may be encrypted."""
+
+        def shown(view: RunView) -> RunView:
+            run = names_a_key(view.reason) and self._group.machine.find("", view.run_id)
+            return evolve(view, reason=reason_of(run, reveal.failure)) if run else view
+
+        return runs if self._group.sealer.keys is None else tuple(map(shown, runs))
+
+    def _with_steps(self, runs: tuple[RunView, ...], reveal: Reveal) -> tuple[RunView, ...]:
         live = self._group.machine.runs
         return tuple(
-            evolve(run, steps=steps) if (steps := failing_steps(live.get(run.run_id))) else run
+            evolve(run, steps=steps)
+            if (steps := failing_steps(live.get(run.run_id), reveal.failure))
+            else run
             for run in runs
         )
 
-    async def history(self, summary: RunSummary, asked: GetHistory) -> EventPage:
+    async def history(self, summary: RunSummary, asked: GetHistory, reveal: Reveal) -> EventPage:
         """Return events of one run: those after the requested position, or the newest. If there
         are none yet and the run is open, wait for the first event.
         """
@@ -223,7 +244,7 @@ class RunQueries:
         while True:
             is_open = summary.run_id in self._group.machine.runs
             await self._flushed()
-            page = _Page(asked.limit)
+            page = _Page(asked.limit, reveal)
             if asked.newest:
                 answer = await self._newest(summary.run_id, page)
             else:
@@ -239,7 +260,7 @@ class RunQueries:
         """
         while rows := self._rows(_HISTORY_SQL, run_id, number):
             for row in rows:
-                for event in event_views(row, self._group.group):
+                for event in event_views(row, self._group.group, page.reveal):
                     position = event.ordinal - row.ordinal + 1
                     if position > offset:
                         if not page.add(event):
@@ -253,13 +274,15 @@ class RunQueries:
         number, group = REQUEST_NUMBER_MAX, self._group.group
         while rows := self._rows(_NEWEST_SQL, run_id, number):
             for row in rows:
-                if not all(map(page.add, reversed(list(event_views(row, group))))):
+                if not all(map(page.add, reversed(list(event_views(row, group, page.reveal))))):
                     return page.reversed()
                 number = row.number
             await trio.lowlevel.checkpoint()
         return page.reversed()
 
-    async def export(self, summary: RunSummary, asked: ExportHistory) -> HistoryPart:
+    async def export(
+        self, summary: RunSummary, asked: ExportHistory, code: UserCode
+    ) -> HistoryPart:
         """Return a page of a run's history, as the bytes of its stored rows."""
         if summary.version == ACTOR_VERSION:
             raise InvalidInput(f"{summary.workflow_id!r} is an actor: it has no history to replay")
@@ -274,13 +297,14 @@ class RunQueries:
             for row in rows:
                 if not row.data:
                     raise Unavailable(f"the history of {summary.workflow_id} was cut: ask again")
-                piece = row.data[offset : offset + room]
+                data = await self._opened(row.data, code) if asked.opened else row.data
+                piece = data[offset : offset + room]
                 pieces.append(piece)
                 room -= len(piece)
                 offset += len(piece)
-                if offset < len(row.data) or len(pieces) == PAGE_ITEMS_MAX:
+                if offset < len(data) or len(pieces) == PAGE_ITEMS_MAX:
                     room = 0
-                if offset >= len(row.data):
+                if offset >= len(data):
                     stamps.append((row.stamp_ns, NodeId(row.node)))
                     number, offset = row.number, 0
                 if not room:
@@ -293,6 +317,13 @@ class RunQueries:
         details = details_of(self._group.machine, summary)
         return part if details is None else evolve(part, stamps=tuple(stamps), details=details)
 
+    async def _opened(self, row: bytes, code: UserCode) -> bytes:
+        if HEAD not in row:
+            return row
+        record, sealer = records.decode(row), self._group.sealer
+        size = plain_bytes(record)
+        return await by_size(code, size, lambda: records.encode(opened(record, sealer)))
+
     def _check_exists(self, summary: RunSummary) -> None:
         machine = self._group.machine
         if machine.find("", summary.run_id) is None:
@@ -300,7 +331,7 @@ class RunQueries:
                 raise Unavailable(f"run {summary.workflow_id} has just moved: ask again")
             raise NotFound(f"run {summary.workflow_id} has just been deleted")
 
-    async def follow(self, asked: FollowEvents) -> FollowedEvents:
+    async def follow(self, asked: FollowEvents, reveal: Reveal) -> FollowedEvents:
         """Return the events of all runs of this group after a place, in log order. Waits for the
         first one.
         """
@@ -311,7 +342,7 @@ class RunQueries:
             await self._flushed()
             place = (self._states.current.applied_index, _ORDINAL_MAX)
         while True:
-            page = _Page(asked.limit)
+            page = _Page(asked.limit, reveal)
             place = await self._fill(page, place)
             if page.events or asked.from_now or trio.current_time() >= deadline:
                 return FollowedEvents(page.events, (EventPlace(self._group.group, *place),))
@@ -326,7 +357,7 @@ class RunQueries:
         while not is_last:
             rows = self._rows(_FOLLOW_SQL, *place)
             for row in rows:
-                for event in event_views(row, self._group.group):
+                for event in event_views(row, self._group.group, page.reveal):
                     if (event.index, event.ordinal) > place:
                         if not page.add(event):
                             return place
@@ -359,7 +390,8 @@ class RunQueries:
 class _Page:
     """The events of one answer. Their number and size are limited, but one event always fits."""
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, reveal: Reveal) -> None:
+        self.reveal: Final = reveal
         self._left = max(1, min(limit, PAGE_ITEMS_MAX))
         self._bytes_left = PAGE_BYTES_MAX
         self._events: list[EventView] = []

@@ -1,7 +1,8 @@
 """Recognizes a repeated start after the class of an argument has gained a field with a default.
 
 The state machine knows no classes, so it only compares the digests of the two inputs. When it has
-refused a start, a node that has the classes decodes both inputs and compares them again.
+refused a start, a node that has the classes decodes both inputs and compares them again. The
+same happens if the first start was stored before the cluster had keys, or after it had them.
 """
 
 from collections import Counter
@@ -29,7 +30,7 @@ async def with_digest(group: ExecutionGroup, code: UserCode, start: StartRun) ->
     side, and replaces any digest that a client has sent.
     """
     level = group.machine.level
-    if needs_digest(start.arguments, level):
+    if needs_digest(start.arguments, level) and group.sealer.keys is None:
         return evolve(start, digest=await code.call(digest_in_advance, start.arguments, level))
     return evolve(start, digest=b"") if start.digest else start
 
@@ -44,17 +45,24 @@ async def run_with_same_input(
         run is None
         or run.workflow_type != start.workflow_type
         or (start.policy or StartPolicy()).choice(run.status) is not IfTaken.BY_INPUT
-        or has_plain_types(signature)
+        or (has_plain_types(signature) and group.sealer.keys is None)
     ):
         return None
     group.hand_over_rows()
-    recorded = first_input(group.state, run.run_id)
-    if (
-        recorded is None
-        or await code.call(input_digest, recorded, machine.level) != run.input_digest
-    ):
-        return None  # it continued as new under an older level, which dropped its first input
-    is_same = await code.call(is_same_input, signature, recorded, start.arguments)
+    stored, level = first_input(group.state, run.run_id), machine.level
+
+    def repeats(stored: bytes) -> bool:
+        recorded = group.sealer.open(stored)
+        digest = input_digest(recorded, level)
+        if run.input_digest not in (digest, input_digest(stored, level)):
+            return False  # it continued as new under an older level, which dropped its first input
+        if digest == input_digest(start.arguments, level):
+            return True
+        return not has_plain_types(signature) and is_same_input(
+            signature, recorded, start.arguments
+        )
+
+    is_same = stored is not None and await code.call(repeats, stored)
     return Started(run.workflow_id, run.run_id, run.version, created=False) if is_same else None
 
 

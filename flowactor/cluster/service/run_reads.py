@@ -45,10 +45,10 @@ async def describe(context: RequestContext, request: Request, body: DescribeRun)
     await context.barrier(request)
     run = context.find(body.workflow_id, body.run_id)
     if is_long or not _may_use_workers(context, run):
-        return context.queries.run(run)
+        return context.queries.run(run, context.reveal(request))
     if view := await _ask_owner(context, request, run):
         return view
-    return context.queries.run(context.find(body.workflow_id, body.run_id))
+    return context.queries.run(context.find(body.workflow_id, body.run_id), context.reveal(request))
 
 
 def _may_use_workers(context: RequestContext, run: RunSummary) -> bool:
@@ -80,7 +80,7 @@ async def run_variable(context: RequestContext, request: Request, body: ReadRunV
 async def list_runs(context: RequestContext, request: Request, body: ListRuns) -> Answer:
     """Return a page of this group's runs, selected by offset."""
     await context.barrier(request)
-    return await context.queries.list_runs(body)
+    return await context.queries.list_runs(body, context.reveal(request))
 
 
 async def select_runs(context: RequestContext, request: Request, body: SelectRuns) -> Answer:
@@ -88,7 +88,7 @@ async def select_runs(context: RequestContext, request: Request, body: SelectRun
     if BUILT_IN_TYPES.keys() & body.criteria.types:
         await context.leases.announced()  # the announcement declares queues and schedules
     await context.barrier(request)
-    return await context.queries.select(body)
+    return await context.queries.select(body, context.reveal(request))
 
 
 async def statistics(context: RequestContext, request: Request, body: GetStatistics) -> Answer:
@@ -101,7 +101,7 @@ async def history(context: RequestContext, request: Request, body: GetHistory) -
     """Return a page of one run's events."""
     await context.barrier(request)
     run = context.find(body.workflow_id, body.run_id)
-    page = await context.queries.history(run, body)
+    page = await context.queries.history(run, body, context.reveal(request))
     context.check_here(run.workflow_id)
     return page
 
@@ -109,14 +109,16 @@ async def history(context: RequestContext, request: Request, body: GetHistory) -
 async def export(context: RequestContext, request: Request, body: ExportHistory) -> Answer:
     """Return a page of one run's stored history rows."""
     await context.barrier(request)
-    return await context.queries.export(context.find(body.workflow_id, body.run_id), body)
+    return await context.queries.export(
+        context.find(body.workflow_id, body.run_id), body, context.code
+    )
 
 
 async def follow(context: RequestContext, request: Request, body: FollowEvents) -> Answer:
     """Return the next events of all runs of this group."""
     if body.from_now:
         await context.barrier(request)  # events that are already acknowledged are not new
-    return await context.queries.follow(body)
+    return await context.queries.follow(body, context.reveal(request))
 
 
 HANDLERS: Final = (

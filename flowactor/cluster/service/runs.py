@@ -29,6 +29,7 @@ from flowactor.errors import (
     Refused,
     Unavailable,
     UnknownWorkflowType,
+    UnsealError,
 )
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.actors.refusals import NEVER_ENDS
@@ -107,7 +108,9 @@ async def query(context: RequestContext, request: Request, body: Query | QueryJs
             return await context.relay(request, run.workflow_type, run.version, nodes)
         except (Unavailable, UnknownWorkflowType):
             if mismatch and run.status is RunStatus.PARKED and not request.hops:
-                raise DeterminismViolation(f"no node can answer: {mismatch}") from None
+                needs_key = context.run_actors.needs_key(run.run_id)
+                kind = UnsealError if needs_key else DeterminismViolation
+                raise kind(f"no node can answer: {mismatch}") from None
             raise
     signature = definition.query_named(body.name).signature
     check = partial(validation.checked_query, body, definition)
@@ -124,7 +127,7 @@ async def query(context: RequestContext, request: Request, body: Query | QueryJs
         else:
             answer = await context.code.call(
                 query_history,
-                source_of(run, definition),
+                source_of(run, definition, context.group.sealer),
                 HistoryPages(context.group, run.run_id, context.code),
                 body.name,
                 arguments,

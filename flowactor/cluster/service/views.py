@@ -1,6 +1,6 @@
 """Converts the replicated state of a run to the view that clients see."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from heapq import nsmallest
 from itertools import islice
 from operator import attrgetter
@@ -19,6 +19,7 @@ from flowactor.cluster.protocol.family import ChildView, FamilyView, MessageView
 from flowactor.cluster.protocol.repair_views import RepairView
 from flowactor.cluster.protocol.run_views import RunView, StepView
 from flowactor.codec import records
+from flowactor.codec.sealing import plain_size
 from flowactor.codec.truncation import shortened
 from flowactor.identity import (
     ACTOR_VERSION,
@@ -69,7 +70,16 @@ _HEARTBEATS_MAX: Final = 20
 # -- status, steps and variables ------------------------------------------------------------------
 
 
-def run_view(summary: RunSummary, live: RunState | None = None, diverged: str = "") -> RunView:
+ShowFailure = Callable[[Failure], Failure]
+"""``Reveal.failure``. An error must be opened before it is shortened or turned into text."""
+
+
+def run_view(
+    summary: RunSummary,
+    live: RunState | None = None,
+    diverged: str = "",
+    show: ShowFailure = lambda failure: failure,
+) -> RunView:
     """Return the view of a run. With ``live``, it includes pending steps, timers and variables."""
     shown, large = fitting_values(live.variables) if live else ((), ())
     return RunView(
@@ -83,12 +93,9 @@ def run_view(summary: RunSummary, live: RunState | None = None, diverged: str = 
         position=summary.position,
         started_ns=summary.started_ns,
         closed_ns=summary.closed_ns,
-        reason=shortened(
-            summary.reason or (message_of(summary.failure) if summary.failure else ""),
-            _REASON_BYTES_MAX,
-        ),
+        reason=reason_of(summary, show),
         variables=shown,
-        steps=tuple(_step_views(live)) if live else (),
+        steps=tuple(_step_views(live, show)) if live else (),
         timers=tuple(
             (describe_key(key), due)
             for key, due in sorted(live.timers.items(), key=lambda t: (t[1], t[0]))
@@ -101,6 +108,12 @@ def run_view(summary: RunSummary, live: RunState | None = None, diverged: str = 
     )
 
 
+def reason_of(run: RunSummary, show: ShowFailure) -> str:
+    """Return why a run is parked or has ended."""
+    reason = run.reason or (message_of(show(run.failure)) if run.failure else "")
+    return shortened(reason, _REASON_BYTES_MAX)
+
+
 def fitting_values(
     values: Mapping[str, bytes],
 ) -> tuple[tuple[tuple[str, bytes], ...], tuple[tuple[str, int], ...]]:
@@ -109,29 +122,30 @@ def fitting_values(
     large: list[tuple[str, int]] = []
     room = PAGE_BYTES_MAX
     for name, value in sorted(values.items()):
-        if len(value) <= room:
-            room -= len(value)
+        size = plain_size(value)
+        if size <= room:
+            room -= size
             shown.append((name, value))
         else:
-            large.append((name, len(value)))
+            large.append((name, size))
     return tuple(shown), tuple(large)
 
 
-def failing_steps(run: RunState | None) -> tuple[StepView, ...]:
+def failing_steps(run: RunState | None, show: ShowFailure) -> tuple[StepView, ...]:
     """Return the first few steps that have failed and are being retried, for a list of runs."""
     steps = [] if run is None else sorted(run.steps.items())
     failing = [
-        _step_view(step, _shortened_failure(step.last_failure))
+        _step_view(step, _shortened_failure(show(step.last_failure)))
         for _, step in steps
         if step.last_failure is not None
     ]
     return tuple(failing[:_FAILING_STEPS_MAX])
 
 
-def _step_views(run: RunState) -> Iterator[StepView]:
+def _step_views(run: RunState, show: ShowFailure) -> Iterator[StepView]:
     room = PAGE_BYTES_MAX
     for _, step in sorted(run.steps.items()):
-        last, size = step.last_failure, 0
+        last, size = step.last_failure and show(step.last_failure), 0
         if last is not None:
             size = len(records.encode(last))
             if size > min(room, _FAILURE_BYTES_MAX):

@@ -2,7 +2,7 @@
 
 from collections.abc import Generator
 
-from flowactor.cluster.user_code.hosted_run import HostedRun, sendable_error
+from flowactor.cluster.user_code.hosted_run import HostedRun, opened_rows, sendable_error
 from flowactor.cluster.user_code.interface import (
     Activate,
     Activated,
@@ -13,12 +13,13 @@ from flowactor.cluster.user_code.interface import (
     Request,
     Ticket,
 )
-from flowactor.codec import records
 from flowactor.errors import DeterminismViolation
 from flowactor.machine.actors.rows import StatePage
 from flowactor.machine.commands import ScheduleStep
 from flowactor.machine.entries import encode_kept
 from flowactor.machine.operations import Advance
+from flowactor.machine.record_values import converted_rows
+from flowactor.machine.sealed_records import opening
 from flowactor.workflow.keyed.collections import UnreadableState
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
@@ -36,8 +37,8 @@ def query_rows(
     source: CodeSource, first: StatePage, now_ns: int, name: str, arguments: bytes
 ) -> bytes:
     """Answer a query of an actor. Raises like ``query_history``."""
-    definition, rows = _parts(source, first)
     try:
+        definition, rows = _parts(source, first)
         return source.call(query_actor, definition, source.info, rows, now_ns, name, arguments)
     except (Exception, SystemExit) as error:  # noqa: BLE001  # the query is user code: its caller gets any error
         sendable = sendable_error(name, error)
@@ -46,8 +47,14 @@ def query_rows(
 
 def _parts(source: CodeSource, first: StatePage) -> tuple[ActorDefinition, StateRows]:
     assert isinstance(source.definition, ActorDefinition)
-    assert source.read_state is not None
-    return source.definition, StateRows(source.read_state, first)
+    read_stored, conversion = source.read_state, opening(source.sealer)
+    assert read_stored is not None
+
+    def plain(page: StatePage) -> StatePage:
+        rows = converted_rows(page.rows, conversion)
+        return page if rows is page.rows else StatePage(rows, page.end)
+
+    return source.definition, StateRows(lambda start: plain(read_stored(start)), plain(first))
 
 
 class _HostedActor(HostedRun):
@@ -71,7 +78,7 @@ class _HostedActor(HostedRun):
         except (DeterminismViolation, UnreadableState) as error:
             actor = self._source.info.workflow_id
             return self._diverge(
-                f"{error}\nDeploy code that fits, or drop the message with `flowactor skip {actor}`"
+                error, f"\nDeploy code that fits, or drop the message with `flowactor skip {actor}`"
             )
 
     def close(self) -> None:
@@ -83,15 +90,16 @@ class _HostedActor(HostedRun):
 
     def _replay(self, request: Replay) -> Answer:
         self._open(request.state)
-        self._actor.replay(map(records.decode, self._counted(request.rows)))
+        self._actor.replay(opened_rows(self._counted(request.rows), self._source.sealer))
         return CaughtUp(self._actor.unfinished)
 
     def _activate(self, ticket: Ticket, request: Activate) -> Generator[None, None, Activated]:
         actor, now_ns = self._actor, request.now_ns
         actor.live = True
         consumed, commands = yield from actor.activate_in_slices(
-            now_ns, request.consumed, request.events, request.level
+            now_ns, request.consumed, self._events(request), request.level
         )
         advance = Advance(ticket.run_id, ticket.epoch, ticket.position, now_ns, consumed, commands)
+        advance = self.recorded(advance)
         calls = self._calls(each.step for each in commands if isinstance(each, ScheduleStep))
         return Activated(advance, encode_kept(advance), calls, actor.unfinished, None)

@@ -24,11 +24,24 @@ from flowactor.cluster.user_code.interface import (
     Ticket,
 )
 from flowactor.codec import records
-from flowactor.errors import DeterminismViolation, FlowactorError, NotFound, Unavailable, by_code
+from flowactor.codec.sealing import HEAD, Sealer
+from flowactor.errors import (
+    DeterminismViolation,
+    FlowactorError,
+    NotFound,
+    Unavailable,
+    UnsealError,
+    by_code,
+)
 from flowactor.identity import StepKey
 from flowactor.machine.commands import ScheduleStep
 from flowactor.machine.entries import encode_kept
-from flowactor.machine.operations import Advance
+from flowactor.machine.events import RunEvent
+from flowactor.machine.failures import Failure
+from flowactor.machine.history import HistoryRecord
+from flowactor.machine.operations import Advance, InboxRef
+from flowactor.machine.record_values import Conversion, converted
+from flowactor.machine.sealed_records import opened, sealed
 from flowactor.workflow import (
     Activated as ReplayedActivation,
 )
@@ -44,10 +57,33 @@ from flowactor.workflow.engine.interpreter import UnhandledSignal
 from flowactor.workflow.guards.set_order import unordered_code
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
 
+_HIDDEN: Final = records.encode_plain("...")
+_HIDING: Final = Conversion(
+    lambda _: _HIDDEN, lambda _: _HIDDEN, lambda failure: Failure(failure.error_type, "...")
+)
 
-def history_events(rows: Iterable[bytes]) -> Iterator[ReplayedActivation]:
+
+def history_events(rows: Iterable[bytes], sealer: Sealer) -> Iterator[ReplayedActivation]:
     """Return the activations in the encoded rows of a history, oldest first."""
-    return activations(map(records.decode, rows))
+    return activations(opened_rows(rows, sealer))
+
+
+def opened_rows(rows: Iterable[bytes], sealer: Sealer) -> Iterator[HistoryRecord]:
+    """Decode the rows of a history, and open their values. Raises ``UnsealError``."""
+    for row in rows:
+        record: HistoryRecord = records.decode(row)
+        yield opened(record, sealer) if HEAD in row else record
+
+
+def without_values(problem: object) -> str:
+    """Describe why code cannot follow its history, without showing any user's value."""
+    if mismatch := Mismatch.behind(problem):
+        sides = converted((mismatch.recorded, mismatch.produced), _HIDING)
+        return str(Mismatch(mismatch.index, *sides))
+    return (
+        f"the code does not match what is stored ({type(problem).__name__}). The details may"
+        " contain values, so they are only in the log of the node that parked the run"
+    )
 
 
 def sendable_error(name: str, error: BaseException) -> FlowactorError:
@@ -97,6 +133,14 @@ class HostedRun:
 
     def handle(self, ticket: Ticket, request: Request) -> Answer | None:
         """Carry out a request. Return its answer, or None if it needs none."""
+        try:
+            return self._answer(ticket, request)
+        except UnsealError as error:
+            self.close()
+            self._diverged = str(error)
+            return Diverged.unreadable(error)
+
+    def _answer(self, ticket: Ticket, request: Request) -> Answer | None:
         match request:
             case Activate():
                 self._activating = self._activate(ticket, request)
@@ -134,7 +178,8 @@ class HostedRun:
 
     def replay(self, rows: Iterable[bytes]) -> None:
         """Create an interpreter from a history. Raises like ``workflow.engine.replay``."""
-        source, history = self._source, history_events(self._counted(rows))
+        source = self._source
+        history = history_events(self._counted(rows), source.sealer)
         self._interpreter = replay(source.definition, source.info, history, source.call)
 
     def _counted(self, rows: Iterable[bytes]) -> Iterator[bytes]:
@@ -156,23 +201,24 @@ class HostedRun:
         self._continues = self._opened().unfinished
         return CaughtUp(self._continues)
 
-    def _diverge(self, mismatch: object) -> Diverged:
+    def _diverge(self, mismatch: object, advice: str = "") -> Diverged:
         self.close()
-        self._diverged = str(mismatch)
         code = unordered_code(self._source.definition.cls)
-        if code and isinstance(mismatch, Mismatch | DeterminismViolation):
-            self._diverged += (
+        if code and not advice and isinstance(mismatch, Mismatch | DeterminismViolation):
+            advice = (
                 f"\nThis workflow uses {', '.join(code)}. There, the order of a set depends on the"
                 " hash seed of the process (PYTHONHASHSEED)."
             )
-        return Diverged(self._diverged)
+        self._diverged = f"{mismatch}{advice}"
+        return Diverged(self._diverged, without_values(mismatch) + advice)
 
     def _follow(self, request: Follow) -> Answer | None:
         advance, interpreter = request.advance, self._opened()
+        events, commands = opened((request.events, advance.commands), self._source.sealer)
         activation = interpreter.activate(
-            advance.now_ns, request.events, advance.last_turn, advance.loop_turns, advance.commands
+            advance.now_ns, events, advance.last_turn, advance.loop_turns, commands
         )
-        mismatch = compare(advance.commands, activation.commands, interpreter.reread)
+        mismatch = compare(commands, activation.commands, interpreter.reread)
         if mismatch is not None:
             return self._diverge(mismatch)
         before, self._continues = self._continues, activation.more
@@ -182,7 +228,7 @@ class HostedRun:
         interpreter = self._opened()
         interpreter.live = request.last_turn is None  # otherwise its lines are written already
         activation = yield from interpreter.activate_in_slices(
-            request.now_ns, request.events, request.last_turn
+            request.now_ns, self._events(request), request.last_turn
         )
         interpreter.live = False
         self._continues = activation.more
@@ -196,6 +242,7 @@ class HostedRun:
             request.last_turn,
             activation.loop_turns,
         )
+        advance = self.recorded(advance)
         scheduled = [item.step for item in activation.commands if isinstance(item, ScheduleStep)]
         return Activated(
             advance,
@@ -204,6 +251,22 @@ class HostedRun:
             activation.more,
             activation.unread_from,
         )
+
+    def _events(self, request: Activate) -> tuple[RunEvent, ...]:
+        """Open the events from the inbox. Step results are not recorded yet, so they are plain."""
+        if request.events is request.consumed:
+            return request.events
+        sealer, pairs = self._source.sealer, zip(request.consumed, request.events, strict=True)
+        return tuple(
+            opened(event, sealer) if type(at) is InboxRef else event for at, event in pairs
+        )
+
+    def recorded(self, advance: Advance) -> Advance:
+        """Return an activation in the form in which it enters the log."""
+        source = self._source
+        if not source.sealer.is_on:
+            return advance
+        return sealed(advance, source.sealer, source.info.workflow_type)
 
     def _proceed(self) -> Answer:
         assert self._activating is not None, "only a paused activation proceeds"
@@ -214,7 +277,7 @@ class HostedRun:
             activated: Activated = end.value
             return activated
         except UnhandledSignal as error:
-            return self._diverge(str(error))
+            return self._diverge(error)
         return Paused()
 
     def _find(self, request: FindSteps) -> StepsFound:

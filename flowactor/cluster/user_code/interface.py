@@ -10,7 +10,8 @@ from typing import NamedTuple, Protocol, TypeVar, TypeVarTuple
 
 from attrs import Factory, frozen
 
-from flowactor.errors import FlowactorError
+from flowactor.codec.sealing import Sealer
+from flowactor.errors import FlowactorError, UnsealError
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.actors.rows import StatePage
@@ -114,9 +115,22 @@ class CaughtUp:
 
 @frozen
 class Diverged:
-    """The code disagrees with the history. Both sides are in ``mismatch``."""
+    """The code disagrees with the history, or this node cannot open a value.
+
+    Attributes:
+        mismatch: shows both sides.
+        without_values: the same without users' values, so that it may be stored in plain text.
+        needs_key: another key file may help.
+    """
 
     mismatch: str
+    without_values: str = ""
+    needs_key: bool = False
+
+    @classmethod
+    def unreadable(cls, error: UnsealError) -> "Diverged":
+        """The answer for a value that cannot be opened."""
+        return cls(str(error), str(error), needs_key=True)
 
 
 @frozen
@@ -188,12 +202,14 @@ OnAnswer = Callable[[Ticket, Answer], None]
 @fast_frozen
 class CodeSource:
     """What the workflow side needs to interpret a run. ``call`` calls the code, and
-    ``read_state`` reads the rows of a keyed actor.
+    ``read_state`` reads the rows of a keyed actor. Requests and answers have values in their stored
+    form, and ``sealer`` converts them for the interpreter.
     """
 
     definition: WorkflowDefinition
     info: RunInfo
     call: CallUserCode
+    sealer: Sealer
     read_state: Callable[[bytes], StatePage] | None = None
 
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.errors import Unavailable
 from flowactor.identity import RunId
@@ -56,10 +57,10 @@ class Clearing:
         fresh_stop: no key at or after this one has a valid ``Fresh`` record.
     """
 
-    start: bytes
-    stop: bytes
+    start: NotPayload
+    stop: NotPayload
     number: int
-    fresh_stop: bytes = b""
+    fresh_stop: NotPayload = b""
 
 
 @record(831)

@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import NodeId
 from flowactor.machine.forks.plan import ForkedFrom
@@ -16,7 +17,7 @@ class RunDetails:
 
     closed_ns: int
     epoch: int
-    input_digest: bytes
+    input_digest: NotPayload
     filing: Filing | None = None
     forked_from: ForkedFrom | None = None
     replaced_by: str = ""

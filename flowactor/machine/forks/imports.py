@@ -10,6 +10,7 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.codec import records
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
 from flowactor.limits import IMPORT_PATIENCE_SECONDS, NANOSECONDS
@@ -39,7 +40,7 @@ class Unfinished:
     ``source``. ``queue`` is the queue that these rows mention, if any.
     """
 
-    source: bytes
+    source: NotPayload
     rows: int
     expires_ns: int
     queue: str = since(QUEUE_APART, default="")

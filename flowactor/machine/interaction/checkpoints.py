@@ -11,7 +11,9 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.codec import records
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record
+from flowactor.codec.sealing import is_sealed
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.commands import ScheduleStep
 from flowactor.machine.history import Checkpoint
@@ -26,7 +28,7 @@ class LastCheckpoint:
     """The history row of a step's newest checkpoint. For ``arguments``, see ``Checkpoint``."""
 
     row: int
-    arguments: bytes
+    arguments: Payload
 
 
 LAST_CHECKPOINTS: Final = ResidentTable[LastCheckpoint]("last_checkpoints")
@@ -47,9 +49,11 @@ class StepCheckpoints:
     def last_row(self, run_id: RunId, call: ScheduleStep) -> int:
         """The history row of the call's newest checkpoint, or 0 if it has none."""
         last = self._last.get(run_id, _key(call.step))
-        if last is None or (last.arguments and last.arguments != digest_of_arguments(call)):
+        if last is None:
             return 0
-        return last.row
+        if not last.arguments or is_sealed(last.arguments) or is_sealed(call.arguments):
+            return last.row  # sealed arguments are compared by the owner, which has the keys
+        return last.row if last.arguments == digest_of_arguments(call) else 0
 
     def has_row(self, run_id: RunId, call: ScheduleStep, row: int) -> bool:
         """True if this history row is a checkpoint of the call's step."""

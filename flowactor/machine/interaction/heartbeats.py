@@ -9,6 +9,7 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.interaction.streams import Streams
@@ -34,9 +35,9 @@ class ReportProgress:
     step: StepKey
     attempt: int
     number: int
-    details: bytes
-    values: tuple[tuple[str, bytes], ...]
-    checkpoints: tuple[tuple[str, bytes], ...] = since(STEP_CHECKPOINTS, default=())
+    details: Payload
+    values: tuple[tuple[str, Payload], ...]
+    checkpoints: tuple[tuple[str, Payload], ...] = since(STEP_CHECKPOINTS, default=())
 
 
 @record(581)
@@ -46,7 +47,7 @@ class Progress:
 
     attempt: int = 0
     number: int = 0
-    details: bytes = b""
+    details: Payload = b""
     reported_ns: int = 0
 
 

@@ -5,6 +5,7 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.limits import STREAM_BYTES_MAX, STREAM_VALUES_MAX
@@ -28,7 +29,7 @@ class StreamHead:
 @record(572)
 @frozen
 class StreamValue:
-    payload: bytes
+    payload: Payload
 
 
 @record(573)

@@ -5,6 +5,7 @@ from typing import Final
 
 from attrs import evolve, frozen
 
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.machine.commands import AnswerUpdate
@@ -20,7 +21,7 @@ class PendingUpdate:
 
     name: str
     accepted_ns: int
-    callers: tuple[bytes, ...] = ()
+    callers: tuple[NotPayload, ...] = ()
 
 
 PENDING_UPDATES: Final = ResidentTable[PendingUpdate]("updates", order=25)

@@ -9,6 +9,7 @@ from hashlib import blake2b
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import InputDigest, Payload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId, StepKey
@@ -75,7 +76,7 @@ class StartChild:
 
     workflow_type: str
     version: int
-    arguments: bytes
+    arguments: StartInput
     timeout_ns: int = 0
     on_parent_close: ParentClose = ParentClose.CANCEL
     on_end: str = ""
@@ -86,7 +87,7 @@ class StartChild:
     delay_ns: int = 0
     if_closed: IfTaken = since(6, default=IfTaken.BY_INPUT)  # noqa: RUF009  # a field
     rerun: Rerun | None = since(6, default=None)  # noqa: RUF009  # a field
-    digest: bytes = since(6, default=b"")
+    digest: InputDigest = since(6, default=b"")  # noqa: RUF009
 
     @property
     def level(self) -> int:
@@ -101,7 +102,7 @@ class SendSignal:
     """Send a signal, as ``SignalRun`` does."""
 
     name: str
-    arguments: bytes
+    arguments: Payload
     trace: str = since(4, default="")
     id: str = since(6, default="")
 
@@ -117,7 +118,7 @@ class SendUpdate:
     """Call an update. The update's result is the reply. An empty ``id`` is generated."""
 
     name: str
-    arguments: bytes
+    arguments: Payload
     id: str = ""
     trace: str = since(4, default="")
 
@@ -185,9 +186,9 @@ class Postpone:
     """Replace the arguments and the delay of a delayed run. ``version`` 0 matches any version."""
 
     version: int
-    arguments: bytes
+    arguments: StartInput
     delay_ns: int
-    digest: bytes = since(6, default=b"")
+    digest: InputDigest = since(6, default=b"")  # noqa: RUF009
 
     @property
     def level(self) -> int:

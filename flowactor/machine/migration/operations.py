@@ -10,6 +10,7 @@ from hashlib import blake2b
 from attrs import frozen
 
 from flowactor.codec import records
+from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import GroupId, Slot
 
@@ -44,8 +45,8 @@ class CopyProgress:
     """
 
     pages: int = 0
-    place: bytes = b""
-    check: bytes = b""
+    place: NotPayload = b""
+    check: NotPayload = b""
     complete: bool = False
 
 
@@ -58,7 +59,7 @@ class ImportRows:
 
     move: int
     after: CopyProgress
-    rows: tuple[bytes, ...]
+    rows: tuple[NotPayload, ...]
     then: CopyProgress
 
 

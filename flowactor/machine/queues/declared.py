@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record, since
 
 
@@ -15,6 +16,6 @@ class Declaration:
 
     actor: str
     release: int
-    arguments: bytes
+    arguments: Payload
     shards: int = 1
     withdrawn: bool = since(6, default=False)

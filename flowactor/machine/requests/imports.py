@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId
@@ -39,10 +40,10 @@ class ImportRun:
     started_ns: int
     position: int
     details: RunDetails
-    digest: bytes
+    digest: NotPayload
     after: int = 0
     rows: tuple[ImportedRow, ...] = ()
-    result: bytes | None = None
+    result: Payload | None = None
     failure: Failure | None = None
 
     @property

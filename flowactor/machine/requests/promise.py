@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.machine.events import PromiseSettled
 from flowactor.machine.failures import Failure
@@ -24,7 +25,7 @@ class SettlePromise:
     workflow_id: str
     run_id: str
     key: str
-    value: bytes = b""
+    value: Payload = b""
     failure: Failure | None = None
 
     def apply(self, state: MachineState) -> Reply:

@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.limits import ENDS_REFUSED_MAX, INBOX_ITEMS_MAX
 from flowactor.machine.events import SignalReceived
@@ -32,7 +33,7 @@ class SignalRun:
     workflow_id: str
     run_id: str
     name: str
-    arguments: bytes
+    arguments: Payload
     start: StartRun | None = since(UPDATES, default=None)  # noqa: RUF009  # a field
     trace: str = since(4, default="")
     id: str = since(REPEATABLE_SIGNALS, default="")

@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
 
+from flowactor.codec.payload_marks import InputDigest, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import (
@@ -58,13 +59,13 @@ class StartRun:
     run_id: RunId
     workflow_type: str
     version: int
-    arguments: bytes
+    arguments: StartInput
     origin: NodeId
     timeout_ns: int = 0
     trace: str = since(4, default="")
     filing: Filing | None = since(4, default=None)  # a field
     policy: StartPolicy | None = since(REPAIR, default=None)  # a field
-    digest: bytes = since(DIGESTS_IN_ADVANCE, default=b"")
+    digest: InputDigest = since(DIGESTS_IN_ADVANCE, default=b"")
 
     @property
     def level(self) -> int:

@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.limits import INBOX_ITEMS_MAX, UPDATES_PENDING_MAX
 from flowactor.machine.commands import AnswerUpdate
@@ -35,7 +36,7 @@ class UpdateRun:
     run_id: str
     id: str
     name: str
-    arguments: bytes
+    arguments: Payload
     start: StartRun | None = None
     refusal: Failure | None = None
     trace: str = since(4, default="")

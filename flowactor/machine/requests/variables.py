@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.fast_frozen import fast_frozen
 from flowactor.machine.replies import Done, Rejected, Reply, Written
@@ -19,7 +20,7 @@ class WriteVariable:
     needs = Role.OPERATOR
 
     name: str
-    value: bytes | None
+    value: Payload | None
 
     def apply(self, state: MachineState) -> Reply:
         """Set or delete the variable, whatever its version."""
@@ -39,7 +40,7 @@ class CompareAndSetVariable:
 
     name: str
     expected: int
-    value: bytes
+    value: Payload
 
     def apply(self, state: MachineState) -> Reply:
         """Set the variable, or reject the request if its version has changed."""

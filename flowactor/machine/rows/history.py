@@ -11,6 +11,7 @@ from typing import Any, Final
 from attrs import evolve, frozen
 
 from flowactor.codec import records
+from flowactor.codec.payload_marks import StartInput
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.machine.events import RunStarted
@@ -69,7 +70,7 @@ def _started(rows: RowReader, run_id: RunId) -> RunStarted | None:
 class FirstInput:
     """The arguments of a run before it first continued as new. Since level 6."""
 
-    arguments: bytes
+    arguments: StartInput
 
 
 @record(832)

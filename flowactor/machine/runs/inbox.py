@@ -10,6 +10,7 @@ from typing import Any, Final, cast
 from attrs import evolve, frozen
 
 from flowactor.codec import records
+from flowactor.codec.sealing import plain_size
 from flowactor.identity import RunId
 from flowactor.limits import INBOX_VALUE_BYTES_MAX
 from flowactor.machine.events import RunEvent, RunStarted, SignalReceived, UpdateReceived
@@ -31,7 +32,8 @@ _PAGE_ROWS: Final = 8
 @frozen
 class StoredArguments:
     """Stands for the arguments of an event in ``RunState.inbox`` that are only in its row. It is
-    deliberately not ``bytes``, so that it cannot be mistaken for a value.
+    deliberately not ``bytes``, so that it cannot be mistaken for a value. ``size`` is that of the
+    plain value.
     """
 
     size: int
@@ -130,7 +132,7 @@ def waiting_signals(run: RunState) -> dict[int, SignalReceived]:
 
 def _without_large_arguments(event: RunEvent) -> RunEvent:
     if isinstance(event, _WITH_ARGUMENTS) and len(event.arguments) > INBOX_VALUE_BYTES_MAX:
-        return evolve(event, arguments=cast("bytes", StoredArguments(len(event.arguments))))
+        return evolve(event, arguments=cast("bytes", StoredArguments(plain_size(event.arguments))))
     return event
 
 

@@ -8,7 +8,13 @@ from attrs import evolve, frozen
 from flowactor.codec import payloads
 from flowactor.codec.compact_form import comparable
 from flowactor.codec.context_envelope import without_context
-from flowactor.errors import EndlessLoop, ForeignAwait, InvalidInput, WorkflowMisuse
+from flowactor.errors import (
+    DeterminismViolation,
+    EndlessLoop,
+    ForeignAwait,
+    InvalidInput,
+    WorkflowMisuse,
+)
 from flowactor.identity import describe_key
 from flowactor.machine.actors.rows import subject_of
 from flowactor.machine.commands import (
@@ -69,6 +75,18 @@ class Mismatch:
             f"(command {self.index + 1} of an activation):\n{self.sides}"
             f"{_SET_ORDER if may_be_a_set else ''}"
         )
+
+    def as_error(self, where: str) -> DeterminismViolation:
+        """Return the error that reports this mismatch."""
+        error = DeterminismViolation(f"{where}: {self}")
+        error._mismatch = self  # noqa: SLF001  # not a part of the public error
+        return error
+
+    @staticmethod
+    def behind(error: object) -> "Mismatch | None":
+        """The inverse of ``as_error``. None for any other error."""
+        found = getattr(error, "_mismatch", error)
+        return found if isinstance(found, Mismatch) else None
 
     @property
     def sides(self) -> str:

@@ -9,6 +9,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from flowactor.codec import payloads, records
+from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.codec.typed_input import typed_input
 from flowactor.errors import NotFound
@@ -25,7 +26,7 @@ class CheckUpdate:
     """Answered with the encoded ``Failure`` of the validator, or with no bytes."""
 
     name: str
-    arguments: bytes
+    arguments: Payload
 
 
 @record(566)
@@ -34,7 +35,7 @@ class CheckPromise:
     """Answered with the payload of the value, which is given as a payload or as JSON."""
 
     key: str
-    value: bytes
+    value: Payload
     json: str
 
 

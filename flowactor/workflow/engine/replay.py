@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import frozen
 
-from flowactor.errors import DeterminismViolation, MalformedDataError
+from flowactor.errors import MalformedDataError
 from flowactor.fast_frozen import fast_frozen
 from flowactor.machine.commands import Command
 from flowactor.machine.events import RunEvent, RunStarted
@@ -144,7 +144,5 @@ def replay(
     if divergence is not None:
         interpreter.close()
         run = f"{info.workflow_type} v{info.version}, run {info.run_id}"
-        raise DeterminismViolation(
-            f"{run}, activation {divergence.position}: {divergence.mismatch}"
-        )
+        raise divergence.mismatch.as_error(f"{run}, activation {divergence.position}")
     return interpreter

@@ -4,7 +4,7 @@ from collections.abc import Generator, Iterable, Sequence
 from typing import Final
 
 from flowactor.codec import records
-from flowactor.errors import DeterminismViolation, NotFound
+from flowactor.errors import NotFound
 from flowactor.identity import QUEUE_TYPE, StepKey, describe_key
 from flowactor.limits import (
     ACTIVATION_BYTES_MAX,
@@ -136,7 +136,7 @@ class ActorInterpreter:
         if self._rows.lost is not None:
             raise self._rows.lost
         if mismatch := compare(recorded, produced, message.reread):
-            raise DeterminismViolation(f"{self._info.workflow_id}, in {message.name}: {mismatch}")
+            raise mismatch.as_error(f"{self._info.workflow_id}, in {message.name}")
 
     def _begin(self, begin: BeginMessage, *, validates: bool) -> MessageInterpreter:
         self.begun += 1

@@ -1,0 +1,35 @@
+"""The types that say whether a ``bytes`` field of a record holds a user's value.
+
+Every such field has one of these types, and a test fails if one has plain ``bytes``. They are all
+``bytes`` at run time and in the encoding. ``machine.record_values`` reads the marks to find the
+values that a node must encrypt.
+"""
+
+import enum
+from typing import Annotated
+
+
+class Mark(enum.Enum):
+    """What a field holds. The aliases below explain each kind."""
+
+    PAYLOAD = enum.auto()
+    START_INPUT = enum.auto()
+    INPUT_DIGEST = enum.auto()
+    STATE_ROWS = enum.auto()
+    NOT_PAYLOAD = enum.auto()
+
+
+Payload = Annotated[bytes, Mark.PAYLOAD]
+"""A user's encoded value, or something that reveals one. Empty bytes stand for no value."""
+
+StartInput = Annotated[bytes, Mark.START_INPUT]
+"""The arguments of a run. The state machine compares them with those of a repeated start."""
+
+InputDigest = Annotated[bytes, Mark.INPUT_DIGEST]
+"""The digest of a large ``StartInput``, which was computed in advance from its plain form."""
+
+StateRows = Annotated[tuple[tuple[bytes, bytes], ...], Mark.STATE_ROWS]
+"""Keys and values from the state of a keyed actor. The key determines what the value is."""
+
+NotPayload = Annotated[bytes, Mark.NOT_PAYLOAD]
+"""The engine's own bytes: a key, a digest, or records that are already in their stored form."""

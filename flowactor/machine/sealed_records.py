@@ -1,0 +1,107 @@
+"""Seals and opens all users' values in a record. The state machine itself never does either: it
+only copies what the nodes have sealed.
+"""
+
+from collections.abc import Callable
+from functools import lru_cache, partial
+from typing import Final, TypeVar
+
+from flowactor.codec.sealing import Sealer, is_sealed, key_id_of, plain_size
+from flowactor.errors import UnsealError
+from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE
+from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD
+from flowactor.machine.failures import Failure
+from flowactor.machine.queues.counts import SCHEDULE_COUNTS
+from flowactor.machine.record_values import Conversion, converted
+from flowactor.machine.sealed_failures import is_sealed_failure, open_failure, seal_failure
+
+T = TypeVar("T")
+
+_PLAIN_ROWS: Final = {
+    QUEUE_TYPE: (b"",),
+    SCHEDULE_TYPE: (HEAD, SCHEDULE_COUNTS, ATTRIBUTE + b"paused", ENTRY + b"recent\x00"),
+}
+"""The prefixes of the rows that the state machine, the metrics and ``status`` read without a key.
+They hold ids, times and counters, but no values.
+"""
+_CONVERSIONS_MAX: Final = 64
+"""A node needs a few. Only tests and simulations have several nodes in one process."""
+
+
+def sealed(record: T, sealer: Sealer, actor_type: str = "") -> T:
+    """Return the stored form of a record whose values are plain. If the record has rows of a keyed
+    actor, ``actor_type`` is the type of that actor.
+    """
+    return converted(record, _sealing(sealer, _PLAIN_ROWS.get(actor_type, ())))
+
+
+def sealed_copy(record: T, sealer: Sealer) -> T:
+    """Like ``sealed``, for a record from an export. Values that are encrypted stay as they are.
+
+    Raises:
+        UnsealError: a value is damaged.
+    """
+
+    def once(seal: Callable[[bytes], bytes], data: bytes) -> bytes:
+        return data if key_id_of(data) else seal(sealer.open(data))
+
+    sealing = _sealing(sealer, ())
+    payload, start_input = partial(once, sealing.payload), partial(once, sealing.start_input)
+    return converted(record, Conversion(payload, start_input, sealing.failure))
+
+
+def opened(record: T, sealer: Sealer) -> T:
+    """Return a stored record, or a tuple of them, with plain values.
+
+    Raises:
+        UnsealError: a key is missing, or a value is damaged.
+    """
+    return converted(record, opening(sealer))
+
+
+def opened_if_possible(failure: Failure, sealer: Sealer) -> Failure:
+    """Open an error for the node's own log. If that fails, its message names the key."""
+    try:
+        return open_failure(failure, sealer)
+    except UnsealError:
+        return failure
+
+
+@lru_cache(_CONVERSIONS_MAX)
+def opening(sealer: Sealer) -> Conversion:
+    """The conversion that ``opened`` applies."""
+    return Conversion(sealer.open, sealer.open, partial(open_failure, sealer=sealer))
+
+
+@lru_cache(_CONVERSIONS_MAX)
+def _sealing(sealer: Sealer, plain_rows: tuple[bytes, ...]) -> Conversion:
+    return Conversion(
+        sealer.seal,
+        partial(sealer.seal, is_start=True),
+        partial(seal_failure, sealer=sealer),
+        # An unkeyed digest would let anybody test guesses. The machine uses the HMAC instead.
+        lambda digest: digest if sealer.keys is None else b"",
+        lambda key: key.startswith(plain_rows),
+    )
+
+
+def plain_bytes(record: object, *, only_sealed: bool = False) -> int:
+    """Return the size of a record's values in their plain form. This needs no key."""
+    total = 0
+
+    def payload(data: bytes) -> bytes:
+        nonlocal total
+        if not only_sealed or is_sealed(data):
+            total += plain_size(data)
+        return data
+
+    def failure(error: Failure) -> Failure:
+        nonlocal total
+        if not only_sealed or is_sealed_failure(error):
+            total += len(error.message) + plain_size(error.details)
+        if error.cause is not None:
+            failure(error.cause)
+        return error
+
+    converted(record, Conversion(payload, payload, failure))
+    return total

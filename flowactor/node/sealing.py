@@ -1,0 +1,59 @@
+"""The background task of a node that has keys or compresses values."""
+
+from collections.abc import Callable, Mapping
+from typing import Final, NoReturn
+
+import trio
+
+from flowactor.cluster.group_runtime import GroupRuntime
+from flowactor.cluster.peers.connections import PeerConnections
+from flowactor.codec.sealing import Sealer
+from flowactor.errors import ConfigurationError
+from flowactor.identity import GroupId
+from flowactor.machine.level import SEALED_VALUES
+from flowactor.placement import Topology
+from flowactor.placement.level_hold import is_level_held
+
+_CHECK_SECONDS: Final = 1.0
+
+
+async def watch_sealing(
+    sealer: Sealer,
+    runtimes: Mapping[GroupId, GroupRuntime],
+    topology: Callable[[], Topology],
+    links: PeerConnections,
+) -> NoReturn:
+    """Read the key file when it changes, and let the runs that waited for a key try again.
+
+    Raises:
+        ConfigurationError: the cluster cannot store sealed values. This stops the node.
+    """
+    ring = sealer.ring
+    while True:
+        await trio.sleep(_CHECK_SECONDS)
+        sealer.refresh()
+        if sealer.ring is not ring:
+            ring = sealer.ring
+            for runtime in runtimes.values():
+                runtime.run_actors.keys_changed()
+        if obstacle := _obstacle(topology(), links):
+            raise (
+                ConfigurationError(
+                    f"--keys and --compress (keys= and compress= in Python) need level"
+                    f" {SEALED_VALUES}, but {obstacle}. Start this node without them, upgrade all"
+                    " nodes, release the level if it is held, and then add the options"
+                )
+            )
+
+
+def _obstacle(topology: Topology, links: PeerConnections) -> str:
+    """Why the level will not rise by itself. Empty if it is high enough, or may still rise."""
+    if topology.feature_level >= SEALED_VALUES:
+        return ""
+    for node in topology.nodes_in_order():
+        is_member = not node.state.is_gone and links.connected(node.id)
+        if is_member and (level := links.level_of(node.id)) < SEALED_VALUES:
+            return f"node {node.id} knows only level {level}"
+    if is_level_held(topology):
+        return f"the cluster is held at level {topology.feature_level}"
+    return ""
