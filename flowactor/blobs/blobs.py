@@ -234,8 +234,10 @@ class Blobs:
         with ExitStack() as on_error:
             download = on_error.enter_context(closing(self._download("open_sync", blob)))
             _check_stream(download.begin(), blob)
-            binary = io.BufferedReader(RawBlobReader(download), CHUNK_BYTES)
-            file = binary if mode == "rb" else io.TextIOWrapper(binary, encoding, errors, newline)
+            binary: Any = io.BufferedReader(RawBlobReader(download), CHUNK_BYTES)
+            file: io.BufferedReader | io.TextIOWrapper = binary
+            if mode == "r":
+                file = io.TextIOWrapper(binary, encoding, errors, newline)
             on_error.pop_all()
             return file
 

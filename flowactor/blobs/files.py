@@ -40,7 +40,8 @@ def _finished(upload: Upload) -> Blob[Any]:
 
 
 def _bytes_of(data: "ReadableBuffer") -> memoryview:
-    if isinstance(data, str):  # type: ignore[unreachable]  # callers may ignore the annotation
+    given: object = data  # callers need not respect the annotation
+    if isinstance(given, str):
         raise TypeError("this blob takes bytes: encode the string, or use create_sync('w')")
     view = memoryview(data)
     return view.cast("B") if view.c_contiguous and view.nbytes else memoryview(view.tobytes())
