@@ -16,7 +16,7 @@ from flowactor.client.views.family import tree_rows
 from flowactor.cluster.protocol.family import ChildView, FamilyView
 from flowactor.cluster.protocol.requests import Ended
 from flowactor.cluster.protocol.run_views import RunView, StepView
-from flowactor.errors import Forbidden, NotFound
+from flowactor.errors import Forbidden, NotFound, UnsealError
 from flowactor.identity import ACTOR_VERSION, describe_version
 from flowactor.security import Role
 from flowactor.web.graph import graph_of
@@ -186,7 +186,7 @@ async def _streams(page: RunPage) -> Values | None:
     for stream in page.run.calls.streams[:_STREAMS_SHOWN]:
         after = max(stream.dropped, stream.last - _VALUES_SHOWN)
         reader = page.handle.stream_json(stream.name, after=after, follow=False)
-        with suppress(NotFound):  # they were dropped just now
+        with suppress(NotFound, Forbidden, UnsealError):  # dropped just now, or encrypted
             values = [await anext(reader, None) for _ in range(stream.last - after)]
             newest[stream.name] = " ".join(json.dumps(each, ensure_ascii=False) for each in values)
     return {"newest": newest} if page.run.calls.streams else None
