@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from os import PathLike
 from typing import Final
 
 from attrs import evolve, frozen
@@ -9,10 +10,12 @@ from attrs import evolve, frozen
 from flowactor.client import Client
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.codec.escaping import escaped
-from flowactor.errors import Forbidden, NotFound
+from flowactor.codec.sealing import Sealer
+from flowactor.errors import Forbidden, NotFound, UnsealError
 from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, describe_version
 from flowactor.machine.replies import RunStatus
-from flowactor.testing.replay import Replayed, Verdict, replay_histories
+from flowactor.machine.sealed_records import opened
+from flowactor.testing.replay import Replayed, Verdict, replay_histories, sealer_of
 from flowactor.testing.stored_actors import check_actor
 from flowactor.workflow import App
 
@@ -81,6 +84,7 @@ async def check_deployment(
     types: tuple[str, ...] = (),
     strict: bool = False,
     progress: Callable[[int, int], object] | None = None,
+    keys: str | PathLike[str] | None = None,
 ) -> DeploymentReport:
     """Check new code by replaying every open run in this process. This executes no steps and
     changes nothing.
@@ -91,7 +95,13 @@ async def check_deployment(
         types: the workflow types to check. By default, all are checked.
         strict: also report code that uses its process's clocks, random numbers or files.
         progress: called after each run with the number of runs checked so far and the total.
+        keys: the key file, if the nodes encrypt values. Checking encrypted actors also needs the
+            operator role.
+
+    Raises:
+        KeyMissing: a run that is not parked needs a key that was not given.
     """
+    sealer = sealer_of(keys)
     counts = (await client.select(type=types or None, status=_OPEN).page(0)).counts
     sizes, missing = Counter[str](), {}
     for name, _, count in counts:
@@ -103,7 +113,7 @@ async def check_deployment(
     checked, found = 0, []
     for name in sizes:
         async for run in client.select(type=name, status=_OPEN):
-            if result := await _check(app, client, run, strict):
+            if result := await _check(app, client, run, sealer, strict):
                 checked += 1
                 if result.verdict is not Verdict.OK or run.status is RunStatus.PARKED:
                     found.append(evolve(result, status=run.status.value))
@@ -120,7 +130,9 @@ async def check_deployment(
     )
 
 
-async def _check(app: App, client: Client, run: RunView, strict: bool) -> Replayed | None:
+async def _check(
+    app: App, client: Client, run: RunView, sealer: Sealer, strict: bool
+) -> Replayed | None:
     """None if the run has ended meanwhile."""
     if run.version == ACTOR_VERSION:
         return await check_actor(app, client, run)
@@ -130,6 +142,12 @@ async def _check(app: App, client: Client, run: RunView, strict: bool) -> Replay
         return None
     if history.status != "open":
         return None
+    try:
+        history = evolve(history, rows=opened(history.rows, sealer))
+    except UnsealError as error:
+        if run.status is not RunStatus.PARKED:
+            raise  # the new code is not at fault
+        return Replayed("", Verdict.UNREADABLE, history.info, problem=str(error))
     return replay_histories(app, [history], strict=strict).results[0]
 
 

@@ -17,11 +17,16 @@ from attrs import evolve, frozen
 from flowactor.client.exports import HISTORY_SUFFIX, ExportedHistory, read_histories
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.codec.escaping import escaped, escaped_message
+from flowactor.codec.sealing import Sealer
 from flowactor.codec.text import utf8_lines
-from flowactor.errors import DeterminismViolation, MalformedDataError
+from flowactor.conversions import to_path
+from flowactor.errors import DeterminismViolation, MalformedDataError, UnsealError
 from flowactor.identity import describe_types
 from flowactor.lazy_names import import_everything
 from flowactor.machine.commands import Command, FailRun
+from flowactor.machine.sealed_records import opened
+from flowactor.security.key_file import read_ring
+from flowactor.security.keys import Keys
 from flowactor.workflow import (
     App,
     Divergence,
@@ -64,7 +69,7 @@ class Verdict(enum.Enum):
     UNREGISTERED = "unregistered"
     """The app has no such type, or not in this version."""
     UNREADABLE = "unreadable"
-    """This is no whole history, or none that this flowactor knows."""
+    """The history is incomplete, has an unknown format, or needs a key that was not given."""
 
 
 @frozen
@@ -154,7 +159,13 @@ class Report:
         return "\n".join([*map(str, self.failed), *filter(None, (self.hint,)), self.summary])
 
 
-def replay_histories(app: App, histories: Iterable[Source], *, strict: bool = True) -> Report:
+def replay_histories(
+    app: App,
+    histories: Iterable[Source],
+    *,
+    strict: bool = True,
+    keys: str | PathLike[str] | None = None,
+) -> Report:
     """Replay each history with the code of its type and version.
 
     Has no side effects: steps are not executed, and workflow logs are not written.
@@ -164,39 +175,51 @@ def replay_histories(app: App, histories: Iterable[Source], *, strict: bool = Tr
         histories: exported histories, or files and folders with them.
         strict: also report any use of this process's clocks, random numbers and files, which differ
             between nodes.
+        keys: the key file, if the histories come from nodes that encrypt values.
 
     Raises:
         OSError: a file or folder does not exist or cannot be read.
+        ConfigurationError: the key file cannot be used.
     """
-    return Report(tuple(_replayed(app, histories, strict=strict)))
+    return Report(tuple(_replayed(app, histories, sealer_of(keys), strict=strict)))
 
 
-def assert_replays(app: App, *histories: Source, strict: bool = True) -> None:
+def sealer_of(keys: str | PathLike[str] | None) -> Sealer:
+    """What opens the values of histories. Without a key file, it only decompresses them."""
+    return Sealer(None if keys is None else Keys(read_ring(to_path(keys))))
+
+
+def assert_replays(
+    app: App, *histories: Source, strict: bool = True, keys: str | PathLike[str] | None = None
+) -> None:
     """Assert that there is at least one history, and that all histories replay with this code.
 
     Args:
         app: the code.
         *histories: exported histories, or files and folders with them.
         strict: see ``replay_histories``.
+        keys: the key file, if the histories come from nodes that encrypt values.
 
     Raises:
         AssertionError: a history does not match. The message describes each difference.
         OSError: a file or folder does not exist or cannot be read.
     """
     __tracebackhide__ = True
-    report = replay_histories(app, histories, strict=strict)
+    report = replay_histories(app, histories, strict=strict, keys=keys)
     if not report.agrees:
         raise AssertionError(str(report))
 
 
-def _replayed(app: App, histories: Iterable[Source], *, strict: bool) -> Iterator[Replayed]:
+def _replayed(
+    app: App, histories: Iterable[Source], sealer: Sealer, *, strict: bool
+) -> Iterator[Replayed]:
     for given in histories:
         if isinstance(given, ExportedHistory):
-            yield _replay(app, "", given, strict=strict)
+            yield _replay(app, "", given, sealer, strict=strict)
             continue
         for source, history in histories_in(Path(given)):
             if isinstance(history, ExportedHistory):
-                yield _replay(app, source, history, strict=strict)
+                yield _replay(app, source, history, sealer, strict=strict)
             else:
                 yield Replayed(source, Verdict.UNREADABLE, problem=str(history))
 
@@ -218,13 +241,15 @@ def histories_in(path: Path) -> Iterator[tuple[str, ExportedHistory | MalformedD
             yield str(file), MalformedDataError("this file holds no history")
 
 
-def _replay(app: App, source: str, history: ExportedHistory, *, strict: bool) -> Replayed:
+def _replay(
+    app: App, source: str, history: ExportedHistory, sealer: Sealer, *, strict: bool
+) -> Replayed:
     import_everything()
     info = history.info
     result = Replayed(source, Verdict.OK, info, history.status)
     try:
-        past = history.activations()
-    except MalformedDataError as error:
+        past = evolve(history, rows=opened(history.rows, sealer)).activations()
+    except (MalformedDataError, UnsealError) as error:
         return evolve(result, verdict=Verdict.UNREADABLE, problem=str(error))
     result = evolve(result, activations=len(past))
     definition = app.find(info.workflow_type, info.version)

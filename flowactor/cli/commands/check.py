@@ -2,13 +2,14 @@
 
 import os
 import sys
+from pathlib import Path
 
 import click
 
 from flowactor.cli.commands.node import fix_hash_seed, load_app
 from flowactor.cli.commands.replay import document
 from flowactor.cli.exit_codes import Exit
-from flowactor.cli.options import client_command
+from flowactor.cli.options import client_command, keys_option
 from flowactor.cli.output import Output
 from flowactor.client import Client
 from flowactor.errors import InvalidInput
@@ -36,9 +37,15 @@ Example:
     " remaining types.",
 )
 @click.option("--strict", is_flag=True, help="Also report use of clocks, random numbers and files.")
+@keys_option("The key file of the nodes, if they encrypt values.")
 @client_command
 async def check(
-    client: Client, output: Output, app_path: str, types: tuple[str, ...], strict: bool
+    client: Client,
+    output: Output,
+    app_path: str,
+    types: tuple[str, ...],
+    strict: bool,
+    keys: Path | None,
 ) -> Exit:
     """Report which open runs the new code would park.
 
@@ -54,7 +61,9 @@ async def check(
         if is_watched:
             click.echo(f"\rreplayed {done:,} of {total:,}", nl=False, err=True)
 
-    report = await check_deployment(app, client, types=types, strict=strict, progress=progress)
+    report = await check_deployment(
+        app, client, types=types, strict=strict, progress=progress, keys=keys
+    )
     if is_watched and report.checked:
         click.echo(err=True)
     if output.as_json:

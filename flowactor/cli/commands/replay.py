@@ -8,7 +8,7 @@ import click
 
 from flowactor.cli.commands.node import fix_hash_seed, load_app
 from flowactor.cli.exit_codes import Exit
-from flowactor.cli.options import call_to_exit, json_option
+from flowactor.cli.options import call_to_exit, json_option, keys_option
 from flowactor.cli.output import Output
 from flowactor.errors import ConfigurationError
 from flowactor.testing.replay import Replayed, Report, replay_histories
@@ -40,8 +40,11 @@ Example:
 @click.option(
     "--lenient", is_flag=True, help="Allow workflow code to use clocks, random numbers and files."
 )
+@keys_option("The key file of the nodes, if the histories are encrypted.")
 @json_option
-def replay(paths: tuple[Path, ...], app_path: str, lenient: bool, as_json: bool) -> None:
+def replay(
+    paths: tuple[Path, ...], app_path: str, lenient: bool, keys: Path | None, as_json: bool
+) -> None:
     """Check that the current code can continue exported runs.
 
     Replays exported histories (files, or folders with them) and compares the commands that the code
@@ -55,7 +58,7 @@ def replay(paths: tuple[Path, ...], app_path: str, lenient: bool, as_json: bool)
 
     def body() -> Exit:
         try:
-            report = replay_histories(load_app(app_path), paths, strict=not lenient)
+            report = replay_histories(load_app(app_path), paths, strict=not lenient, keys=keys)
         except OSError as error:
             raise ConfigurationError(
                 f"{error.filename} cannot be read: {error.strerror}"
