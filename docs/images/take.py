@@ -20,7 +20,7 @@ from tests.processes.nodes import start_cold
 from tests.processes.tab import Tab
 
 PAGES = {
-    "run": ("/run?id=order-7041", 512),
+    "run": ("/run?id=order-7041", 826),
     "whole-run": ("/run?id=order-7043", 1700),
     "runs": ("/", 620),
     "failing": ("/run?id=order-7013", 800),

@@ -56,7 +56,8 @@ class Timeline:
         )
         if len({bar.node for bar in history.owners.bars}) > 1:
             self.rows.insert(0, history.owners)
-        spans = [span for row in history.rows for span in self._spans(row)]
+        self._spans_of: Final = {row: self._spans(row) for row in history.rows}
+        spans = [span for each in self._spans_of.values() for span in each]
         work = [(start, end) for kind, start, end in spans if kind not in _IDLE]
         self._axis: Final = Axis(history.start_ns, self._end_ns, work)
         self.ticks: Final = self._axis.ticks()
@@ -83,7 +84,7 @@ class Timeline:
     def group_bars(self, group: Group[Row]) -> list[Bar]:
         """The bars to draw for a group. On top, a mark shows each time that a member failed."""
         failed = [row.end_ns for row in group.members if row.outcome == "failed"]
-        bars = self._joined(span for row in group.members for span in self._spans(row))
+        bars = self._joined(span for row in group.members for span in self._spans_of[row])
         return bars + self._joined(("failure", end_ns, end_ns) for end_ns in failed)
 
     def _spans(self, row: Row) -> list[tuple[str, int, int]]:

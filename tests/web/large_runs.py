@@ -76,4 +76,15 @@ async def publish_photo(photo: Photo, times: int = 1) -> None:
         await shrink(photo)
 
 
-app = fa.App([Album, shrink_one, publish_photo])
+@fa.step(retry=fa.RetryPolicy(initial_interval=3600))
+async def call_printer(number: int) -> None:
+    fa.logger.info("calling printer %d", number)
+    raise ConnectionError("the printer is offline")
+
+
+@fa.workflow
+async def print_photos(count: int) -> None:
+    await fa.gather(fa.sleep(3 * 86_400), *(call_printer(number) for number in range(count)))
+
+
+app = fa.App([Album, shrink_one, publish_photo, print_photos])

@@ -8,7 +8,7 @@ import pytest
 import flowactor as fa
 from flowactor.web import histories
 from tests.processes.tab import Tab, needs_browser
-from tests.web.large_runs import Album, Photo, app, publish_photo, shrink_one
+from tests.web.large_runs import Album, Photo, app, print_photos, publish_photo, shrink_one
 
 pytestmark = pytest.mark.long
 COVER, BROKEN = Photo(number=1), Photo(number=107)
@@ -59,6 +59,16 @@ def test_counts_cover_the_whole_run(node, visitor, monkeypatch):
     assert "6 of 6 done" in page
     assert page.index("<h3>Result") < page.index('id="timeline"')
     assert "$type" not in page
+
+
+def test_pending_steps_and_log_lines_are_folded(node, visitor):
+    """Steps that wait for a retry are one row beside the timer, and older lines are hidden."""
+    reach(node.client.start(print_photos.run, 25, id="pending"), "attempt_failed", 25)
+    page = visitor.get("/run?id=pending").text
+    assert page.count('title="25 retrying"') == 2
+    assert page.count('<tr id="wait-') == 20
+    assert ">in 3 d<" in page
+    assert "10 earlier lines" in page
 
 
 def test_children_are_grouped_by_type(node, visitor):
