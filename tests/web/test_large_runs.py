@@ -83,6 +83,14 @@ def test_children_are_grouped_by_type(node, visitor):
     assert "not shown" not in page
 
 
+def test_a_saga_shows_its_compensations(node, visitor):
+    """Only the compensation is marked, and the fork's button says where it will start."""
+    node.client.start(publish_photo.run, BROKEN, id="saga").wait(30)
+    page = visitor.get("/run?id=saga").text
+    assert re.findall(r">undo</span> (\w+)", page) == ["remove_upload"]
+    assert "Retry from the first compensated step" in page
+
+
 def test_the_fork_button_says_what_it_does(node, visitor):
     """It speaks of a failed step only if there is one."""
     node.client.start(shrink_one.run, BROKEN, id="failed").wait(30)

@@ -172,7 +172,7 @@ def _command(command: commands.Command) -> _Entry:
         case commands.MarkPatch():
             return "patched", command.name, b""
         case commands.MarkUndo():
-            return _NO_EVENT
+            return _compensation(command)
         case commands.CancelStep():
             return "step_cancelled", describe_key(command.step), b""
         case commands.ArmTimer():
@@ -225,6 +225,15 @@ def _message(item: Send | MessageAnswered | ReplyReceived) -> tuple[str, str, by
                 detail,
                 outcome.result,
             )
+
+
+def _compensation(mark: commands.MarkUndo) -> _Entry:
+    """Name the saga's task, and count its branches that are older than the saga's block."""
+    parts = [f"in branch {'.'.join(map(str, mark.scope))}"] if mark.scope else []
+    if mark.spawned:
+        parts.append(f"beside {mark.spawned} earlier branch{'es' * (mark.spawned > 1)}")
+    kind = "compensation_ended" if mark.is_finished else "compensation_started"
+    return kind, ", ".join(parts), b""
 
 
 def _is_start(key: StepKey) -> bool:
