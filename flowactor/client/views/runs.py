@@ -63,7 +63,8 @@ def failure(value: Failure | None) -> Json | None:
 
 def ended(workflow_id: str, view: Ended) -> Json:
     """How a run ended, or that it is open."""
-    return {"id": workflow_id} | shape(view) | {"failure": failure(view.failure)}
+    fields = shape(view, without=("withheld",))
+    return {"id": workflow_id} | fields | {"failure": failure(view.failure)}
 
 
 def ended_text(workflow_id: str, view: Ended) -> str:
