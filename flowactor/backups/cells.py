@@ -5,9 +5,11 @@ would find deleted rows in free pages.
 """
 
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Any, Final
+
+import apsw
 
 from flowactor.backups.manifest import GroupCopy
 from flowactor.backups.parts import read_part
@@ -27,6 +29,17 @@ def cells_with(needle: bytes, store: Store, name: str, copy: GroupCopy) -> Itera
     Raises:
         StorageError, OSError: the backup is damaged, or there is no temporary space.
     """
+    connect = _on_disk if store.blocks else _in_memory
+    with connect(store, name, copy) as connection:
+        for table, column in connection.execute(_COLUMNS).fetchall():
+            cell = f"CAST({_quoted(str(column))} AS BLOB)"  # a text would end at a zero byte
+            select = f"SELECT {cell} FROM {_quoted(str(table))} WHERE instr({cell}, ?)"  # noqa: S608
+            for (data,) in connection.execute(select, (needle,)):
+                yield data
+
+
+@contextmanager
+def _on_disk(store: Store, name: str, copy: GroupCopy) -> Iterator[Any]:
     with (
         TemporaryDirectory(prefix="flowactor-search-") as folder,
         closing(DirectoryDisk(folder)) as disk,
@@ -39,11 +52,20 @@ def cells_with(needle: bytes, store: Store, name: str, copy: GroupCopy) -> Itera
                 offset += part.size_bytes
         with closing(disk.connect(_STATE)) as connection:
             connection.execute("PRAGMA locking_mode = EXCLUSIVE").fetchall()
-            for table, column in connection.execute(_COLUMNS).fetchall():
-                cell = f"CAST({_quoted(str(column))} AS BLOB)"  # a text would end at a zero byte
-                select = f"SELECT {cell} FROM {_quoted(str(table))} WHERE instr({cell}, ?)"  # noqa: S608
-                for (data,) in connection.execute(select, (needle,)):
-                    yield data
+            yield connection
+
+
+@contextmanager
+def _in_memory(store: Store, name: str, copy: GroupCopy) -> Iterator[Any]:
+    """For a store in memory, as in a simulation, which may not use real files."""
+    image = bytearray().join(read_part(store, name, part) for part in copy.state)
+    image[18:20] = b"\x01\x01"  # the header's journal mode: a database in memory has no WAL
+    with (
+        translated(f"the copy of group {copy.group}"),
+        closing(apsw.Connection(":memory:")) as connection,
+    ):
+        connection.deserialize("main", bytes(image))
+        yield connection
 
 
 def _quoted(identifier: str) -> str:
