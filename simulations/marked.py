@@ -18,7 +18,17 @@ from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE
 from flowactor.simulation.checks.secrecy import marker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import Disaster
-from flowactor.simulation.scenario import Act, Depth, Fork, Reimport, Scenario, Start, Write
+from flowactor.simulation.scenario import (
+    Act,
+    Depth,
+    Fork,
+    Pause,
+    Reimport,
+    Resume,
+    Scenario,
+    Start,
+    Write,
+)
 from flowactor.simulation.sealing import Rotation, Sealing
 from flowactor.simulation.world import World
 from simulations import workflows
@@ -331,13 +341,27 @@ class MarkedRepair:
         return await fail_in_origin(expect(kept, "result kept by a fork"), origin)
 
 
+@fa.step
+async def linger(text: str) -> str:
+    await trio.sleep(0.5)
+    return remarked(text, "result during a pause")
+
+
+@fa.workflow
+class MarkedPause:
+    """Is paused while its step runs, so the result is recorded without an activation."""
+
+    async def run(self, text: str) -> None:
+        expect(await linger(text), "result during a pause")
+
+
 # -- the workload -------------------------------------------------------------------------------
 
 _STARTED: Final = (MarkedSteps, MarkedMessages, MarkedRequests, MarkedRepair)
 vault: Final = fa.App(
     [
         *(known.cls for known in workflows.app.definitions),
-        *(*_STARTED, MarkedChild, MarkedDesk, MarkedLocker),
+        *(*_STARTED, MarkedChild, MarkedDesk, MarkedLocker, MarkedPause),
     ],
     name="vault",
     queues=[fa.Queue("vault", concurrency=1)],
@@ -365,6 +389,10 @@ def marked_acts(begin: float, end: float, *, is_long: bool) -> list[Act]:
     number = int.from_bytes(marker("directly written value").encode())
     return [
         *(Start(begin, cls.__name__, PREFIX + cls.__name__, (text,)) for cls in _STARTED),
+        Start(begin, "MarkedPause", "paused", (text,)),
+        Pause(round(begin + 0.3, 3), "paused"),
+        Resume(round(begin + 1, 3), "paused"),
+        Write(begin, "marked", 0, client=2),  # opens the session that the fast path needs
         Write(end, "marked", number, client=2),
         Reimport(round((begin + end) / 2, 3), repair, client=3),
         Fork(end, repair, client=3),

@@ -43,6 +43,7 @@ from simulations.continuing import draw_tallies
 from simulations.families import with_families
 from simulations.keyed import draw_accounts, draw_mailrooms
 from simulations.large_values import with_documents
+from simulations.marked import with_marked, with_sealing
 from simulations.membership import (
     MembershipPlan,
     draw_absences,
@@ -102,6 +103,10 @@ CARELESS_SHARE = 0.07
 """Share of runs that have workloads of ``simulations.careless``, instead of that of ``queued``."""
 FILMS_SHARE = 0.3
 """Share of runs without ``careless`` or ``queued`` that get workers (``simulations.remote``)."""
+SEALING_SHARE = 0.25
+"""Share of all runs without old nodes in which the nodes encrypt or compress values."""
+MARKED_SHARE = 0.3
+"""Share of those that get the workload of ``simulations.marked``, unless they have another app."""
 UPDATES_SHARE = 0.5
 """Share of runs at node depth that also have bursts of concurrent ``update()`` calls."""
 IDLE_SHARE = 0.2
@@ -166,6 +171,15 @@ def _is_plain(seed: int) -> bool:
 
 
 def _draw_at(depth: Depth, seed: int) -> Scenario:
+    scenario, chance = _draw_workloads(depth, seed), Random(f"has sealing {seed}")
+    if scenario.old or chance.random() >= SEALING_SHARE:
+        return scenario
+    if scenario.app is app and chance.random() < MARKED_SHARE:
+        scenario = with_marked(scenario, depth)
+    return with_sealing(scenario)
+
+
+def _draw_workloads(depth: Depth, seed: int) -> Scenario:
     scenario = draw_reshaping(seed) if depth is Depth.CORE else draw_changing(seed)
     if _is_plain(seed):
         return scenario

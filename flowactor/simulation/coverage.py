@@ -35,6 +35,7 @@ EXPECTED: Final = {
     "entries read back": "a follower was so far behind that the leader read its log from disk",
     "group went quiet": "an idle group stopped its heartbeats",
     "quiet group woken by a silence": "a quiet group was woken because a node had failed",
+    "key rotated": "the nodes switched to a new encryption key",
 }
 """Mark -> meaning, for every run."""
 

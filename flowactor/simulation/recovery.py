@@ -40,6 +40,7 @@ from flowactor.simulation.checks.retention import check_retention
 from flowactor.simulation.checks.runs import RunsChecker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Signal
+from flowactor.simulation.sealing import ClusterKeys
 from flowactor.simulation.winding_down import WindingDown
 from flowactor.simulation.world import Unfinished, World
 from flowactor.workflow import App, decode_failure
@@ -371,19 +372,21 @@ class Recovery:
                     if run.workflow_id not in held:  # by a pause, or a node that was never upgraded
                         self._checkers.runs.check_awaited(run)
                 check_retention(replica, deleted)
-                check_answers([c for c in self._clients.calls if c.act.id not in gone], replica)
+                calls = [call for call in self._clients.calls if call.act.id not in gone]
+                check_answers(calls, replica, books.keys)
                 self._check_actors(replica, gone)
                 check_deliveries(
                     self._checkers.app,
                     [act for act in self._clients.accepted if act.id not in held | gone],
                     replica,
                     lambda run_id: self._checkers.runs.runs[run_id].level,
+                    books.keys,
                 )
 
     def _check_actors(self, replica: ExecutionGroup, gone: set[str]) -> None:
         for book in self._checkers.runs.runs.values():
             if book.actor and replica.machine.elsewhere(book.info.workflow_id) is None:
-                check_state(book.actor, replica.machine)
+                check_state(book.actor, replica.machine, self._checkers.keys)
                 if book.info.workflow_id not in gone:
                     check_calls(book.actor, self._clients.calls, self._clients.accepted)
 
@@ -398,7 +401,7 @@ class Recovery:
             held: dict[int, dict[str, Held]] = {}
             here = [key for key in keys if _serves(ours, key)]
             for node, replica in ours.items():
-                held[node] = {key: _held(replica, key) for key in here}
+                held[node] = {key: _held(replica, key, self._checkers.keys) for key in here}
             final += final_reads(held, here, self._time.now_ns)
         try:
             check_linearizable([*operations, *final])
@@ -407,18 +410,19 @@ class Recovery:
 
     def tell(self, world: World, app: App) -> None:
         """Hand the results of all runs to the world, for the user's invariants."""
+        keys = self._checkers.keys
         for book in self._checkers.runs.runs.values():
             if book.is_deleted and book.end is not None:
-                world.ended(book.end.workflow_id, _outcome(book.end, app))
+                world.ended(book.end.workflow_id, _outcome(book.end, app, keys))
         sound = self._cluster.sound
         for replicas in self._cluster.replicas().values():
             for node in [node for node in replicas if node in sound][:1]:
                 for run_id in self._checkers.runs.books.workflows.values():
                     run = replicas[node].machine.find("", run_id)
                     if run is not None:
-                        _tell_streams(world, replicas[node], run)
+                        _tell_streams(world, replicas[node], run, keys)
                     if run is not None and not run.status.is_open:
-                        world.ended(run.workflow_id, _outcome(run, app))
+                        world.ended(run.workflow_id, _outcome(run, app, keys))
         if self.is_promised:
             for run_id, book in self._checkers.runs.open.items():
                 if actor := book.actor:
@@ -485,10 +489,10 @@ async def wait_until_idle(
     return healing
 
 
-def _tell_streams(world: World, group: ExecutionGroup, run: RunSummary) -> None:
+def _tell_streams(world: World, group: ExecutionGroup, run: RunSummary, keys: ClusterKeys) -> None:
     streams = group.machine.streams
     for name in streams.names(run.run_id):
-        values = streams.read(run.run_id, name, 0)
+        values = map(keys.opener.open, streams.read(run.run_id, name, 0))
         world.streams[run.workflow_id, name] = [payload_to_json(value) for value in values]
 
 
@@ -516,17 +520,17 @@ def _serves(replicas: Mapping[int, ExecutionGroup], name: str) -> bool:
     return all(replica.machine.elsewhere(name) is None for replica in replicas.values())
 
 
-def _held(group: ExecutionGroup, name: str) -> Held:
+def _held(group: ExecutionGroup, name: str, keys: ClusterKeys) -> Held:
     variable = group.machine.variable(name)
-    value = variable.value
+    value = variable.value and keys.opener.open(variable.value)
     return Held(None if value is None else decode_payload(value, int, name), variable.version)
 
 
-def _outcome(run: RunSummary, app: App) -> Any:
+def _outcome(run: RunSummary, app: App, keys: ClusterKeys) -> Any:
     """The run's return value, its error, or the status with which it was ended."""
     if run.failure is not None:
-        return decode_failure(run.failure)
+        return decode_failure(keys.opened(run.failure))
     if run.status is RunStatus.COMPLETED:
         returns = app.get(run.workflow_type, run.version).run.returns
-        return decode_payload(run.result or b"", returns, "result")
+        return decode_payload(keys.opener.open(run.result or b""), returns, "result")
     return run.status

@@ -4,7 +4,7 @@ A machine's keys stand for its key file, so they outlive its processes and its d
 """
 
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from attrs import field, frozen
 
@@ -12,10 +12,14 @@ from flowactor.codec.sealing import Sealer
 from flowactor.conversions import to_seconds
 from flowactor.errors import ConfigurationError
 from flowactor.limits import NANOSECONDS
+from flowactor.machine.record_values import converted_rows
+from flowactor.machine.sealed_records import opened, opening
 from flowactor.security.keys import KEY_BYTES, KeyRing, Keys
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.event_queue import EventQueue
 from flowactor.simulation.runtime import stream
+
+T = TypeVar("T")
 
 
 @frozen
@@ -71,6 +75,14 @@ class ClusterKeys:
         self.compress: Final = self._sealing.compress
         self.opener: Final = Sealer(self._newest if self._sealing.encrypt else None)
         self._add_key()
+
+    def opened(self, record: T) -> T:
+        """A stored record, or a tuple of them, with plain values."""
+        return record if self.sealing is None else opened(record, self.opener)
+
+    def opened_rows(self, rows: tuple[tuple[bytes, bytes], ...]) -> tuple[tuple[bytes, bytes], ...]:
+        """The rows of a keyed actor, with plain values."""
+        return rows if self.sealing is None else converted_rows(rows, opening(self.opener))
 
     def of(self, machine: int) -> Keys | None:
         """The keys of a machine, or None if the scenario has no encryption."""

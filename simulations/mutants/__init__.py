@@ -22,6 +22,7 @@ from simulations.mutants import (
     retention,
     runs,
     sagas,
+    sealing,
     storage,
     tenants,
     throttled,
@@ -77,6 +78,7 @@ MUTANTS: Final = tuple(
         variables,
         backups,
         workers,
+        sealing,
     )
     for mutant in _mutants_of(module)
 )
@@ -123,6 +125,8 @@ CONTROLS: Final = (
     _control("updates", variables.UPDATES, 4),
     _control("changing-cluster", CHANGING_CLUSTER, 8),
     _control("disasters", backups.DISASTERS, 2),
+    _control("marked", sealing.MARKED, 1),
+    _control("marked-nodes", sealing.MARKED_NODES, 1),
     _control("failing-disks", FAILING_DISKS, 12),
 )
 """flowactor as it is. What catches mutants must not fail here."""
@@ -231,6 +235,7 @@ RULES: Final = (
     "digest_matches_input",
     "shared_values_are_equal",
     "declarations_follow_live_nodes",
+    "values_are_sealed",
     "two_joiners",
     "voter_is_its_disk",
     "groups_rise_with_those_present",

@@ -1,14 +1,20 @@
 """Simulations with encryption and compression, and the workload that marks every kind of value."""
 
+from itertools import count
+
 import pytest
 from attrs import evolve
 
+import flowactor as fa
 from flowactor.errors import ConfigurationError
 from flowactor.simulation.as_python import script_of
+from flowactor.simulation.checks.secrecy import marker
 from flowactor.simulation.run import simulate
-from flowactor.simulation.scenario import Depth
+from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.simulation.sealing import Rotation, Sealing
 from simulations.marked import only_marked
+from simulations.mutants import MUTANTS
+from simulations.mutation import judge
 from simulations.queued import app_path
 
 OVERWRITTEN = {"step heartbeat", "worker heartbeat", "variable value"}
@@ -27,6 +33,7 @@ KINDS = OVERWRITTEN | {
     *("actor message", "actor attribute", "map value", "log value", "actor error"),
     *("reminder argument", "queued argument", "debounced argument", "scheduled argument"),
     *("result kept by a fork", "inherited checkpoint", "error before a fork"),
+    "result during a pause",
 }
 
 
@@ -54,6 +61,55 @@ def test_compression_hides_no_kind_of_value():
     assert outcome.failure is None
     assert found_in(outcome, "the log") == KINDS
     assert found_in(outcome, "a row") | OVERWRITTEN == KINDS
+
+
+@pytest.mark.long
+def test_with_keys_nothing_is_found_and_nothing_is_lost():
+    """All values arrive and none is stored in plain text, although a node lacks a key for a while
+    and the cluster is restored from a backup.
+    """
+    sealing = Sealing(compress=True, rotations=(Rotation(1.1, late=2, until=2.5), Rotation(2.8)))
+    outcome = simulate(only_marked(sealing, nodes=3, backups=True), Depth.NODE)
+    assert outcome.failure is None
+    assert (outcome.marks["key rotated"], outcome.marks["backup restored"]) == (2, 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "mutant",
+    [each for each in MUTANTS if each.rule == "values_are_sealed" and not each.test],
+    ids=lambda mutant: mutant.name,
+)
+def test_each_missing_encryption_is_found(mutant):
+    """Removing the encryption at any one place fails the checker with the first seed."""
+    verdict = judge(mutant)
+    assert (verdict.checker, verdict.seeds) == ("secrecy", 1)
+
+
+REPLAYS = count()
+
+
+@fa.workflow
+class Fickle:
+    """Sets another value in each replay."""
+
+    async def run(self) -> None:
+        await fa.variable("card", f"{marker('reason for parking')}{next(REPLAYS)}")
+        await fa.sleep(1)
+
+
+@pytest.mark.long
+def test_the_reason_for_parking_has_no_values():
+    """Code that does not match its history is parked, and the stored reason shows no value."""
+    acts = (Start(1, "Fickle", "fickle"),)
+    scenario = Scenario(
+        app=fa.App([Fickle]), nodes=1, acts=acts, seconds=3, healing_seconds=2, idle_runs=0
+    )
+    plain = simulate(evolve(scenario, sealing=Sealing(encrypt=False)))
+    assert marker("reason for parking") in plain.failure.message
+    failure = simulate(evolve(scenario, sealing=Sealing())).failure
+    assert failure.checker == "I36"
+    assert "is parked" in failure.message
 
 
 def test_a_script_repeats_the_keys():

@@ -24,6 +24,7 @@ from flowactor.machine.history import Arrived, HistoryRecord
 from flowactor.machine.notices import Advanced, MessageRedelivered, MessagesDiscarded
 from flowactor.machine.operations import InboxRef
 from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.sealing import ClusterKeys
 from flowactor.workflow import RunInfo, compare
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
@@ -163,31 +164,33 @@ def check_removal(book: ActorBook | None, notice: MessageRedelivered | MessagesD
         raise book.failure("I73", f"gets message {notice.number} again, which is not a failed one")
 
 
-def _check_failed(book: ActorBook, machine: Machine) -> None:
+def _check_failed(book: ActorBook, machine: Machine, keys: ClusterKeys) -> None:
     """I73: an actor has, and counts, exactly the failed messages that no operator removed."""
     run_id, failed = book.info.run_id, machine.actors.failed
     kept = {each.number: each.event for each in failed.after(run_id, 0)}
     while kept and (more := [*failed.after(run_id, max(kept))]):
         kept |= {each.number: each.event for each in more}
+    kept = {number: keys.opened(event) for number, event in kept.items()}
     if kept != book.failed or failed.count(run_id) != len(kept):
         text = f"has failed messages {sorted(kept)} and counts {failed.count(run_id)}"
         raise book.failure("I73", f"{text}, but {sorted(book.failed)} have failed")
 
 
-def check_state(book: ActorBook, machine: Machine) -> None:
+def check_state(book: ActorBook, machine: Machine, keys: ClusterKeys) -> None:
     """I71: an actor has all rows that its messages wrote, and all messages that it has not
     consumed, also after it was idle or has moved. Its reminders will fall due, or are in its inbox.
     """
-    _check_failed(book, machine)
+    _check_failed(book, machine, keys)
     run, fired = machine.runs.get(book.info.run_id), []
-    rows = dict(machine.actors.rows.between(book.info.run_id, b"", PAST_ALL))
+    stored = tuple(machine.actors.rows.between(book.info.run_id, b"", PAST_ALL))
+    rows = dict(keys.opened_rows(stored))
     for key, _ in sorted(rows.items() ^ book.rows.items()):
         raise book.failure("I71", f"has another {subject_of(key)} than its messages left")
     if run is not None:
         if lost := run.inbox_last - book.consumed - len(run.inbox):
             raise book.failure("I71", f"has lost {lost} items of its inbox")
         current = machine.actors.active[run.run_id].current
-        fired = [*run.inbox.values(), *([current.event] if current else [])]
+        fired = [*map(keys.opened, (*run.inbox.values(), *([current.event] if current else [])))]
     next_ns = machine.actors.next_due_ns
     for reminder in (records.decode(rows[key]) for key in rows if key.startswith(REMINDER)):
         is_overdue = reminder.due_ns <= machine.clock_ns  # more were due than one entry fires

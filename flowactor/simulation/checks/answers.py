@@ -27,6 +27,7 @@ from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.machine.rows.history import kept_rows
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import AskQuery, Resolve, Update
+from flowactor.simulation.sealing import ClusterKeys
 
 
 @frozen
@@ -77,7 +78,7 @@ def heard_of(answer: AnswerUpdate) -> Heard:
     return Heard("refused" if answer.refused else "failed")
 
 
-def check_answers(calls: Iterable[Observed], group: ExecutionGroup) -> None:
+def check_answers(calls: Iterable[Observed], group: ExecutionGroup, keys: ClusterKeys) -> None:
     """Check the runs that this group serves. It has applied everything.
 
     Raises:
@@ -95,15 +96,15 @@ def check_answers(calls: Iterable[Observed], group: ExecutionGroup) -> None:
         if run.version == ACTOR_VERSION:
             continue  # see I72
         rows, machine = kept_rows(group.state, run.run_id), group.machine
-        history = [records.decode(row[-1]) for row in rows]
+        history = [keys.opened(records.decode(row[-1])) for row in rows]
         updates = [call for call in own if isinstance(call, ObservedUpdate)]
         resolves = [call for call in own if isinstance(call, ObservedResolve)]
         if _has_forgotten(group, run):
             updates = [each for each in updates if machine.updates.find(run.run_id, each.update_id)]
             resolves = [x for x in resolves if machine.promises.is_settled(run.run_id, x.key)]
         for checker, problems in (
-            ("I60", _of_history(group.machine, run, history)),
-            ("I60", _of_callers(group.machine, run, updates)),
+            ("I60", _of_history(group.machine, run, history, keys)),
+            ("I60", _of_callers(group.machine, run, updates, keys)),
             ("I61", _of_promises(group.machine, run, history, resolves)),
         ):
             for problem in problems:
@@ -117,7 +118,7 @@ def _has_forgotten(group: ExecutionGroup, run: RunSummary) -> bool:
 
 
 def _of_history(
-    machine: Machine, run: RunSummary, history: Sequence[HistoryRecord]
+    machine: Machine, run: RunSummary, history: Sequence[HistoryRecord], keys: ClusterKeys
 ) -> Iterable[str]:
     events = [fact.event for fact in history if isinstance(fact, Arrived)]
     commands = [each for fact in history if isinstance(fact, Advance) for each in fact.commands]
@@ -131,12 +132,12 @@ def _of_history(
         elif known is None or not (run.status.is_open or isinstance(known, AnswerUpdate)):
             yield f"update {update} was accepted, and will never be answered"
     for answer in answers:
-        if machine.updates.answer_of(run.run_id, answer.id) != answer:
+        if keys.opened(machine.updates.answer_of(run.run_id, answer.id)) != answer:
             yield f"the answer that its code gave to update {answer.id} is not kept"
 
 
 def _of_callers(
-    machine: Machine, run: RunSummary, calls: Sequence[ObservedUpdate]
+    machine: Machine, run: RunSummary, calls: Sequence[ObservedUpdate], keys: ClusterKeys
 ) -> Iterable[str]:
     callers = Counter(call.update_id for call in calls)
     for call in calls:
@@ -145,7 +146,7 @@ def _of_callers(
         is_free = known is None or callers[call.update_id] > 1
         if call.answer is None or (call.answer == Heard("refused") and is_free):
             continue
-        kept = heard_of(known) if isinstance(known, AnswerUpdate) else known
+        kept = heard_of(keys.opened(known)) if isinstance(known, AnswerUpdate) else known
         if call.answer != kept:
             yield f"a client heard {call.answer} of update {call.update_id}, the run has {kept}"
 

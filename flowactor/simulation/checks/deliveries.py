@@ -34,6 +34,7 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.history import kept_rows
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Cancel, Signal
+from flowactor.simulation.sealing import ClusterKeys
 from flowactor.workflow import App, RunInfo, Signature, WorkflowDefinition, activations, replay
 
 Accepted = Signal | Cancel
@@ -60,6 +61,7 @@ def check_deliveries(
     accepted: Iterable[Accepted],
     group: ExecutionGroup,
     level_of: Callable[[RunId], int],
+    keys: ClusterKeys,
 ) -> None:
     """Check all runs that this group serves.
 
@@ -68,6 +70,7 @@ def check_deliveries(
         accepted: acknowledged signals and cancellation requests.
         group: a replica that has applied everything.
         level_of: returns the level of a run's group at the time when the run ended.
+        keys: open the stored values.
 
     Raises:
         CheckFailed: I43; names the signal, the run and how the run ended.
@@ -85,7 +88,7 @@ def check_deliveries(
         definition = app.find(run.workflow_type, run.version)
         if definition is not None and run.version != ACTOR_VERSION:  # for actors see I72
             rows = kept_rows(group.state, run.run_id)
-            history = [records.decode(row[-1]) for row in rows]
+            history = [keys.opened(records.decode(row[-1])) for row in rows]
             if rows[-1][1] == len(rows):  # otherwise it has continued as new
                 check_run(definition, run, acts, history, level_of(run.run_id))
 

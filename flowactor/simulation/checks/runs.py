@@ -51,6 +51,7 @@ from flowactor.simulation.checks.schedules import SchedulesChecker
 from flowactor.simulation.checks.steps import StepsChecker
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.sealing import ClusterKeys
 from flowactor.workflow import Activated, App, RunInfo, replay
 from flowactor.workflow.keyed.definition import ActorDefinition
 
@@ -130,6 +131,7 @@ class RunBooks:
         once: checks that each was applied once.
         messages: checker of what they send to each other.
         admissions, schedules: checkers of the runs that queues and schedules let begin.
+        keys: open stored values. All records here have plain values.
     """
 
     runs: dict[RunId, RunBook] = Factory(dict)
@@ -141,6 +143,7 @@ class RunBooks:
     messages: MessagesChecker = Factory(MessagesChecker)
     admissions: AdmissionsChecker = Factory(AdmissionsChecker)
     schedules: SchedulesChecker = Factory(SchedulesChecker)
+    keys: ClusterKeys = Factory(ClusterKeys)
 
     @property
     def rounds(self) -> int:
@@ -215,7 +218,7 @@ class RunsChecker:
         self.books.once.applied(node, index, outcome.replies)
         opened: set[RunId] = set()
         restarted = any(isinstance(notice, notices.NodeAnnounced) for notice in outcome.notices)
-        for notice in outcome.notices:
+        for notice in map(self._with_plain_values, outcome.notices):
             match notice:
                 case notices.RunOpened(run_id=run_id):
                     opened.add(run_id)  # if it moves at once, its first owner is never reported
@@ -238,7 +241,21 @@ class RunsChecker:
         touched = {getattr(notice, "run_id", RunId("")) for notice in outcome.notices}
         for run_id in sorted(touched & self.runs.keys()):
             if (actor := self.runs[run_id].actor) and run_id in machine.runs:
-                check_state(actor, machine)
+                check_state(actor, machine, self.books.keys)
+
+    def _with_plain_values(self, notice: notices.Notice) -> notices.Notice:
+        if self.books.keys.sealing is None:
+            return notice
+        opened = self.books.keys.opened
+        match notice:
+            case notices.Advanced(run_id, position, advance, events, row):
+                return notices.Advanced(run_id, position, opened(advance), opened(events), row)
+            case notices.RunForked():
+                return evolve(notice, plan=opened(notice.plan))
+            case notices.ProgressRecorded(run_id, values, checkpoints):
+                return notices.ProgressRecorded(run_id, values, opened(checkpoints))
+            case _:
+                return notice
 
     def _lost(self, entry: Entry, owner: int, machine: Machine) -> None:
         """Check why a run changed its owner. A parked or moving run has none.

@@ -48,7 +48,7 @@ def await_answer(
         machine = life.group.machine
         run = machine.find(update.workflow_id, "") if life.alive else None
         if run is not None and (found := machine.updates.answer_of(run.run_id, update.id)):
-            answer(heard_of(found))
+            answer(heard_of(life.keys.opened(found)))
         elif pause_ns > _LAST_LOOK_NS:
             answer(Rejected("DeadlineExceeded", "no answer yet", outcome_unknown=True))
         else:

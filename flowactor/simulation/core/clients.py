@@ -6,7 +6,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, assert_never
 
-from attrs import define
+from attrs import define, evolve
 
 from flowactor.cluster.runs.replay_history import query_by_replay
 from flowactor.codec.payloads import decode_payload, encode_payload
@@ -16,6 +16,7 @@ from flowactor.identity import ACTOR_VERSION, RunId, SessionId, actor_of
 from flowactor.limits import NANOSECONDS
 from flowactor.machine import VariableState
 from flowactor.machine.entries import ClientOperation
+from flowactor.machine.level import SEALED_VALUES
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Done, Ending, Rejected, Reply, Started, Written
 from flowactor.machine.requests import (
@@ -29,6 +30,7 @@ from flowactor.machine.requests import (
     UpdateRun,
     WriteVariable,
 )
+from flowactor.machine.sealed_records import sealed
 from flowactor.simulation import scenario
 from flowactor.simulation.checks.answers import (
     Heard,
@@ -263,7 +265,7 @@ class CoreClient:
                 self._propose(life, session, answer)
             case scenario.Read(name=name):
                 barrier = life.group.ask_barrier()
-                life.watch(barrier, lambda _: answer(life.group.machine.variable(name)))
+                life.watch(barrier, lambda _: answer(_read(life, name)))
             case scenario.AskQuery():
                 barrier = life.group.ask_barrier()
                 life.watch(barrier, lambda _: self._query(life, request, answer))
@@ -271,7 +273,7 @@ class CoreClient:
                 checked = partial(self._checked, request, request.attempt, life.node)
                 calls.check_value(life, request.act, checked, answer)
             case _:
-                body = self._body(life, request)
+                body = _sealed_by(life, self._body(life, request))
                 if isinstance(body, UpdateRun):
                     answer = partial(calls.await_answer, self._heap, life, body, answer)
                 request.reached += 1
@@ -549,6 +551,20 @@ class CoreClient:
     def _tell(self, kind: str, request: _Request, what: str) -> None:
         node = self._node if kind == Kind.ASKED else 0
         self._trace.add(self._heap.now_ns, 0, kind, self._number, request.number, what, node)
+
+
+def _read(life: NodeProcess, name: str) -> VariableState:
+    variable = life.group.machine.variable(name)
+    return evolve(variable, value=variable.value and life.keys.opener.open(variable.value))
+
+
+def _sealed_by(life: NodeProcess, body: ClientRequest) -> ClientRequest:
+    """Seal a request as the node's handlers do, which these clients do not use."""
+    if not life.group.sealer.is_on:
+        return body
+    if life.group.machine.level < SEALED_VALUES:
+        raise Unavailable("the level of the group is too low")
+    return sealed(body, life.group.sealer)
 
 
 def _described(answer: Any) -> str:

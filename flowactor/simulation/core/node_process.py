@@ -24,6 +24,7 @@ from flowactor.cluster.runs.run_scheduler import OnEnd
 from flowactor.cluster.runs.steps import StepRunner
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.user_code import InlineCode, UserCode
+from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Promise
 from flowactor.errors import StorageError, WorldError
 from flowactor.identity import GroupId, NodeId, RunId
@@ -52,6 +53,7 @@ from flowactor.simulation.core.step_tasks import (
     StepPlace,
 )
 from flowactor.simulation.late_code import LateCode
+from flowactor.simulation.runtime import SeededEntropy
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.steps import InlineSteps
 from flowactor.storage import LogSize
@@ -105,6 +107,8 @@ class NodeProcess:
         self._context: Final = context
         self._heap: Final = context.heap
         self._checkers: Final = context.checkers
+        self.keys: Final = context.checkers.keys
+        """The keys of all machines, with which simulated clients read their answers."""
         self.scopes: Final[dict[trio.CancelScope, None]] = {}
         """Cancel scopes of the running step bodies."""
         self._actors: Final[list[RunActor]] = []
@@ -119,6 +123,9 @@ class NodeProcess:
         self._answers: Final[deque[Callable[[], None]]] = deque()
         self.code: Final = self._open_code(chance)
         self.group: Final = self._recover(chance.getrandbits(64))
+        keys, salts = self.keys, SeededEntropy(Random(f"salts {node}.{life}"))
+        self.group.sealer = Sealer(keys.of(node), compress=keys.compress, token_hex=salts.token_hex)
+        self._ring = self.group.sealer.ring
         self._calls: Final = TrackedCalls(GROUP, FlightRecorder(memoryview(machine.memory)))
         self.liveness: Final = OwnerLeases(
             self.group,
@@ -293,11 +300,15 @@ class NodeProcess:
         self.touched = True
 
     def _beat(self) -> None:
-        """Check for silent nodes and send heartbeats, at a fixed interval."""
+        """Check for silent nodes and new keys, and send heartbeats, at a fixed interval."""
         if not self.alive:
             return
         if not self.paused:
             self.vigil.check()
+            if self._ring is not self.group.sealer.ring:
+                self._ring = self.group.sealer.ring
+                self.instances.keys_changed()
+                self.poke()
             for voter in self._context.voters:
                 sign = None if voter == self.node else self.vigil.heartbeat_for(voter)
                 if sign is not None:

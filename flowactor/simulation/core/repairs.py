@@ -49,10 +49,11 @@ def request_of(
         raise NotFound(f"there is no run {act.id}")
     life.group.hand_over_rows()
     rows = [records.decode(row[-1]) for row in kept_rows(life.group.state, run.run_id)]
-    origin = ExportedHistory(run.run_id, run.started_ns, tuple(rows))
+    origin = ExportedHistory(run.run_id, run.started_ns, life.keys.opened(tuple(rows)))
     machine = life.group.machine
     inherits = machine.level >= FAITHFUL_FORKS and era_of(origin)
     answers = list(machine.updates.answers(run.run_id, "", PAGE_ITEMS_MAX)) if inherits else []
+    answers = [life.keys.opened(answer) for answer in answers]
     fork = fork_request(origin, act.before or "", act.new_id or act.id, new_id, 0, None, answers)
     check_level(fork, machine.level, life.group.name)
     return fork
