@@ -40,7 +40,7 @@ class RunFilter:
 
     Attributes:
         status: one of ``STATUSES``.
-        q: the beginning of an id, or the terms of a search. The other fields take precedence.
+        q: the beginning of an id, or the terms of a search. A run must match all fields.
         since: one of ``PERIODS``.
         kind: ``WORKFLOWS``, ``ACTORS``, or empty for both.
         key: the beginning of the key, for the actors of one type.
@@ -109,10 +109,9 @@ class RunFilter:
 
     def among(self, statuses: Collection[RunStatus]) -> list[RunStatus]:
         """The statuses that a chosen run may have."""
-        wanted = (
-            self._terms(_EPOCH).get("status") if self.status in {"", FAILING} else [self.status]
-        )
-        return [each for each in statuses if wanted is None or each.value in wanted]
+        searched = self._terms(_EPOCH).get("status")
+        chosen = (each for each in statuses if self.status in {"", FAILING, each.value})
+        return [each for each in chosen if searched is None or each.value in searched]
 
     def select(
         self,
@@ -125,6 +124,10 @@ class RunFilter:
         """The runs that the visitor may see, have one of ``statuses``, and started up to then."""
         now = _moment(visit.site.clock.now_ns())
         options: dict[str, Any] = self._terms(now) | {"status": self.among(statuses)}
+        if not options["status"] or (
+            self.type and self.type not in options.get("type", [self.type])
+        ):
+            return visit.client.select(started_before=_EPOCH)  # the conditions exclude each other
         if self.type:
             options["type"] = self.type
         if self.key or id_prefix:
@@ -132,7 +135,8 @@ class RunFilter:
         if self.status == FAILING:
             options["failing"] = True
         if self.since:
-            options["started_since"] = now - PERIODS[self.since][1]
+            since = now - PERIODS[self.since][1]
+            options["started_since"] = max(since, options.get("started_since", since))
         if until_ns:
             until = _moment(until_ns + 1000)
             options["started_before"] = min(until, options.get("started_before", until))

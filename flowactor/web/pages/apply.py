@@ -68,9 +68,8 @@ async def _asked(visit: Visit, name: str) -> tuple[Action, RunFilter]:
     action, wanted = action_named(name), RunFilter.of(visit)
     await visit.require(action.needs, action.name)
     if not wanted.among(action.statuses):
-        raise InvalidInput(
-            f"{action.name} is for {_kind_of(action)} runs, not {wanted.status} ones"
-        )
+        why = "which the filter excludes" if "status=" in wanted.q else f"not {wanted.status} ones"
+        raise InvalidInput(f"{action.name} is for {_kind_of(action)} runs, {why}")
     return action, wanted
 
 

@@ -21,6 +21,7 @@ from flowactor.web.visit import Visit
 
 ROWS: Final = 50
 _RUN_ID: Final = re.compile(r"[0-9a-f]{32}")
+_TYPE_TERM: Final = re.compile(r"type=[^\s/]+")
 _ONLY_FOR_ACTORS: Final = ("skip", "redeliver", "discard")
 
 
@@ -99,7 +100,8 @@ async def _actors(
     """Links to the actors that match the filter, if the visitor may be looking for them."""
     if found.total and wanted.status not in (FAILING, RunStatus.PARKED.value):
         return []
-    if wanted.since or (wanted.q and not wanted.is_prefix):
+    is_type = _TYPE_TERM.fullmatch(wanted.q) is not None
+    if wanted.since or (wanted.q and not wanted.is_prefix and not is_type):
         return []
     matches = await evolve(wanted, kind=ACTORS).select(visit, kinds).page(0)
     status = "" if wanted.status == RunStatus.RUNNING.value else wanted.status
