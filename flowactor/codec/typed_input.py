@@ -14,7 +14,7 @@ from flowactor.codec import payloads
 from flowactor.codec.api_json import decode_api_json
 from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.payload_schema import Schema, Schemas
-from flowactor.codec.payload_types import TypeMismatch, type_name
+from flowactor.codec.payload_types import TypeMismatch, is_typed_dict, type_name
 from flowactor.codec.record_layouts import record
 from flowactor.codec.truncation import shortened
 
@@ -29,10 +29,11 @@ _TEXT_BYTES_MAX: Final = 1000
 @record(1483)
 @frozen
 class TypedInput:
-    """A type, and the outcome of converting a caller's JSON to it.
+    """A type, or the outcome of converting a caller's JSON to it.
 
     Attributes:
-        schema: the JSON Schema of an object that has the values by name, as JSON text.
+        schema: the JSON Schema of an object that has the values by name, as JSON text. It is
+            empty if JSON was given.
         payload: the converted values. It is empty if no JSON was given, or if there are problems.
         problems: the path (``.order.items[0].sku``) and the message of each invalid value.
     """
@@ -48,7 +49,7 @@ def typed_input(
     text: str,
     encode: Callable[[dict[str, Any]], bytes],
 ) -> TypedInput:
-    """Describe named values, and convert them if ``text`` is not empty. This runs users' code.
+    """Describe named values, or convert them if ``text`` is not empty. This runs users' code.
 
     Args:
         hints: the type of each value.
@@ -59,14 +60,13 @@ def typed_input(
     Raises:
         InvalidInput: ``text`` is not JSON, or the values cannot be stored.
     """
-    schema = json.dumps(_schema_of(hints, defaults))
     if not text:
-        return TypedInput(schema)
+        return TypedInput(json.dumps(_schema_of(hints, defaults)))
     given = payloads.parse_json(text, "the arguments")
     listed = f"the parameters are: {', '.join(hints)}" if hints else "there are no parameters"
     if not isinstance(given, dict):
         problem = f"give a JSON object with the arguments by name; {listed}"
-        return TypedInput(schema, problems=(("", problem),))
+        return TypedInput("", problems=(("", problem),))
     problems = [("", f"unknown parameter {x!r:.80}; {listed}") for x in given if x not in hints][:1]
     values = {}
     for name, hint in hints.items():
@@ -78,8 +78,8 @@ def typed_input(
         elif name not in defaults:
             problems.append((f".{name}", "this argument is missing"))
     if problems:
-        return TypedInput(schema, problems=tuple((_short(a), _short(b)) for a, b in problems))
-    return TypedInput(schema, encode(values))
+        return TypedInput("", problems=tuple((_short(a), _short(b)) for a, b in problems))
+    return TypedInput("", encode(values))
 
 
 def _short(text: str) -> str:
@@ -91,7 +91,8 @@ def _schema_of(hints: Mapping[str, Any], defaults: Mapping[str, Any]) -> Schema:
     root = schemas.of_arguments(hints, defaults)
     for name, cls in schemas.classes.items():
         definition = schemas.definitions[name]
-        definition[CLASS_KEYWORD] = type_name(cls)
+        if not is_typed_dict(cls):  # its values are plain dicts, which take no "$type"
+            definition[CLASS_KEYWORD] = type_name(cls)
         if issubclass(cls, enum.Enum):
             definition[NAMES_KEYWORD] = [member.name for member in cls]
     return root | {"$defs": schemas.definitions}

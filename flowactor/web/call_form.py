@@ -158,9 +158,12 @@ async def open_form(
         form.failure = f"Nothing was sent, because the types cannot be read now: {form.unknown}"
     if visit.request.method == "POST" and EDIT not in sent and not is_stalled:
         return await form.submit() or form
+    wants_json = sent.get(EDIT) == _JSON
+    if wants_json and form.arguments and any(x.is_unreadable for x in form.arguments.walk()):
+        return form  # the JSON would lack that input, so the user has to correct it first
     for field in (each for group in form.groups for each in group.walk()):
         field.errors.clear()  # nothing has been submitted yet
-    if sent.get(EDIT) == _JSON and form.arguments is not None:
+    if wants_json and form.arguments is not None:
         form.text = json.dumps(form.arguments.value, ensure_ascii=False, indent=2)
         form.mode, form.arguments = _JSON, None
     return form

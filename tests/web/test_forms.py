@@ -218,6 +218,15 @@ OTHER_TYPES = {
         ],
         "Home(pet=Dog(name='Rex'), since=datetime.date(2030, 1, 31))",
     ),
+    "lists": (
+        [{"arg.kennel": "0"}, {"arg.kennel.0.pets": "1"}, {"arg.kennel.0.pets.1.0.name": "Rex"}],
+        "Kennel(pets=[Dog(name='Rex')], stay='')",
+    ),
+    "duration": (
+        [{"arg.kennel": "0"}, {"arg.kennel.0.stay": "0"}, {"arg.kennel.0.stay.0": "2d"}],
+        "Kennel(pets=None, stay=datetime.timedelta(days=2))",
+    ),
+    "typed-dict": ([{"arg.tag": "0"}, {"arg.tag.0.number": "7"}], "{'number': 7}"),
     "naive": (
         [{"arg.when": "2030-01-31T09:30", "arg.when:zone": ""}],
         "datetime.datetime(2030, 1, 31, 9, 30)",
@@ -244,6 +253,14 @@ def test_a_required_string_is_empty_only_on_request(node, visitor):
     assert page.errors.keys() == {"arg.text", "arg.extra"}
     page = Form(page.send(visitor, {"arg.text:blank": "empty", "arg.extra": ""}))
     assert started(node, page).result() == "''"
+
+
+def test_json_does_not_drop_an_invalid_field(visitor):
+    """The JSON would lack the field, which would then get its default."""
+    step = {**FILLED, "arg.sale.lines.0.quantity": "1,000", "edit": "json"}
+    page = fill(visitor, "/start?type=Fulfilment", step)
+    assert list(page.errors) == ["arg.sale.lines.0.quantity"]
+    assert page.values["arg.sale.lines.0.quantity"] == "1,000"
 
 
 def test_json_continues_from_the_fields(node, visitor):
@@ -293,6 +310,7 @@ def test_an_actor_need_not_exist(node, visitor):
     assert Form(page.send(visitor, {"option.key": "a/b"})).result == "2.50"
     assert fill(visitor, "/call?id=Purse/a/b&kind=update", {"arg.amount": "1"}).result == "3.50"
     assert node.client.get_actor(Purse, "a/b").query(Purse.total) == Decimal("3.50")
+    assert 'href="/actors?type=Purse"' in visitor.get("/", params={"q": "type=Purse"}).text
 
 
 def answer_address(page):

@@ -4,7 +4,7 @@ import datetime as dt
 import enum
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Any, Literal, Self, TypedDict
 from uuid import UUID, uuid4
 
 import attrs
@@ -133,6 +133,15 @@ class Tree:
     children: "list[Tree]" = field(default_factory=list)
 
 
+class Tag(TypedDict):
+    number: int
+
+
+class Kennel(BaseModel):
+    pets: list[Cat] | list[Dog] | None = None
+    stay: dt.timedelta | str = ""
+
+
 @fa.workflow(name="Assorted")
 async def assorted(
     text: str,
@@ -144,8 +153,10 @@ async def assorted(
     pair: tuple[int, float] | None = None,
     extra: Any = None,
     mode: Literal["a", "b"] | None = "a",
+    kennel: Kennel | None = None,
+    tag: Tag | int = 0,
 ) -> str:
-    given = (text, window, tree, home, when, either, pair, extra, mode)
+    given = (text, window, tree, home, when, either, pair, extra, mode, kennel, tag)
     return " ".join(repr(each) for each in given if each not in (None, 0, "a"))
 
 

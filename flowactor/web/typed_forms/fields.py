@@ -81,6 +81,11 @@ class Field:
     def is_valid(self) -> bool:
         return not any(each.errors for each in self.walk())
 
+    @property
+    def is_unreadable(self) -> bool:
+        """True if the user has entered something here that ``value`` leaves out."""
+        return bool(self.text and (self.errors or (self.key and self.key.errors)))
+
     def show_problems(self, problems: Iterable[tuple[str, str]]) -> None:
         """Put each message next to the innermost field on its path. Fields that already have an
         error are left alone, because the message only repeats it.
@@ -158,7 +163,8 @@ class _Builder:
         constants = [member["const"]] if "const" in member else member.get("enum", ())
         if member and (len(shape.members) > 1 or (_is_group(member) and may_be_absent)):
             self._union(field, shape)
-        elif len(constants) == 1 and not shape.is_nullable:
+            return field
+        if len(constants) == 1 and not shape.is_nullable:
             field.value = constants[0]
         elif constants or member.get("type") == "boolean":
             self._choice(field, shape, constants or [True, False])
@@ -170,6 +176,7 @@ class _Builder:
             self._rows(field, shape, "dict", member["additionalProperties"])
         else:
             self._scalar(field, shape, member)
+        field.value = shape.selected(member, field.value)
         return field
 
     def group(self, field: Field, schema: Schema) -> None:

@@ -19,10 +19,14 @@ _WRAPPERS: Final = {
     "date-time": "datetime",
     "date": "date",
     "time": "time",
+    "duration": "timedelta",
     "uuid": "UUID",
     "decimal": "Decimal",
 }
 """Without its type, such a string would stay a string in ``date | str``."""
+_IN_UNION: Final = "x-in-union"
+"""Marks the items of a collection in a union. They tell ``list[Cat]`` from ``list[Dog]``."""
+_ITEMS: Final = ("items", "additionalProperties")
 _TYPE_NAMES: Final = {"array": "list", "object": "dict", "number": "float"}
 _REFERENCES_MAX: Final = 16
 """A type alias may refer to itself."""
@@ -35,18 +39,18 @@ class Shape:
     Attributes:
         members: its alternatives other than None, without references. There is usually one.
         default: ``MISSING`` if it has none, or if only the class can compute it.
-        is_discriminated: a field of each member tells them apart.
+        is_ambiguous: its JSON needs a type, because another member of a union may take it too.
     """
 
     members: tuple[Schema, ...]
     is_nullable: bool
     default: Any
     description: str
-    is_discriminated: bool
+    is_ambiguous: bool
 
     def selected(self, member: Schema, value: Any) -> Any:
         """A value of one member, marked so that no other member of the union can take it."""
-        if len(self.members) == 1 or self.is_discriminated or value is MISSING:
+        if not self.is_ambiguous or value is MISSING or value is None:
             return value
         if isinstance(value, dict) and CLASS_KEYWORD in member and "properties" in member:
             return {"$type": member[CLASS_KEYWORD], **value}
@@ -73,13 +77,19 @@ def shape_of(schema: Schema, definitions: Mapping[str, Schema]) -> Shape:
         members = [number | x if x.get("format") == "decimal" else x for x in others]
     own = members[0].get("description", "") if len(members) == 1 else ""
     is_discriminated = any("discriminator" in x for x in (schema, *schema.get("anyOf", ())))
+    is_ambiguous = not is_discriminated and (len(members) > 1 or _IN_UNION in schema)
     return Shape(
-        tuple(members) or ({"const": None},),
+        tuple(map(_with_marked_items, members) if is_ambiguous else members) or ({"const": None},),
         is_nullable and bool(members),
         schema.get("default", MISSING),
         schema.get("description") or own.partition("\n\n")[0],
-        is_discriminated,
+        is_ambiguous,
     )
+
+
+def _with_marked_items(member: Schema) -> Schema:
+    typed = (key for key in _ITEMS if isinstance(member.get(key), dict) and member[key])
+    return member | {key: member[key] | {_IN_UNION: True} for key in typed}
 
 
 def _flattened(schema: Any, definitions: Mapping[str, Schema], budget: int) -> Iterator[Schema]:
@@ -104,10 +114,18 @@ def name_of(member: Schema) -> str:
     """What a menu calls a member of a union."""
     if CLASS_KEYWORD in member:
         return str(member.get("title") or member[CLASS_KEYWORD].rpartition(".")[2])
+    if "properties" in member and "title" in member:  # a ``TypedDict``
+        return str(member["title"])
     if values := [member["const"]] if "const" in member else member.get("enum"):
         return f"{', '.join(map(shown, values)):.60}"
-    kind = member.get("format") or member.get("type", "JSON")
-    return str(_TYPE_NAMES.get(kind, kind))
+    kind = member.get("format") or member.get(_WRAPPER) or member.get("type", "JSON")
+    name = str(_TYPE_NAMES.get(kind, kind))
+    for item in (member[key] for key in _ITEMS if isinstance(member.get(key), dict)):
+        if "$ref" in item:
+            return f"{name} of {re.split(r'[/.-]', item['$ref'])[-1]}"
+        if isinstance(item.get("type"), str):
+            return f"{name} of {name_of(item)}"
+    return name
 
 
 def title_of(name: str, schema: Any) -> str:
