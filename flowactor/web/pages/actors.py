@@ -38,6 +38,7 @@ async def show(visit: Visit) -> Response:
     sizes = Counter(dict.fromkeys(kinds.actors, 0))
     for name, _, count in (await RunFilter(kind=ACTORS).select(visit, kinds).page(0)).counts:
         sizes[name] += count
+    found = SelectedRuns((), (), is_exact=True)
     for name in [wanted.type] if wanted.type else sorted(sizes):
         found = await _page(visit, kinds, evolve(wanted, type=name), after)
         if found.total:
