@@ -106,7 +106,8 @@ def test_the_dashboard_shows_and_repairs_failed_messages(node, failing):
     first, *_, before_last, last = (each.number for each in failing.failed_messages())
     with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
         assert 'flowactor_actor_failed_messages{type="Cart"} 12' in visitor.get("/metrics").text
-        assert "11 failed messages" in visitor.get("/?status=failing").text
+        assert "2 failing actors of Cart" in visitor.get("/?status=failing").text
+        assert "11 failed messages" in visitor.get("/actors?status=failing").text
         page = "/run?id=Cart/bob"
         text = visitor.get(page).text
         assert "ValueError: an empty note" in text
