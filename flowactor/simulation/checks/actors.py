@@ -190,7 +190,8 @@ def check_state(book: ActorBook, machine: Machine, keys: ClusterKeys) -> None:
         if lost := run.inbox_last - book.consumed - len(run.inbox):
             raise book.failure("I71", f"has lost {lost} items of its inbox")
         current = machine.actors.active[run.run_id].current
-        fired = [*map(keys.opened, (*run.inbox.values(), *([current.event] if current else [])))]
+        events = [*run.inbox.values(), *([current.event] if current else [])]
+        fired = [keys.opened(event) for event in events if isinstance(event, Reminder)]
     next_ns = machine.actors.next_due_ns
     for reminder in (records.decode(rows[key]) for key in rows if key.startswith(REMINDER)):
         is_overdue = reminder.due_ns <= machine.clock_ns  # more were due than one entry fires
