@@ -19,10 +19,12 @@ from flowactor.client.results import outcome
 from flowactor.cluster.protocol.requests import Ended
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.codec.context_envelope import without_context
+from flowactor.codec.sealing import missing_key_of
 from flowactor.errors import (
     DeadlineExceeded,
     DeterminismViolation,
     InvalidInput,
+    KeyMissing,
     NotFound,
     StorageRefused,
     WorkflowMisuse,
@@ -149,6 +151,7 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         DeterminismViolation: the unfinished run cannot continue, usually because the code has
             changed. The run is kept, and continues when you restore the code.
         InvalidInput: ``workflow`` is not a workflow, or does not accept the arguments.
+        KeyMissing: the run is encrypted with a key that is not in ``keys``. The run is kept.
         StorageRefused: another call or node is using the data directory.
     """
     if _STOPS_AT_RUN.get():
@@ -277,6 +280,9 @@ def _wait(client: sync.Client, handle: sync.WorkflowHandle[Any], directory: Path
             return handle.wait(_CHECK_SECONDS)
         for view in _parked_runs(client, handle.id):
             if view.run_id in resumed:
+                if key_id := missing_key_of(view.reason):
+                    message = f"run {view.workflow_id!r} cannot continue: {view.reason}"
+                    raise KeyMissing(message, key_id)
                 raise DeterminismViolation(
                     f"run {view.workflow_id!r} cannot continue: {view.reason}\nIf you have changed"
                     " the code since the run started, restore it to finish the run. To start over"

@@ -56,6 +56,7 @@ _UP_TO_KEY: Final = (
 _ENVELOPE: Final = re.compile(
     _UP_TO_KEY + rb"(.{4})(?:\x80|\x9f(?:\x78\x27\w{39})++\xff)\x5a(.{4})([\x00\x01])", re.DOTALL
 )
+_MISSING: Final = "a value is encrypted with the key "
 _SALT_BYTES: Final = 16
 _SALTS_PER_DRAW: Final = 64
 """Asking the operating system for randomness releases the GIL, which is slow on a busy node."""
@@ -87,6 +88,11 @@ def key_id_of(data: bytes) -> str:
 def key_ids_in(data: bytes) -> set[str]:
     """The key ids of all envelopes anywhere in an encoded row, log entry or export."""
     return {found[1].decode() for found in _ENVELOPE.finditer(data) if found[1]}
+
+
+def missing_key_of(reason: str) -> str:
+    """The id of the missing key, if that is the reason why a run is parked. Otherwise empty."""
+    return reason.removeprefix(_MISSING).partition(",")[0] if reason.startswith(_MISSING) else ""
 
 
 @frozen
@@ -272,7 +278,7 @@ class Sealer:
                 f"whose fingerprint is {wanted.hex()}, but the key file has a different key with"
                 f" that id ({found.fingerprint.hex()}): use a copy of the original key file"
             )
-        return KeyMissing(f"a value is encrypted with the key {key_id}, {advice}", key_id)
+        return KeyMissing(f"{_MISSING}{key_id}, {advice}", key_id)
 
 
 def _header(start: bytes, plain: bytes, body_size: int, *, is_compressed: bool) -> bytes:
