@@ -67,10 +67,15 @@ async def wait_for_end(
     raise error
 
 
-def outcome(ended: Ended, result_type: Any) -> Any:
-    """Return the result of a closed run, or raise the error it ended with."""
+def check_readable(ended: Ended) -> None:
+    """Raise ``Forbidden`` or ``UnsealError`` if the result or error is only a placeholder."""
     if ended.withheld is not None:
         raise by_code(ended.withheld.code, ended.withheld.message)
+
+
+def outcome(ended: Ended, result_type: Any) -> Any:
+    """Return the result of a closed run, or raise the error it ended with."""
+    check_readable(ended)
     match ended.status:
         case RunStatus.COMPLETED:
             return payloads.decode_payload(ended.result, result_type, "result")

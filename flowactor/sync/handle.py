@@ -95,7 +95,8 @@ class WorkflowHandle(Generic[R]):
 
     def wait(self, timeout: Span | None = None) -> Ended:
         """Like ``result``, but return how the run ended. With a timeout of 0, it returns
-        immediately.
+        immediately. If the result or error is encrypted and you cannot read it, you get a
+        placeholder instead, and the field ``withheld`` says why.
         """
         return self._sender.run(wait_for_end, self.id, self.run_id, span_seconds(timeout))
 

@@ -1,13 +1,20 @@
 """The commands and helpers that read exports and backups of nodes with keys."""
 
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
 import pytest
 import trio
 
 import flowactor as fa
+from flowactor.cli import options
+from flowactor.cli.exit_codes import Exit
+from flowactor.security import Role
 from flowactor.security.key_file import change_ring
-from flowactor.security.keys import KeyRing
+from flowactor.security.keys import KeyRing, Keys
 from flowactor.testing.deployment import check_deployment
 from flowactor.testing.replay import assert_replays
+from tests.features.sealing import vaults
 
 SECRET = "4111-SECRET"
 RING = KeyRing(b"h" * 32).add("k1", b"1" * 32).use("k1")
@@ -90,3 +97,41 @@ async def test_backups_name_their_keys(tmp_path, keys, command, autojump_clock):
     assert (refused.exit_code, "key k2" in refused.stderr) == (1, True)
     assert command("backup", "verify", store).exit_code == 0
     assert "--keys" in command("backup", "restore", store, "--data", str(tmp_path / "new")).stdout
+
+
+@asynccontextmanager
+async def connect_as_reader(*arguments, **keywords):
+    async with fa.connect(*arguments, **keywords) as client:
+        yield vaults.client_with(Role.READER, SimpleNamespace(client=client))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("error", ["Forbidden", "KeyMissing"])
+def test_a_placeholder_is_not_printed_as_a_result(tmp_path, make_commands, monkeypatch, error):
+    """Commands that print a result fail if the caller may not read it, or its key is missing."""
+    keys = Keys(vaults.K1)
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App([vaults.SealedChild]), config, fa.World(keys=keys)) as node:
+        command = make_commands(node.address)
+        start = ("start", "SealedChild", f'["{SECRET}"]', "--id", "card", "--wait")
+        assert command.json(*start)["result"] == SECRET
+        if error == "Forbidden":
+            monkeypatch.setattr(options, "connect", connect_as_reader)
+        else:
+            keys.ring = vaults.ONLY_K2
+        for arguments in (("result", "card"), start):
+            printed = command(*arguments)
+            assert (printed.exit_code, printed.stdout) == (Exit.REFUSED, "")
+            assert error in str(command.json(*arguments, code=Exit.REFUSED))
+
+
+@pytest.mark.long
+def test_a_script_without_its_key_is_not_told_to_start_over(tmp_path, keys):
+    """``fa.run`` names the missing key, instead of advising to delete the run's data."""
+    config = fa.NodeConfig(data=tmp_path / "data", listen="127.0.0.1:0", bootstrap=True, keys=keys)
+    with fa.sync.Node(app, config) as node:
+        node.client.start(keep_card, SECRET, id="card")
+    change_ring(tmp_path / "other", lambda _: vaults.ONLY_K2)
+    with pytest.raises(fa.KeyMissing, match=r"key k1.*keys import`$") as raised:
+        fa.run(keep_card, SECRET, id="card", data=config.data, keys=tmp_path / "other")
+    assert raised.value.key_id == "k1"

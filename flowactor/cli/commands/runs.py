@@ -15,6 +15,7 @@ from flowactor.cli.options import Seconds, arguments, client_command, run_option
 from flowactor.cli.output import Output, to_json
 from flowactor.client import ActorHandle, Client, WorkflowHandle
 from flowactor.client.family import read_tree
+from flowactor.client.results import check_readable
 from flowactor.client.search import parse_span
 from flowactor.client.start_policy import IfClosed, IfRunning
 from flowactor.client.views import runs as run_views
@@ -175,7 +176,8 @@ def _retention(text: str) -> Retention:
 
 
 def show_end(output: Output, handle: WorkflowHandle[object], ended: Ended) -> Exit:
-    """Print how a run ended. Returns the exit code."""
+    """Print how a run ended, and return the exit code. Raises like ``check_readable``."""
+    check_readable(ended)
     completed = ended.status is RunStatus.COMPLETED
     if output.as_json:
         output.document(run_views.ended(handle.id, ended))

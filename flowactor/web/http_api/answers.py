@@ -8,13 +8,14 @@ import attrs
 from starlette.responses import Response
 
 from flowactor.client.encoded_calls import Run
+from flowactor.client.results import check_readable
 from flowactor.client.streams import POLL_SECONDS
 from flowactor.client.views import runs as views
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.protocol.selection import ListPlace
 from flowactor.codec import payloads
 from flowactor.codec.api_json import to_api_json
-from flowactor.errors import InvalidInput, NotFound, Refused, UnencodableValue, by_code
+from flowactor.errors import InvalidInput, NotFound, Refused, UnencodableValue
 from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.replies import RunStatus
@@ -47,8 +48,7 @@ async def result(versions: Sequence[WorkflowDefinition], exchange: Exchange) -> 
     ended = await exchange.calls.status(run, min(left, POLL_SECONDS))
     while ended.status.is_open and (left := left - POLL_SECONDS) > 0:
         ended = await exchange.calls.status(run, min(left, POLL_SECONDS))
-    if ended.withheld is not None:
-        raise by_code(ended.withheld.code, ended.withheld.message)
+    check_readable(ended)
     shown = views.ended(view.workflow_id, attrs.evolve(ended, result=b""))
     status = HTTPStatus.ACCEPTED if ended.status.is_open else HTTPStatus.OK
     return json_response(
