@@ -112,15 +112,13 @@ class Blobs:
             BlobLost: the blob is missing or damaged.
             InvalidInput: the value does not match ``type``, or its class is not imported.
         """
-        return await without_blocking(self._current("get"), partial(self.get_sync, blob, type))
+        download = self._download("get", blob)
+        value: T = await without_blocking(download.store, partial(_whole, download, blob, type))
+        return value
 
     def get_sync(self, blob: Blob[T], type: Any = Any) -> T:  # noqa: A002
         """Like ``get``, for code without an event loop."""
-        content = io.BytesIO()  # unlike joining chunks, it does not need twice the memory
-        with closing(self._download("get_sync", blob)) as download:
-            kind = download.begin()
-            content.writelines(iter(download.next_chunk, b""))
-        value: T = _decoded(kind, content.getvalue(), type, f"the blob {blob.id}")
+        value: T = _whole(self._download("get_sync", blob), blob, type)
         return value
 
     # -- streams ----------------------------------------------------------------------------------
@@ -313,6 +311,14 @@ def _encoded(value: object) -> tuple[Kind, bytes]:
     if hasattr(value, "read") and hasattr(value, "close"):
         raise UnencodableValue("Blobs.put takes a value: use put_file to store a file's content")
     return Kind.VALUE, payloads.encode_unlimited(value, "Blobs.put")
+
+
+def _whole(download: Download, blob: Blob[Any], hint: Any) -> Any:
+    content = io.BytesIO()  # unlike joining chunks, it does not need twice the memory
+    with closing(download):
+        kind = download.begin()
+        content.writelines(iter(download.next_chunk, b""))
+    return _decoded(kind, content.getvalue(), hint, f"the blob {blob.id}")
 
 
 def _decoded(kind: Kind, content: bytes, hint: Any, where: str) -> Any:

@@ -132,7 +132,9 @@ class AsyncBlobWriter:
         await self._send(CHUNK_BYTES)
 
     async def finish(self) -> None:
-        """Store the blob. The end of the block calls this."""
+        """Store the blob. The end of the block calls this, and a second call does nothing."""
+        if self._upload.blob is not None:
+            return
         await self._send(0)
         await without_blocking(self._upload.store, self._upload.finish)
 

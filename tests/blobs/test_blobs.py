@@ -197,6 +197,21 @@ async def test_a_cancelled_write_or_read_cannot_be_continued():
         assert await reader.read() == DATA
 
 
+async def test_finishing_inside_the_block_keeps_the_blob():
+    """The end of the block must not replace the stored object with an empty remainder."""
+    blobs = fa.Blobs(MemoryStore())
+    async with blobs.create() as file:
+        await file.write(b"content")
+        await file.finish()
+    assert await blobs.get(file.blob) == b"content"
+
+
+async def test_an_error_names_the_method_that_was_called():
+    """``get`` does its work through the same code as ``get_sync``."""
+    with pytest.raises(fa.InvalidInput, match=r"Blobs\.get takes"):
+        await fa.Blobs(MemoryStore()).get("name")
+
+
 def test_mistakes_get_clear_errors():
     """Each error says what to use instead."""
     blobs = fa.Blobs(MemoryStore())
