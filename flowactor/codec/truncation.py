@@ -20,6 +20,7 @@ def shortened(text: str, bytes_max: int) -> str:
 def shown(value: object) -> str:
     """The beginning of a value's ``repr``, for an error message."""
     try:
-        return f"{without_blob_keys(repr(value)[:200]):.80}"
+        # Hiding keys shortens the text. A key that the slice cuts in two must stay out of view.
+        return f"{without_blob_keys(repr(value)[:1000]):.80}"
     except ValueError:  # Python does not print integers of thousands of digits
         return f"a very large {type(value).__name__}"

@@ -72,9 +72,10 @@ def test_a_reference_that_was_copied_from_a_display_is_refused():
 
 def test_a_type_error_does_not_show_the_key():
     """A message quotes the beginning of a value, which would include part of the key."""
-    with pytest.raises(fa.InvalidInput, match=BLOB.id) as caught:
-        fa.decode_value(fa.encode_value({"id": BLOB.id, "key": BLOB.key}), int)
-    assert "5555" not in str(caught.value)
+    for value in ({"id": BLOB.id, "key": BLOB.key}, [BLOB.key] * 20):
+        with pytest.raises(fa.InvalidInput, match="hidden") as caught:
+            fa.decode_value(fa.encode_value(value), int)
+        assert "5555" not in str(caught.value)
 
 
 @pytest.mark.parametrize("wrap", [bytes, lambda size: [bytes(size)]], ids=["flat", "nested"])
