@@ -1,6 +1,7 @@
 """Backups of a real node keep every blob that it refers to, and delete the others."""
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 import pytest
@@ -8,6 +9,7 @@ import trio
 
 import flowactor as fa
 from flowactor.backups.catalog import list_backups
+from flowactor.security.keys import KeyRing
 from flowactor.stores import MemoryStore, open_store
 from tests.cluster.harness import cluster
 from tests.stores.s3 import s3, s3_server  # noqa: F401
@@ -60,6 +62,37 @@ async def test_runs_actors_and_variables_keep_their_blobs(tmp_path, autojump_clo
     assert (dry.deleted, dry.collected) == (real.deleted, real.collected)
     assert (real.deleted, real.collected[0].deleted) == ((old.name,), (dropped.id,))
     assert ids(files) == set(real.blob_ids) == {run.id, actor.id, variable.id}
+
+
+async def test_encrypted_references_keep_their_blobs(tmp_path, autojump_clock):
+    """Each blob here has a single reference, which is inside an encrypted value."""
+    blobs = fa.Blobs(files := MemoryStore())
+    ring = KeyRing(bytes(32)).add("k1", bytes(32)).use("k1")
+
+    @fa.step
+    async def store_blob() -> fa.Blob[str]:
+        return await blobs.put("result")
+
+    @fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+    async def fail_with_blob() -> None:
+        raise ValueError((await blobs.put("error")).id)
+
+    @fa.workflow
+    async def make_blobs(given: fa.Blob[str]) -> None:
+        await store_blob()
+        with suppress(Exception):
+            await fail_with_blob()
+
+    run, actor, variable, dropped = [await blobs.put(text) for text in "abcd"]
+    async with cluster(tmp_path, fa.App([BlobShelf, make_blobs]), 1, ring=ring) as c:
+        client = c.client(1)
+        await client.execute(make_blobs, run)
+        await client.get_actor(BlobShelf, "shelf").update(BlobShelf.add, actor)
+        await client.variable("newest", fa.Blob[str]).set(variable)
+        backup = await client.backup(MemoryStore(), blobs=blobs)
+    assert backup.keys == ("k1",)
+    assert len(backup.blob_ids) == 5
+    assert set(backup.blob_ids) == ids(files) - {dropped.id}
 
 
 async def test_a_backup_is_visible_before_its_first_part(tmp_path, autojump_clock):
