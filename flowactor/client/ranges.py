@@ -67,8 +67,10 @@ def encode_conditions(
     Raises:
         InvalidInput: a name or value is not allowed.
     """
-    if not isinstance(given, Mapping):
-        return () if given is None else encode_attributes(given), ()
+    if given is None:
+        return (), ()
+    if not isinstance(cast("object", given), Mapping):
+        return encode_attributes(given), ()  # which says what is wrong
     ranges = {name: value for name, value in given.items() if isinstance(value, Range)}
     bounds = (
         Bound(name, operator, encode_attributes({name: bound})[0][1])

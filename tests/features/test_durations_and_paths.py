@@ -18,6 +18,7 @@ from hypothesis import Phase, find, settings
 
 import flowactor as fa
 from flowactor import flows, testing
+from flowactor.backups.blob_collection import BlobLocations
 from flowactor.simulation.faults import Crash, SlowLink
 from flowactor.simulation.scenario import Start
 from flowactor.stores import Store
@@ -72,7 +73,7 @@ def alternatives(hint: object) -> set[object]:
     return {typing.get_origin(member) or member for member in members}
 
 
-IMPORTED_LATER = {"Backup": fa.Backup, "Store": Store}
+IMPORTED_LATER = {"Backup": fa.Backup, "BlobLocations": BlobLocations, "Store": Store}
 
 
 @cache

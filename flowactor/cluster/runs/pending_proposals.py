@@ -17,7 +17,7 @@ from flowactor.ports import Clock
 
 @define
 class _Proposal:
-    operation: bytes
+    operation: bytes | None
     at_ns: int
     doublings: int = 0
 
@@ -47,7 +47,7 @@ class PendingProposals:
         """Like ``add``, for an operation that is not encoded yet. The returned function proposes
         it, unless it was settled or replaced meanwhile.
         """
-        proposal = self._proposals[key] = _Proposal(b"", 0)
+        proposal = self._proposals[key] = _Proposal(None, 0)
 
         def fill(operation: bytes) -> None:
             if self._proposals.get(key) is proposal:
@@ -80,10 +80,12 @@ class PendingProposals:
             return
         now_ns, age_ns = self._clock.monotonic_ns(), int(older_than_seconds * NANOSECONDS)
         for proposal in self._proposals.values():
-            if proposal.operation and now_ns - proposal.at_ns >= age_ns << proposal.doublings:
+            is_due = now_ns - proposal.at_ns >= age_ns << proposal.doublings
+            if is_due and proposal.operation is not None:
                 proposal.doublings = min(proposal.doublings + 1, DOUBLINGS_MAX) if age_ns else 0
                 self._send(proposal)
 
     def _send(self, proposal: _Proposal) -> None:
+        assert proposal.operation is not None, "a reserved proposal is sent when it is filled"
         proposal.at_ns = self._clock.monotonic_ns()
         self._propose(proposal.operation)

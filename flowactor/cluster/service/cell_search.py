@@ -47,18 +47,19 @@ class _Source(NamedTuple):
     """The entries of an index that meet a criterion.
 
     Attributes:
+        table: the table and its index, as a ``FROM`` clause names them.
         bounds: the conditions by which the index is searched.
         filters: the conditions that each of these entries is tested for.
         is_excluded: a run must *not* be among these entries.
     """
 
-    index: str
+    table: str
     bounds: str
     filters: tuple[str, ...] = ()
     is_excluded: bool = False
 
     def rows(self, *more: str) -> str:
-        return f"FROM {self.index} WHERE {' AND '.join((self.bounds, *self.filters, *more))}"
+        return f"FROM {self.table} WHERE {' AND '.join((self.bounds, *self.filters, *more))}"
 
     def lookup(self) -> str:
         rows = self.rows("started_ns = first.started_ns", "run_id = first.run_id")
@@ -185,7 +186,7 @@ class CellSearch:
         sized += [(each, f"{each.bounds} AND {_STARTED}") for each in included]
         best, most = None, SHORT_MAX
         for source, bounds in sized if len(sized) > 1 else ():
-            found = self._count(f"SELECT 1 FROM {source.index} WHERE {bounds}", most)
+            found = self._count(f"SELECT 1 FROM {source.table} WHERE {bounds}", most)
             if found < most:
                 best, most = source, found
         return best
@@ -201,7 +202,7 @@ class CellSearch:
     def _looked_up(self, first: _Source, *more: str) -> str:
         """Select the entries of one source that all the others have too."""
         others, columns = self._all, "started_ns, run_id"
-        if first.index in (BY_END, BY_ID, BY_START):
+        if first.table in (BY_END, BY_ID, BY_START):
             first, others = first._replace(filters=self._conditions), self._others
             columns += ", workflow_id"
         lookups = " AND ".join(each.lookup() for each in others if each is not first) or "TRUE"
@@ -259,7 +260,7 @@ class CellSearch:
             place = {"at_ns": after.started_ns, "at_id": after.workflow_id, "at_run": after.run_id}
             place["from_id"] = max(self._criteria.id_prefix, after.workflow_id)
             is_later = f"(workflow_id != :at_id OR {_AFTER})"
-        if self._short is not None and self._short.index != BY_ID:
+        if self._short is not None and self._short.table != BY_ID:
             rows = f"({self._matches()}) CROSS JOIN {BY_START} USING (started_ns, run_id)"
             sql = f"SELECT started_ns, run_id FROM {rows} WHERE {_IN_CELL} AND {is_later}"
         else:

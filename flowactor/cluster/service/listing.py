@@ -263,7 +263,7 @@ class _Found:
             is_enough = is_all or len(keys) > self._left
             self._count(cell, len(keys) if is_enough else search.count(self._left + 1))
             if is_all or (are_first and after is None):
-                place = after and self._asked.criteria.order(after)
+                place = None if after is None else self._asked.criteria.order(after)
                 self.keys.extend(key for key in keys if place is None or key > place)
                 return
         if self._limit:

@@ -127,10 +127,23 @@ class NodeProcess:
         self.group.sealer = Sealer(keys.of(node), compress=keys.compress, token_hex=salts.token_hex)
         self._ring = self.group.sealer.ring
         self._calls: Final = TrackedCalls(GROUP, FlightRecorder(memoryview(machine.memory)))
-        self.liveness: Final = OwnerLeases(
+        self.liveness: Final = self._owner_leases()
+        self.step_tasks: Final = ProcessStepTasks(self, context.bodies)
+        self.steps: Final = self._step_runner()
+        self.variables: Final = VariableActors(self.step_tasks, self.group)
+        self.instances: Final = self._run_actors()
+        self._courier: Final = Courier(self.group, self._incarnation, self.watch)
+        self.instances.open_all()
+        self.group.begin()
+        self.group.wake()
+        self._beat()
+
+    def _owner_leases(self) -> OwnerLeases:
+        context = self._context
+        return OwnerLeases(
             self.group,
             node=self.node,
-            disk=f"disk {node}",
+            disk=f"disk {self.node}",
             incarnation=self._incarnation,
             workflows=context.app.registered,
             keep=context.app.keep,
@@ -142,15 +155,6 @@ class NodeProcess:
             clock=self._clock,
             calls=self._calls,
         )
-        self.step_tasks: Final = ProcessStepTasks(self, context.bodies)
-        self.steps: Final = self._step_runner()
-        self.variables: Final = VariableActors(self.step_tasks, self.group)
-        self.instances: Final = self._run_actors()
-        self._courier: Final = Courier(self.group, self._incarnation, self.watch)
-        self.instances.open_all()
-        self.group.begin()
-        self.group.wake()
-        self._beat()
 
     def _step_runner(self) -> StepRunner:
         context = self._context
