@@ -13,6 +13,7 @@ from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop, 
 from flowactor.cluster.protocol.requests import DescribeCluster, TransferLead
 from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics
 from flowactor.cluster.protocol.views import ClusterView
+from flowactor.conversions import to_seconds
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.machine.replies import Done
 from flowactor.placement import MoveId, Pin
@@ -60,7 +61,9 @@ class Cluster:
         """
         return expect(await self._sender.read(DescribeCluster(everywhere)), ClusterView)
 
-    async def statistics(self, since: datetime, bucket: timedelta, buckets: int) -> RunStatistics:
+    async def statistics(
+        self, since: datetime, bucket: float | timedelta, buckets: int
+    ) -> RunStatistics:
         """Count the runs that have started and ended since a time, as the dashboard's overview
         does. The counts are divided into 1 to 200 ``buckets`` of the length ``bucket``, and the
         last bucket also includes everything after it. Deleted runs and keyed actors are not
@@ -68,7 +71,7 @@ class Cluster:
 
         A group that does not answer within three seconds is left out, and listed in ``missing``.
         """
-        bucket_ns = bucket // timedelta(microseconds=1) * 1000
+        bucket_ns = round(to_seconds(bucket) * 1_000_000) * 1000
         body = GetStatistics(moment_ns("since", since), bucket_ns, buckets)
         return expect(await self._sender.read(body), RunStatistics)
 

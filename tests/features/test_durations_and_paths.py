@@ -103,6 +103,7 @@ def test_every_duration_is_annotated_with_seconds_and_timedelta():
         for where, name, accepted in public_parameters()
         if name not in NOT_DURATIONS | IN_OTHER_UNITS
         and (accepted & {float, timedelta} or SOUNDS_LIKE_A_DURATION.search(name))
+        and where != "flowactor.Range.__init__"  # its bounds are values of attributes
         and not where.endswith(".let_time_pass")  # a rule that Hypothesis calls
     }
     assert {"flowactor.sleep(seconds)", "flowactor.Client.start(delay)"} <= durations.keys()
