@@ -45,12 +45,12 @@ async def waiting_run(client):
     run = await client.start(keep_card, SECRET, id="card")
     with trio.fail_after(60):
         while not (await run.describe()).timers:  # noqa: ASYNC110
-            await trio.sleep(1)
+            await trio.sleep(0.02)
     return run
 
 
 @pytest.mark.long
-async def test_replay_and_check(tmp_path, keys, command, fixed_hash_seed, autojump_clock):
+async def test_replay_and_check(tmp_path, keys, command, fixed_hash_seed):
     """An export stays encrypted. Replays work with the keys, and ask for them otherwise."""
     async with fa.local_cluster(app, data=tmp_path, size=1, keys=keys) as [node]:
         history = await (await waiting_run(node.client)).export()
@@ -67,7 +67,7 @@ async def test_replay_and_check(tmp_path, keys, command, fixed_hash_seed, autoju
 
 
 @pytest.mark.long
-async def test_compressed_exports_need_no_keys(tmp_path, autojump_clock):
+async def test_compressed_exports_need_no_keys(tmp_path):
     """A history with compressed values replays without further options."""
     async with fa.local_cluster(app, data=tmp_path, size=1, compress=True) as [node]:
         history = await (await waiting_run(node.client)).export()
@@ -76,21 +76,24 @@ async def test_compressed_exports_need_no_keys(tmp_path, autojump_clock):
 
 
 @pytest.mark.long
-async def test_backups_name_their_keys(tmp_path, keys, command, autojump_clock):
+async def test_backups_name_their_keys(tmp_path, keys, command):
     """A backup lists the keys that its values need, and is verified and restored without them."""
     store = str(tmp_path / "backups")
     async with fa.local_cluster(app, data=tmp_path, size=1, keys=keys) as [node]:
         run = await waiting_run(node.client)
         change_ring(keys, lambda ring: ring.add("k2", b"2" * 32).use("k2"))
-        await trio.sleep(5)
+        with trio.fail_after(60):
+            while (await node.client.status()).keys.nodes[0].in_use != "k2":  # noqa: ASYNC110
+                await trio.sleep(0.1)
         await node.client.variable("limit", str).set(SECRET)
         assert (await node.client.backup(store)).keys == ("k1", "k2")
         await run.terminate()
         await run.delete()
-        await trio.sleep(60)
-        assert (await node.client.backup(store)).keys == ("k2",)
-    listed = command.json("backup", "list", store)["backups"]
-    assert [each["keys"] for each in listed] == [["k1", "k2"], ["k2"]]
+        with trio.fail_after(60):  # the run's rows are deleted in the background
+            while (await node.client.backup(store)).keys != ("k2",):  # noqa: ASYNC110
+                await trio.sleep(0.5)
+    first, *_, last = command.json("backup", "list", store)["backups"]
+    assert (first["keys"], last["keys"]) == (["k1", "k2"], ["k2"])
     assert "the key k2" in command("backup", "verify", store, "--keys", str(keys)).stdout
     change_ring(keys, lambda _: RING)
     refused = command("backup", "verify", store, "--keys", str(keys))

@@ -35,7 +35,7 @@ def test_problems(other, kind, summary):
 
 
 @pytest.mark.long
-async def test_status_follows_the_key_file(tmp_path, autojump_clock):
+async def test_status_follows_the_key_file(tmp_path):
     """The status lists each node's keys, and reports a lost file and a start without keys."""
     file, app = tmp_path / "keys", fa.App([])
     change_ring(file, lambda _: KeyRing(b"h" * 32).add("k1", b"1" * 32).use("k1"))
@@ -43,7 +43,7 @@ async def test_status_follows_the_key_file(tmp_path, autojump_clock):
     async def status(nodes):
         with trio.fail_after(60):
             while not (view := await nodes[0].client.status()).keys or len(view.keys.nodes) < 2:  # noqa: ASYNC110
-                await trio.sleep(1)
+                await trio.sleep(0.05)
         return view.keys.nodes, [each for each in view.problems if "key" in each.kind]
 
     async with fa.local_cluster(app, data=tmp_path, size=2, keys=file) as nodes:
