@@ -189,7 +189,7 @@ def test_every_page_fits_a_phone_in_the_dark(nodes, client, tab):
         ("/history", {"id": long}, "attempt failed"),
         ("/apply", {"action": "signal", "q": long}, "1 open run"),
         ("/cluster", {}, "B free"),
-        ("/overview", {"period": "1h"}, "95th percentile"),
+        ("/overview", {"period": "1h"}, "No queues are declared"),
         ("/login", {"next": long}, "Token"),
     ):
         tab.open(address(nodes, path, **query))
