@@ -15,6 +15,7 @@ from flowactor.security.keys import KeyRing, Keys
 from flowactor.testing.deployment import check_deployment
 from flowactor.testing.replay import assert_replays
 from tests.features.sealing import vaults
+from tests.processes.outside import moment
 
 SECRET = "4111-SECRET"
 RING = KeyRing(b"h" * 32).add("k1", b"1" * 32).use("k1")
@@ -44,8 +45,8 @@ def keys(tmp_path):
 async def waiting_run(client):
     run = await client.start(keep_card, SECRET, id="card")
     with trio.fail_after(60):
-        while not (await run.describe()).timers:  # noqa: ASYNC110
-            await trio.sleep(0.02)
+        while not (await run.describe()).timers:
+            await moment(0.02)
     return run
 
 
@@ -83,15 +84,15 @@ async def test_backups_name_their_keys(tmp_path, keys, command):
         run = await waiting_run(node.client)
         change_ring(keys, lambda ring: ring.add("k2", b"2" * 32).use("k2"))
         with trio.fail_after(60):
-            while (await node.client.status()).keys.nodes[0].in_use != "k2":  # noqa: ASYNC110
-                await trio.sleep(0.1)
+            while (await node.client.status()).keys.nodes[0].in_use != "k2":
+                await moment(0.1)
         await node.client.variable("limit", str).set(SECRET)
         assert (await node.client.backup(store)).keys == ("k1", "k2")
         await run.terminate()
         await run.delete()
         with trio.fail_after(60):  # the run's rows are deleted in the background
-            while (await node.client.backup(store)).keys != ("k2",):  # noqa: ASYNC110
-                await trio.sleep(0.5)
+            while (await node.client.backup(store)).keys != ("k2",):
+                await moment(0.5)
     first, *_, last = command.json("backup", "list", store)["backups"]
     assert (first["keys"], last["keys"]) == (["k1", "k2"], ["k2"])
     assert "the key k2" in command("backup", "verify", store, "--keys", str(keys)).stdout

@@ -8,6 +8,7 @@ from flowactor.cluster.protocol.key_views import KeysView, NodeKeys
 from flowactor.cluster.protocol.problems import problems_of_keys
 from flowactor.security.key_file import change_ring
 from flowactor.security.keys import KeyRing
+from tests.processes.outside import moment
 
 K1, K2 = ("k1", "11"), ("k2", "22")
 GOOD = NodeKeys(1, "aa", (K1, K2), "k1")
@@ -42,8 +43,8 @@ async def test_status_follows_the_key_file(tmp_path):
 
     async def status(nodes):
         with trio.fail_after(60):
-            while not (view := await nodes[0].client.status()).keys or len(view.keys.nodes) < 2:  # noqa: ASYNC110
-                await trio.sleep(0.05)
+            while not (view := await nodes[0].client.status()).keys or len(view.keys.nodes) < 2:
+                await moment(0.05)
         return view.keys.nodes, [each for each in view.problems if "key" in each.kind]
 
     async with fa.local_cluster(app, data=tmp_path, size=2, keys=file) as nodes:
