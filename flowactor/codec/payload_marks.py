@@ -23,7 +23,7 @@ Payload = Annotated[bytes, Mark.PAYLOAD]
 """A user's encoded value, or something that reveals one. Empty bytes stand for no value."""
 
 StartInput = Annotated[bytes, Mark.START_INPUT]
-"""The arguments of a run. The state machine compares them with those of a repeated start."""
+"""The arguments of a run. The state machine compares them to recognize a repeated start."""
 
 InputDigest = Annotated[bytes, Mark.INPUT_DIGEST]
 """The digest of a large ``StartInput``, which was computed in advance from its plain form."""

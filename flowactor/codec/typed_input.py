@@ -1,6 +1,6 @@
 """Describes a type to a caller that does not have its classes, and converts that caller's JSON.
 
-The schemas and the JSON are those of the HTTP API. The dashboard builds its forms from them.
+The HTTP API uses the same schemas and JSON. The dashboard builds its forms from them.
 """
 
 import enum

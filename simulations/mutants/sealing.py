@@ -103,7 +103,7 @@ def kept_result_is_plain(
 
 @_leak(sealed_records._sealing)
 def actor_row_is_plain(original: Original, sealer: Any, plain_rows: Any) -> Any:
-    """The state of every actor stays plain, like that of a queue."""
+    """The state of every actor stays plain, like a queue's state."""
     return evolve(original(sealer, plain_rows), skips_row=lambda key: not key.startswith(REMINDER))
 
 

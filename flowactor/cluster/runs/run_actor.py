@@ -572,7 +572,7 @@ class RunActor:
     # -- steps ------------------------------------------------------------------------------------
 
     def _lose_steps(self, error: UnsealError) -> None:
-        """A step must not go on without its checkpoints or its last heartbeat, so the run parks."""
+        """Park the run: a step must not continue without its checkpoints or last heartbeat."""
         self._steps.unreadable = None
         self.cancel_steps()
         self.on_diverged(Diverged.unreadable(error))

@@ -26,7 +26,7 @@ END"""
 
 
 def check_bounds(bounds: Sequence[Bound]) -> None:
-    """Raise ``InvalidInput`` unless the bounds are valid, and those of each name have one type."""
+    """Raise ``InvalidInput`` unless the bounds are valid and have one type for each attribute."""
     if len(bounds) > 2 * ATTRIBUTES_MAX:
         raise InvalidInput(f"a search can have at most {ATTRIBUTES_MAX} ranges")
     kinds: dict[str, str] = {}

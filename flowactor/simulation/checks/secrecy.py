@@ -87,7 +87,7 @@ class SecrecyChecker:
         self.search(data, next(places, "a file"), f"{file} on machine {machine}")
 
     def search_backups(self, store: Store) -> None:
-        """Search all objects, including those of unfinished backups. Raises like ``search``."""
+        """Search all objects, even in unfinished backups. Raises like ``search``."""
         for stored in store.list():
             if stored.key not in self._searched:
                 self._searched.add(stored.key)

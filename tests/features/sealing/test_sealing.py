@@ -185,7 +185,7 @@ async def test_a_reader_sees_runs_without_values(nodes, autojump_clock):
 
 
 async def test_a_missing_key_parks_runs_and_actors(nodes, autojump_clock):
-    """The reason names the key, clients get a clear error, and all go on when the key is back."""
+    """The reason names the key, clients get a clear error, and runs resume with the key."""
     async with nodes(app=APP, ring=K1) as c:
         await c.client(1).start(SealedWait.run, SECRET, id="w")
         await c.client(1).get_actor(SealedVault, "v").update(SealedVault.put, SECRET)
