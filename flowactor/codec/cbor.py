@@ -7,11 +7,17 @@ It also refuses the CBOR tags with which a few bytes can stand for a large value
 """
 
 import io
+import sys
 from typing import Any, Final, NoReturn
 
 import cbor2
 
 from flowactor.limits import COLLECTIONS_MAX
+
+if sys.version_info >= (3, 15):
+    FrozenMap = frozendict  # noqa: F821  # cbor2 uses the builtin type where there is one
+else:
+    FrozenMap = cbor2.frozendict
 
 _OPENS_NOTHING: Final = bytes([*range(0x80), *range(0xE0, 0x100)])
 _PAIR: Final = b"\x82"

@@ -19,7 +19,7 @@ from typing import Any, Final
 import cbor2
 from cbor2 import CBORTag
 
-from flowactor.codec.cbor import load_one
+from flowactor.codec.cbor import FrozenMap, load_one
 from flowactor.codec.payload_forms import (
     ARRAYS,
     DEPTH_MAX,
@@ -33,7 +33,7 @@ MODEL_KEY: Final = cbor2.undefined
 
 _SHORT_MODEL: Final = re.compile(rb"\xf7(?:[\x82-\x97]|\x98.|\x99..)?[\x61-\x79]", re.DOTALL)
 """The key, and the start of a string or of an array of strings."""
-_MAPS: Final = (dict, cbor2.frozendict)
+_MAPS: Final = (dict, FrozenMap)
 
 
 def may_have_short_models(data: bytes) -> bool:

@@ -14,9 +14,9 @@ from typing import Any, Final, TypeVar
 
 import attrs
 import cbor2
-from cbor2 import CBORTag, frozendict
+from cbor2 import CBORTag
 
-from flowactor.codec.cbor import load_one
+from flowactor.codec.cbor import FrozenMap, load_one
 
 T = TypeVar("T")
 
@@ -83,7 +83,7 @@ def first_form_of(plain: Any) -> Any:
         return CBORTag(plain.tag, first_form_of(plain.value))
     if isinstance(plain, ARRAYS):
         return type(plain)(map(first_form_of, plain))
-    if type(plain) is frozendict or isinstance(plain, Mapping):
+    if type(plain) is FrozenMap or isinstance(plain, Mapping):
         return {
             key if type(key) is str else freeze(first_form_of(key)): (
                 item if type(item) in _ATOMS else first_form_of(item)
@@ -157,7 +157,7 @@ def freeze(plain: Any) -> Any:
     if isinstance(plain, list | tuple):
         return tuple(map(freeze, plain))
     if isinstance(plain, dict):
-        return frozendict({key: freeze(item) for key, item in plain.items()})
+        return FrozenMap({key: freeze(item) for key, item in plain.items()})
     if isinstance(plain, CBORTag):
         return CBORTag(plain.tag, freeze(plain.value))
     return plain

@@ -1,6 +1,6 @@
 """Generates a function for each type that converts the wire form to values. See ``payload_code``.
 
-Arrays and maps inside a tag are decoded as ``tuple`` and ``frozendict``, and elsewhere as ``list``
+Arrays and maps inside a tag are decoded as ``tuple`` and ``FrozenMap``, and elsewhere as ``list``
 and ``dict``. Nobody else has a reference to the latter, so a reader may return them as they are.
 """
 
@@ -8,8 +8,9 @@ import typing
 from collections.abc import Callable
 from typing import Any, Final
 
-from cbor2 import CBORTag, frozendict
+from cbor2 import CBORTag
 
+from flowactor.codec.cbor import FrozenMap
 from flowactor.codec.compact_form import MODEL_KEY, expanded
 from flowactor.codec.payload_code import (
     ATOMS,
@@ -53,19 +54,19 @@ from flowactor.codec.payload_types import (
 )
 from flowactor.codec.value_classes import announce
 
-_MAPS: Final = (dict, frozendict)
+_MAPS: Final = (dict, FrozenMap)
 _MODEL_PARTS: Final = 4
 _OTHER: Final = "return other(plain)"
 
 
 def _ordered(plain: Any) -> dict[Any, Any] | None:
     """The items of a map, or of a ``dict`` whose annotation has only its order. Otherwise None."""
-    if type(plain) is frozendict:
+    if type(plain) is FrozenMap:
         return dict(plain.items())
     if type(plain) is not CBORTag or plain.tag != OBJECT_TAG:
         return None
     match plain.value:
-        case ("dict", first, rest) if type(rest) is frozendict and len(rest) == 1:
+        case ("dict", first, rest) if type(rest) is FrozenMap and len(rest) == 1:
             if "order" in rest:
                 return dict(map([*first.items()].__getitem__, rest["order"]))
     return None

@@ -18,6 +18,7 @@ from cbor2 import CBORTag, undefined
 
 import flowactor as fa
 from flowactor.codec import declared_classes, payload_guard, payloads
+from flowactor.codec.cbor import FrozenMap
 from flowactor.codec.payload_types import TypeMismatch
 from flowactor.machine.failures import Failure
 from flowactor.workflow.engine.failures import checked_failure
@@ -81,7 +82,7 @@ def test_a_class_with_code_is_refused(cls: type, body: Any):
         named(u.Model, ONE, None),
         CBORTag(27, ("set", [named(u.Hashed, ONE)])),
         CBORTag(27, ("frozenset", [CBORTag(27, ("tuple", [named(u.Hashed, ONE)]))], None)),
-        {named(u.Hashed, cbor2.frozendict(ONE)): 1},
+        {named(u.Hashed, FrozenMap(ONE)): 1},
         named(u.Color, named(u.Hashed, ONE)),
         CBORTag(27, (f"{u.__name__}.Lazy", ONE)),
     ],
