@@ -44,12 +44,12 @@ SEARCHES = (
     "amount>1 due>now+13d",
     "due>now+5d before=10d",
     "id_prefix=order- due>now",
-    f"parent={LARGE_IMPORT}",
-    f"parent={LARGE_IMPORT} closed_since=1d",
-    "parent=import-7",
-    "parent=nobody",
-    "error_type=CardDeclined closed_since=7d",
-    "error_type=NoSuchError",
+    f"@parent={LARGE_IMPORT}",
+    f"@parent={LARGE_IMPORT} closed_since=1d",
+    "@parent=import-7",
+    "@parent=nobody",
+    "@error_type=CardDeclined closed_since=7d",
+    "@error_type=NoSuchError",
 )
 
 

@@ -28,7 +28,7 @@ from flowactor.client.ranges import Range, encode_conditions
 from flowactor.client.results import outcome, start_and_wait, wait_for_end
 from flowactor.client.schedules import Schedules
 from flowactor.client.search import (
-    SearchTerm,
+    QueueTerm,
     Statuses,
     Types,
     error_name,
@@ -393,9 +393,8 @@ class Client:
         the runs that failed with exactly this class, whose name may omit the module. ``actors``
         selects only keyed actors if it is True, and excludes them if it is False.
         """
-        is_term = isinstance(queue, SearchTerm)  # it may be any value of an attribute
+        is_term = isinstance(queue, QueueTerm)  # it may be any value of an attribute
         values, bounds = encode_conditions(attributes)
-        terms = {"parent": parent, "error_type": error_type}
         criteria = Criteria(
             type_names(type),
             status_names(status),
@@ -413,7 +412,6 @@ class Client:
             bounds=bounds,
             parent=parent_id(parent),
             error_type=error_name(error_type),
-            attribute_first=tuple(name for name in terms if isinstance(terms[name], SearchTerm)),
             actors=actors,
         )
         return Selection(self._sender, criteria)

@@ -33,8 +33,9 @@ _MOMENTS: Final = {
     "closed_before": "closed_before",
 }
 _FLAGS: Final = ("failing", "paused")
-_ALSO_ATTRIBUTES: Final = ("queue", "parent", "error_type")
-_NAMES: Final = ("type", "status", "version", "id_prefix", *_ALSO_ATTRIBUTES, *_FLAGS, *_MOMENTS)
+_MARKED: Final = {"@parent": "parent", "@error_type": "error_type"}
+"""New criteria begin with ``@``, because a plain name already searches for an attribute."""
+_NAMES: Final = ("type", "status", "version", "id_prefix", "queue", *_FLAGS, *_MOMENTS, *_MARKED)
 _ATTRIBUTE: Final = "attr."
 _STATUSES: Final = {
     "open": [status.value for status in RunStatus if status.is_open],
@@ -50,10 +51,8 @@ _MISTAKEN: Final = re.compile(
 """Bounds that are hardly meant as strings."""
 
 
-class SearchTerm(str):
-    """The value of ``queue=``, ``parent=`` or ``error_type=`` in a search string. Earlier versions
-    took these names for attributes, so such a term also finds runs by the attribute.
-    """
+class QueueTerm(str):
+    """The value of ``queue=NAME``: a queue if one has that name, and otherwise an attribute."""
 
     __slots__ = ()
 
@@ -73,7 +72,7 @@ def parse_terms(text: str, now: datetime) -> dict[str, Any]:
     for term, written in zip(terms, _WRITTEN.findall(text), strict=True):
         name, operator, value = _split(term)
         into = options if name in _NAMES else attributes
-        key = _MOMENTS.get(name, name.removeprefix(_ATTRIBUTE))
+        key = (_MOMENTS | _MARKED).get(name, name.removeprefix(_ATTRIBUTE))
         if key in into and (operator == "=" or not isinstance(into[key], Range)):
             raise InvalidInput(f"{name} occurs twice; type and status take a list: status=a,b")
         if operator == "=":
@@ -90,9 +89,10 @@ def _split(term: str) -> tuple[str, str, str]:
     """Split a term into its name, operator and value."""
     found = re.fullmatch(r"([^=<>!]+)(=|[<>]=?)(.*)", term, re.DOTALL)
     name, operator, value = found.groups() if found else ("", "", "")
-    if name in _ALSO_ATTRIBUTES and not value:  # only the attribute can be empty
+    if name == "queue" and not value:  # only the attribute can be empty
         name = _ATTRIBUTE + name
-    if not name or (name in _NAMES and not value):
+    is_unknown = not name or (name.startswith("@") and name not in _MARKED)
+    if is_unknown or (name in _NAMES and not value):
         raise InvalidInput(
             f"{term!r:.80} is not a valid search term: write NAME=VALUE, where NAME is an"
             f" attribute or one of: {', '.join(_NAMES)}. Attributes also take <, <=, > and >=,"
@@ -101,7 +101,7 @@ def _split(term: str) -> tuple[str, str, str]:
     if name in _NAMES and operator != "=":
         raise InvalidInput(
             f"{term!r:.80}: only attributes have ranges. Write {name}=VALUE, or"
-            f" {_ATTRIBUTE}{name}{operator}VALUE for an attribute of this name"
+            f" {_ATTRIBUTE}{_MARKED.get(name, name)}{operator}VALUE for an attribute of this name"
         )
     return name, operator, value
 
@@ -153,8 +153,8 @@ def parse_span(text: str) -> timedelta | None:
 def _value(name: str, text: str, now: datetime) -> object:
     if name in _MOMENTS:
         return _moment(name, text, now)
-    if name in _ALSO_ATTRIBUTES:
-        return SearchTerm(text)
+    if name == "queue":
+        return QueueTerm(text)
     if name == "type":
         return text.split(",")
     if name == "status":

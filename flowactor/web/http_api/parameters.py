@@ -163,7 +163,7 @@ _TERM: Final = (
 )
 SEARCH: Final = Parameter(
     "q",
-    "A filter, such as: type=Order status=failed since=2h tenant=acme amount>=100 parent=order-7",
+    "A filter, such as: type=Order status=failed since=2h tenant=acme amount>=100 @parent=order-7",
     {"type": "string", "default": ""},
     unenforced={"pattern": f"^ *({_TERM}( +|$))*$"},
 )

@@ -151,7 +151,7 @@ def _terms_of(error: ErrorCount) -> str:
     """The search terms that find the runs with this error."""
     if not error.error_type:
         return "status=timed_out"
-    return f"status=failed error_type={shlex.quote(error.error_type)}"
+    return f"status=failed @error_type={shlex.quote(error.error_type)}"
 
 
 def _durations(runs: TypeStatistics) -> Durations | None:

@@ -62,6 +62,9 @@ def test_terms_become_ranges(text, wanted):
         ("a>1 a=2", "twice"),
         ("a=2 a>1", "twice"),
         ("version>2", "attr.version>"),
+        ("@parent>2", "only attributes have ranges"),
+        ("@parent=", "not a valid search term"),
+        ("@parents=a", "one of: .*@parent, @error_type"),
     ],
 )
 def test_bad_ranges_are_refused(text, said):
@@ -99,7 +102,7 @@ def link(page, text):
 
 @pytest.mark.long
 async def test_searches_and_actions_span_groups(autojump_clock, tmp_path):
-    """Children that moved are found, and ``parent=`` still finds an attribute of that name."""
+    """Children that moved are found, and ``parent=`` finds only an attribute of that name."""
     async with cluster(tmp_path, APP, 1) as c:
         client = c.client(1)
         await client.start(truckload, 5, id="truck")
@@ -110,10 +113,12 @@ async def test_searches_and_actions_span_groups(autojump_clock, tmp_path):
         await trio.sleep(5)
         parcels = [f"parcel-{number}" for number in range(5)]
         assert await ids(client.select(parent="truck")) == parcels
-        assert await ids(client.search("parent=truck")) == ["other", *parcels]
+        assert await ids(client.search("@parent=truck")) == parcels
+        assert await ids(client.search("parent=truck")) == ["other"]
+        assert await ids(client.search("error_type=ValueError")) == []
         assert await ids(client.search("attr.parent=truck")) == ["other"]
         assert await ids(client.select(error_type=ValueError)) == ["parcel-0"]
-        assert await ids(client.search("error_type=ValueError kg<1")) == ["parcel-0"]
+        assert await ids(client.search("@error_type=ValueError kg<1")) == ["parcel-0"]
         heavy = client.select(parent="truck", attributes={"kg": fa.Range(ge=8)})
         first = await heavy.page(2)
         rest = await heavy.page(after=first.runs[-1])
@@ -142,7 +147,7 @@ async def test_older_nodes_never_get_the_new_criteria(autojump_clock, tmp_path):
     async with cluster(tmp_path, APP, 1, level=5) as c:
         client = c.client(1)
         await client.start(Parcel.run, "wait", attributes={"kg": 1})
-        searches = map(client.search, ("kg>5", "parent=truck", "error_type=ValueError"))
+        searches = map(client.search, ("kg>5", "@parent=truck", "@error_type=ValueError"))
         for selection in (*searches, client.select(actors=True)):
             with pytest.raises(fa.Refused, match=r"a search .* needs level 6"):
                 await selection.terminate()
@@ -150,6 +155,7 @@ async def test_older_nodes_never_get_the_new_criteria(autojump_clock, tmp_path):
             for body in (SelectRuns(criteria, 1, 1), StartBulk("", "", criteria, "cancel")):
                 with pytest.raises(fa.Refused, match="upgrade all nodes"):
                     check_level(body, 5, "node 2")
+        assert await client.search("parent=truck error_type=ValueError").terminate() == 0
         assert await client.select(status="running").count() == 1
 
 
