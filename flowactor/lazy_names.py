@@ -29,9 +29,6 @@ os.register_at_fork(
     before=FIRST_USE.acquire, after_in_parent=FIRST_USE.release, after_in_child=FIRST_USE.release
 )
 
-_HELPERS: Final = ("typing", __name__)
-"""A package imports these modules for its own use."""
-
 
 class Extra(NamedTuple):
     """An extra of flowactor's distribution, and the packages that it installs."""
@@ -56,6 +53,9 @@ class _Package:
     def sources(self) -> dict[str, str]:
         """The module that each name comes from. The import statements that were skipped are still
         in the package's bytecode, so there is no second list to keep up to date.
+
+        Imports from other libraries do not count. Pytest adds some to every module of an installed
+        plugin, and so to every module of flowactor.
         """
         import dis
 
@@ -65,7 +65,12 @@ class _Package:
                 module = instruction.argval
             elif instruction.opname == "IMPORT_FROM":
                 sources[instruction.argval] = module
-        return {name: module for name, module in sources.items() if module not in _HELPERS}
+        root = self._name.partition(".")[0]
+        return {
+            name: module
+            for name, module in sources.items()
+            if module.partition(".")[0] == root and module != __name__
+        }
 
     def get(self, name: str) -> object:
         """The package's ``__getattr__``. Submodules are attributes too, as in ``fa.errors``."""

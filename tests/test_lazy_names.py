@@ -11,6 +11,7 @@ import click
 import pytest
 
 import flowactor as fa
+from flowactor import lazy_names
 from flowactor.cli.main import COMMAND_PATHS, main
 from flowactor.cli.summaries import SUMMARIES
 from flowactor.machine.requests import CONTROLS
@@ -87,6 +88,32 @@ def test_a_lazy_package_has_all_its_names(package):
         assert is_module == (package == "flowactor" and name in {"flows", "sync", "web"}), name
     with pytest.raises(AttributeError, match=f"module '{package}' has no attribute 'nope'"):
         _ = module.nope
+
+
+def test_a_package_that_pytest_has_rewritten_has_only_its_own_names(tmp_path, monkeypatch):
+    """Pytest adds imports to every module of a plugin's distribution, unless it is editable."""
+    package = tmp_path / "rewritten"
+    package.mkdir()
+    (package / "part.py").write_text("ANSWER = 42\n")
+    (package / "__init__.py").write_text(
+        "from typing import TYPE_CHECKING\n"
+        "from flowactor.lazy_names import import_on_first_use\n"
+        "if TYPE_CHECKING:\n"
+        "    from rewritten.part import ANSWER\n"
+        "else:\n"
+        "    import_on_first_use()\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(lazy_names, "_PACKAGES", [])
+    pytest.register_assert_rewrite("rewritten")
+    try:
+        module = import_module("rewritten")
+        assert "@pytest_ar" in vars(module)
+        lazy_names.import_everything.__wrapped__()
+        assert vars(module)["ANSWER"] == 42
+    finally:
+        for name in ("rewritten", "rewritten.part"):
+            sys.modules.pop(name, None)
 
 
 def test_every_command_has_its_summary():
