@@ -49,7 +49,7 @@ class Role(enum.Enum):
         for role in cls:
             if role.value == text:
                 return role
-        raise InvalidInput(f"{text!r} is no role: use reader, operator, admin or worker")
+        raise InvalidInput(f"{text!r} is not a valid role: use reader, operator, admin or worker")
 
 
 _ORDER: Final = tuple(Role)

@@ -71,7 +71,7 @@ def test_a_file_of_tokens_holds_no_secret(tmp_path):
 @pytest.mark.parametrize(
     ("change", "what"),
     [
-        ({"role": "king"}, "'king' is no role"),
+        ({"role": "king"}, "'king' is not a valid role"),
         ({"role": "node", "types": []}, "a token cannot make a node"),
         ({"role": None}, "must be texts"),
         ({"sha256": "ab"}, "64 hexadecimal digits"),

@@ -230,8 +230,8 @@ Example:
 @click.option(
     "--metrics",
     metavar="HOST:PORT",
-    help="Serve /metrics, /health and /ready at this address, without a login. Other"
-    " machines may reach it.",
+    help="Serve /metrics, /health, /ready and /safe-to-stop at this address, without a login. It"
+    " must be a loopback address unless the node has --tls or --insecure.",
 )
 @log_level_option
 @json_option
