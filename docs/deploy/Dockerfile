@@ -11,7 +11,7 @@ FROM python:3.13-slim
 RUN useradd --uid 10001 --no-create-home flowactor && install -d -o 10001 -m 700 /data
 COPY --from=build /srv/flowactor /srv/flowactor
 WORKDIR /app
-# Replace orders.py by your code. Only Kubernetes needs pod.py.
+# Replace orders.py with your code. Only Kubernetes needs pod.py.
 COPY docs/examples/orders.py docs/deploy/pod.py /app/
 ENV PATH=/srv/flowactor/bin:$PATH PYTHONHASHSEED=0 FLOWACTOR_TLS=/certs
 USER 10001

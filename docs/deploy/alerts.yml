@@ -15,7 +15,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Group {{ $labels.group }} has no leader"
-          description: "Its runs stand still until a majority of its nodes is connected."
+          description: "Its runs cannot continue until a majority of its nodes is connected."
       - alert: FlowactorEngineBlocked
         expr: flowactor_engine_responds == 0
         for: 1m
@@ -28,7 +28,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.group }} changes its leader often"
-          description: "Look for slow disks, busy processors and lost connections."
+          description: "Look for slow disks, overloaded CPUs and lost connections."
       - alert: FlowactorFollowerBehind
         expr: max by (group, peer) (flowactor_log_lag_entries) > 10000
         for: 10m
@@ -78,7 +78,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Runs wait in the queue {{ $labels.queue }}, but it does not move"
+          summary: "Runs are waiting in the queue {{ $labels.queue }}, but it is stalled"
           description: "flowactor status shows the cause and what to do."
       - alert: FlowactorGroupAtRisk
         expr: min by (job, group) (flowactor_group_spare_voters) < 1
@@ -93,14 +93,14 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "The undo {{ $labels.step }} has failed again and again for 30 minutes"
-          description: "A saga tries until it succeeds. The log has the runs and the errors."
+          summary: "The compensation {{ $labels.step }} has been failing for 30 minutes"
+          description: "A saga retries it until it succeeds. The log has the runs and the errors."
       - alert: FlowactorStepsWait
         expr: flowactor_steps_waiting{label=""} > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} steps on {{ $labels.instance }} wait for slots"
+          summary: "{{ $value }} steps on {{ $labels.instance }} are waiting for slots"
           description: "Add nodes or raise --slots. Steps that hang keep their slots."
       - alert: FlowactorStepsWaitForWorkers
         # Allow for the time that your autoscaler needs to start a worker.
@@ -116,14 +116,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Timers are {{ $value | humanizeDuration }} late"
-          description: "The leader of their group cannot commit, or has too much to do."
+          description: "The leader of their group cannot commit, or is overloaded."
       - alert: FlowactorWorkflowsBlocked
         expr: flowactor_workflow_threads_blocked > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Workflow code blocks {{ $value }} threads of {{ $labels.instance }}"
-          description: "The log has the line: WorkflowBlocked. Such work belongs into a step."
+          description: "Search the log for WorkflowBlocked, and move the line that it names into a step."
       - alert: FlowactorCpuStarved
         expr: rate(flowactor_cpu_starved_seconds_total[5m]) > 0.25
         for: 15m
@@ -147,8 +147,8 @@ groups:
           summary: "The cluster has not been backed up for {{ $value | humanizeDuration }}"
           description: "flowactor list schedule=flowactor.backups shows the scheduled runs, and show ID their errors."
       - alert: FlowactorCertificateExpires
-        expr: flowactor_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: flowactor_certificate_expiry_timestamp_seconds - time() < 21 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Run flowactor cert renew, and copy the files. The node needs no restart."
