@@ -19,6 +19,7 @@ from cattrs.gen import make_dict_unstructure_fn, override
 from cbor2 import CBORTag
 
 from flowactor.codec import numpy_values
+from flowactor.codec.cbor import FrozenMap
 from flowactor.codec.declared_classes import is_declared, note_sent
 from flowactor.codec.payload_context import (
     CALL,
@@ -88,7 +89,7 @@ Encode = Callable[[Any], Any]
 
 _ATOMS: Final = (str, int, float, bytes)
 """A value of a subclass is encoded as the first matching type, and the name of its class."""
-_CONTENT: Final = (str, bytes, dict, list, tuple, set, frozenset)
+_CONTENT: Final = (str, bytes, dict, FrozenMap, list, tuple, set, frozenset)
 _COPIES: Final[dict[type, Encode]] = {
     str: str.__str__,
     int: int.__int__,
@@ -648,6 +649,14 @@ def _foreign_encoder(cls: Any, _: Any) -> Encode:
     return encode
 
 
+def _is_frozen_map(hint: Any) -> bool:
+    """True for hints such as ``frozendict[str, int]``. cattrs would accept their values, and they
+    would come back in another order.
+    """
+    origin = typing.get_origin(hint)
+    return isinstance(origin, type) and issubclass(origin, FrozenMap)
+
+
 def _numpy_encoder(hint: Any, _: Any) -> Encode:
     encode = _foreign_encoder(numpy_values.numpy_class(hint), None)
     if isinstance(hint, type):
@@ -746,6 +755,7 @@ def _make_converter() -> cattrs.Converter:
     converter = cattrs.Converter()
     register = converter.register_unstructure_hook_factory
     register(is_foreign, _foreign_encoder)
+    register(_is_frozen_map, lambda hint: _foreign_encoder(origin_of(hint), None))
     register(numpy_values.numpy_class, _numpy_encoder)
     register(is_fielded, _fielded_encoder)
     register(is_model, _model_encoder)
