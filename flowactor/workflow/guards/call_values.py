@@ -12,6 +12,8 @@ _TESTS: Final = frozenset({"POP_TOP", "TO_BOOL", "UNARY_NOT"})
 """Instructions after a call that end the use of its value. So do conditional jumps."""
 _PRODUCERS: Final = ("CALL", "BUILD_LIST", "BUILD_TUPLE", "END_SEND", "JUMP_BACKWARD_NO_INTERRUPT")
 """Instructions that end a call, a display or an ``await``."""
+_COMPARISONS: Final = (["LOAD_CONST", "IS_OP"], ["LOAD_COMMON_CONSTANT", "IS_OP"])
+"""``is None``, before and since Python 3.15."""
 _COLLECTORS: Final = frozenset({"LIST_APPEND", "SET_ADD", "MAP_ADD"})
 _COMPREHENSIONS: Final = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>"})
 """In Python 3.11 each comprehension is a function. Later versions inline them."""
@@ -103,7 +105,7 @@ def _variables(steps: Sequence[dis.Instruction]) -> Mapping[str, bool]:
         if "LOAD" not in step.opname or not (names := _read(step)):
             continue
         following = [each.opname for each in steps[at + 1 : at + 3]]
-        is_compared = following[0].endswith("_NONE") or following == ["LOAD_CONST", "IS_OP"]
+        is_compared = following[0].endswith("_NONE") or following in _COMPARISONS
         for name in names[:-1] if is_compared else names:
             found.setdefault(name, False)
         if following[0] == "GET_AWAITABLE":

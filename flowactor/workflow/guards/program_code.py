@@ -5,9 +5,11 @@ import gc
 import sys
 import types
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
+from flowactor.codec.cbor import FrozenMap
 from flowactor.workflow.functions import WorkflowFunction
 
 _INSTALLED: Final = "site-packages"
@@ -61,8 +63,10 @@ class Program:
             yield getattr(item, "__wrapped__", None) or getattr(item, "func", None)
         elif _is_declaration(item):
             yield from _parts_of(item)
-        elif type(item) in (dict, list, tuple):
-            yield from list(islice(item.values() if type(item) is dict else item, _TABLE_ITEMS_MAX))
+        elif type(item) in (dict, FrozenMap):
+            yield from list(islice(item.values(), _TABLE_ITEMS_MAX))
+        elif type(item) in (list, tuple):
+            yield from item[:_TABLE_ITEMS_MAX]
         else:
             yield type(item)
 
@@ -202,9 +206,9 @@ def _used_by(function: types.FunctionType) -> Iterator[Any]:
     """The objects that a function names, and those that it wraps."""
     names = set(names_in(function.__code__))
     for name in names & function.__globals__.keys():
-        found = function.__globals__[name]
+        found = _resolved(function.__globals__[name])
         if _is(found, types.ModuleType):
-            yield from (vars(found).get(inner) for inner in names)
+            yield from (_attribute(found, inner) for inner in names)
         else:
             yield found
     yield from _enclosed_by(function)
@@ -219,7 +223,24 @@ def _through_modules(used: Iterable[Any], names: set[str]) -> Iterator[Any]:
             yield item
         elif item not in seen:
             seen.add(item)
-            waiting.extend(vars(item).get(name) for name in names)
+            waiting.extend(_attribute(item, name) for name in names)
+
+
+def _attribute(module: types.ModuleType, name: str) -> Any:
+    """An attribute of a module, or None. It does not call the module's ``__getattr__``."""
+    found = vars(module)
+    if name not in found and f"{found.get('__name__')}.{name}" in getattr(sys, "lazy_modules", ()):
+        with suppress(Exception):  # as in ``_resolved``
+            return getattr(module, name)  # after ``lazy import package.module``
+    return _resolved(found.get(name))
+
+
+def _resolved(value: Any) -> Any:
+    """The value of a global. If it is a lazy import of Python 3.15, it is imported now."""
+    if type(value) is getattr(types, "LazyImportType", None):
+        with suppress(Exception):  # the code that uses the name gets the error
+            return value.resolve()
+    return value
 
 
 def _enclosed_by(function: types.FunctionType) -> Iterator[Any]:
