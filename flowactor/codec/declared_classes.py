@@ -22,6 +22,7 @@ from flowactor.codec.payload_types import (
     is_typed_dict,
     origin_of,
 )
+from flowactor.lazy_annotations import read_annotations
 
 _LOCK: Final = threading.RLock()
 _DECLARED: Final[WeakSet[type]] = WeakSet()
@@ -117,4 +118,4 @@ def _hints_of(function: Callable[..., Any]) -> list[Any]:
     try:
         return list(typing.get_type_hints(function).values())
     except Exception:  # noqa: BLE001  # reported where the function is called
-        return list(getattr(function, "__annotations__", {}).values())
+        return list(read_annotations(function).values())

@@ -9,7 +9,6 @@ second time, and ``__post_init__`` would compute again what was changed since.
 import copy
 import dataclasses
 import functools
-import inspect
 import typing
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Optional, TypeVar
@@ -19,6 +18,7 @@ from attrs import frozen
 
 from flowactor.codec.payload_types import TypeMismatch, is_fielded, origin_of
 from flowactor.codec.value_classes import announce
+from flowactor.lazy_annotations import read_annotations
 
 _GENERATED: Final = ("<attrs generated", "<string>")
 """Where the code of generated constructors claims to be."""
@@ -182,7 +182,7 @@ def field_hints(hint: Any) -> dict[str, Any]:
     except NameError:  # a class inside a function, with its hints as texts
         hints = {}
         for base in reversed(cls.__mro__):
-            own = inspect.get_annotations(base)
+            own = read_annotations(base)
             hints.update({name: Any if isinstance(x, str) else x for name, x in own.items()})
     variables = _variables(hint)
     hints = {name: _filled_in(found, variables) for name, found in hints.items()}

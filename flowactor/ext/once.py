@@ -20,6 +20,7 @@ from typing import Any, Final
 from attrs import frozen
 
 import flowactor as fa
+from flowactor.lazy_annotations import read_signature
 
 _USED: Final[weakref.WeakValueDictionary[int, fa.StepInfo]] = weakref.WeakValueDictionary()
 """The attempts that have made their transactional call, by the ``id`` of their ``StepInfo``."""
@@ -49,7 +50,7 @@ class Once:
 
     @cached_property
     def _signature(self) -> inspect.Signature:
-        return inspect.signature(self._function)
+        return read_signature(self._function)
 
     @contextmanager
     def call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Iterator["OnceCall"]:

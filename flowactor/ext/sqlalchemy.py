@@ -20,6 +20,7 @@ from sqlalchemy.orm import Session, scoped_session
 import flowactor as fa
 from flowactor.ext import outbox, system
 from flowactor.ext.once import Once, OnceCall
+from flowactor.lazy_annotations import read_annotations, read_signature, set_annotations
 
 if TYPE_CHECKING:  # importing these needs greenlet
     from sqlalchemy.ext.asyncio import (
@@ -91,11 +92,11 @@ class Database:
         self._check(function)
         step = self._async_step(function) if self._is_async else self._plain_step(function)
         functools.update_wrapper(step, function)
-        signature = inspect.signature(function)
+        signature = read_signature(function)
         session, *parameters = signature.parameters.values()
         step.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
-        hints = inspect.get_annotations(function)
-        step.__annotations__ = {key: hint for key, hint in hints.items() if key != session.name}
+        hints = read_annotations(function)
+        set_annotations(step, {key: hint for key, hint in hints.items() if key != session.name})
         return step
 
     @overload
@@ -163,7 +164,7 @@ class Database:
                 f"{name} must be {needed} function, because its Database has"
                 f" {'an async' if self._is_async else 'a sync'} engine"
             )
-        first = next(iter(inspect.signature(function).parameters.values()), None)
+        first = next(iter(read_signature(function).parameters.values()), None)
         if first is None or first.kind not in (first.POSITIONAL_ONLY, first.POSITIONAL_OR_KEYWORD):
             raise fa.ConfigurationError(f"{name} needs a first parameter for the session")
 

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Coroutine, Hashable, Mapping, Sequence
 from typing import Any, Final
 
 from flowactor.errors import ConfigurationError
+from flowactor.lazy_annotations import read_signature
 from flowactor.library.graph_workflow import GraphWorkflow
 from flowactor.workflow import Step
 
@@ -132,7 +133,7 @@ def _find_hints(function: Any) -> Mapping[str, Any]:
 
 def _find_signature(function: Any) -> inspect.Signature | None:
     try:
-        return inspect.signature(function)
+        return read_signature(function)
     except (TypeError, ValueError):
         return None
 

@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, TypeVarTuple
 
 from flowactor.errors import AlreadyClosed, InvalidInput, NotFound, WorkflowMisuse
+from flowactor.lazy_annotations import read_signature
 from flowactor.workflow import (
     Cancelled,
     CancelScope,
@@ -148,7 +149,7 @@ def _check(undo: Callable[..., object], args: tuple[Any, ...]) -> None:
     if is_plain and name != "<lambda>":
         raise WorkflowMisuse(f"undo {name} cannot be awaited: decorate it with @fa.step")
     try:
-        inspect.signature(undo).bind(*args)
+        read_signature(undo).bind(*args)
     except TypeError:
         raise WorkflowMisuse(f"undo {name} must take the {len(args)} arguments it gets") from None
 

@@ -2,10 +2,11 @@
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from inspect import isasyncgenfunction, iscoroutinefunction, signature
+from inspect import isasyncgenfunction, iscoroutinefunction
 from typing import Any
 
 from flowactor.errors import ConfigurationError
+from flowactor.lazy_annotations import read_signature
 from flowactor.workflow import App, Step
 
 Function = Callable[..., Any]
@@ -65,7 +66,7 @@ def faked(app: App, fakes: FakePairs, worker_app: App | None = None) -> Iterator
 
 def _check_lifespan(fake: Function) -> None:
     try:
-        signature(fake).bind()
+        read_signature(fake).bind()
     except TypeError:
         fits = False
     else:

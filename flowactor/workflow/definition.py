@@ -11,6 +11,7 @@ from typing import Any, Final, Literal, ParamSpec, Protocol, Self, TypeVar, over
 from attrs import field, frozen
 
 from flowactor.errors import ConfigurationError, InvalidInput, NotFound
+from flowactor.lazy_annotations import read_annotations, read_signature, set_annotations
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.signatures import Signature, looks_async
 from flowactor.workflow.functions import WorkflowFunction
@@ -393,19 +394,19 @@ def _copy_of(function: types.FunctionType) -> types.FunctionType:
         function.__closure__,
     )
     copy.__kwdefaults__ = function.__kwdefaults__
-    copy.__annotations__ = function.__annotations__
+    set_annotations(copy, read_annotations(function))
     copy.__qualname__, copy.__doc__ = function.__qualname__, function.__doc__
     copy.__module__ = function.__module__
     return copy
 
 
 def _check_method(function: Any, what: str) -> None:
-    if not inspect.isfunction(function) or not inspect.signature(function).parameters:
+    if not inspect.isfunction(function) or not read_signature(function).parameters:
         raise ConfigurationError(f"{what} must be a method: its first parameter is self")
 
 
 def _check_init(cls: type, name: str) -> None:
-    for parameter in inspect.signature(cls).parameters.values():
+    for parameter in read_signature(cls).parameters.values():
         if parameter.default is parameter.empty and parameter.kind not in (
             parameter.VAR_POSITIONAL,
             parameter.VAR_KEYWORD,

@@ -8,6 +8,7 @@ from typing import Any, Literal, TypeVar
 from attrs import frozen
 
 from flowactor.errors import ConfigurationError, WorkflowMisuse
+from flowactor.lazy_annotations import read_signature
 
 T = TypeVar("T")
 
@@ -62,7 +63,7 @@ def _problem_of(hook: Any) -> str:
     if any(is_kind(hook) for is_kind in kinds):
         return "does not return a context manager"
     try:
-        inspect.signature(hook).bind(None)
+        read_signature(hook).bind(None)
     except TypeError:
         return "cannot be called with one argument"
     except ValueError:  # it has no signature

@@ -29,6 +29,7 @@ from flowactor.codec.context_envelope import Context
 from flowactor.conversions import to_seconds
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import StepKey
+from flowactor.lazy_annotations import read_signature
 from flowactor.limits import ENDLESS_NS, NANOSECONDS
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.failures import Failure
@@ -228,11 +229,11 @@ def _check_importable(function: Any) -> None:
 def _check_arguments(
     where: str, function: Callable[..., Any], original: Callable[..., Any]
 ) -> None:
-    given = inspect.signature(original).parameters.values()
+    given = read_signature(original).parameters.values()
     by_name = {each.name: None for each in given if each.kind is each.KEYWORD_ONLY}
     by_place = [each for each in given if each.kind in (each.POSITIONAL_ONLY, _BY_PLACE_OR_NAME)]
     try:
-        inspect.signature(function).bind(*by_place, **by_name)
+        read_signature(function).bind(*by_place, **by_name)
     except TypeError as error:
         raise ConfigurationError(f"{where} does not take its arguments: {error}") from None
 

@@ -7,6 +7,7 @@ from typing import Any, Concatenate, Literal, ParamSpec, Protocol, Self, TypeVar
 
 from flowactor.codec import payloads
 from flowactor.errors import ConfigurationError, UpdateFailed
+from flowactor.lazy_annotations import read_signature
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.failures import Frame
 from flowactor.workflow.definition import HandlerDefinition, HandlerKind, declare_handler
@@ -86,7 +87,7 @@ def _add_validator(handler: HandlerDefinition, function: Callable[..., None]) ->
     signature = handler.signature
     by_place = [name for name in signature.names if name not in signature.keyword_only]
     try:
-        inspect.signature(function).bind(None, *by_place, **dict.fromkeys(signature.keyword_only))
+        read_signature(function).bind(None, *by_place, **dict.fromkeys(signature.keyword_only))
     except TypeError:
         listed = ", ".join(("self", *signature.names))
         raise ConfigurationError(f"{where} must take the same arguments: ({listed})") from None

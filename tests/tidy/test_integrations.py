@@ -14,11 +14,13 @@ FOLDER = Path(fa.__file__).parent / "ext"
 PUBLIC_MODULES = {"flowactor", "flowactor.errors", "flowactor.sync", "flowactor.testing"}
 ENTRY_POINTS = {"flowactor.cli.main"}
 """The function behind the ``flowactor`` command, which ``manage.py flowactor`` calls."""
+STANDALONE = ("flowactor.ext.", "flowactor.lazy_annotations.")
+"""The integrations themselves, and a wrapper of the standard library that knows no flowactor."""
 
 
 def is_public(path):
     module, _, name = path.rpartition(".")
-    if path in PUBLIC_MODULES | ENTRY_POINTS or f"{path}.".startswith("flowactor.ext."):
+    if path in PUBLIC_MODULES | ENTRY_POINTS or f"{path}.".startswith(STANDALONE):
         return True
     return module in PUBLIC_MODULES and name in import_module(module).__all__
 

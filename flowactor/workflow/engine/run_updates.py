@@ -1,6 +1,5 @@
 """Validates the updates of a run, runs their handlers and issues their answers."""
 
-import inspect
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from typing import Any, Final
@@ -13,6 +12,7 @@ from flowactor.errors import (
     WorkflowCancelled,
     WorkflowMisuse,
 )
+from flowactor.lazy_annotations import read_signature
 from flowactor.machine.commands import AnswerUpdate, Command
 from flowactor.machine.events import UpdateReceived
 from flowactor.machine.failures import Failure
@@ -59,7 +59,7 @@ def refusal_of(
     try:
         args, kwargs = handler.signature.decode(arguments)
         if handler.signature.defaults:
-            bound = inspect.signature(handler.function).bind(None, *args, **kwargs)
+            bound = read_signature(handler.function).bind(None, *args, **kwargs)
             bound.apply_defaults()
             args, kwargs = bound.args[1:], bound.kwargs
         with (

@@ -10,6 +10,7 @@ from flowactor.codec import payloads
 from flowactor.codec.declared_classes import declare_hints_of
 from flowactor.codec.payload_types import TypeMismatch
 from flowactor.errors import ConfigurationError, InvalidInput
+from flowactor.lazy_annotations import read_signature
 from flowactor.limits import LEVEL
 from flowactor.workflow.engine.error_arguments import ErrorArgument, error_argument
 
@@ -41,7 +42,7 @@ class Signature:
     ) -> None:
         self.function = function
         self.where = where
-        listed = list(inspect.signature(function).parameters.values())[1 if skip_self else 0 :]
+        listed = list(read_signature(function).parameters.values())[1 if skip_self else 0 :]
         for parameter in listed:
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
                 raise ConfigurationError(

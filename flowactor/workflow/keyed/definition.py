@@ -1,6 +1,5 @@
 """The decorator for actor classes."""
 
-import inspect
 import typing
 from collections.abc import Callable
 from dataclasses import InitVar
@@ -10,6 +9,7 @@ from attrs import field, frozen
 
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import ACTOR_VERSION
+from flowactor.lazy_annotations import read_signature
 from flowactor.limits import ACTOR_IDLE_SECONDS
 from flowactor.workflow.definition import (
     DEFINITION,
@@ -159,7 +159,7 @@ def _define(cls: object, name: str | None, idle: Span) -> ActorDefinition:
 def _takes_key(cls: type) -> bool:
     required = [
         each
-        for each in inspect.signature(cls).parameters.values()
+        for each in read_signature(cls).parameters.values()
         if each.default is each.empty and each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)
     ]
     for number, each in enumerate(required):
