@@ -14,7 +14,7 @@ authenticates everything before the ciphertext.
 import hmac
 import re
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cache, lru_cache
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
@@ -88,6 +88,17 @@ def key_id_of(data: bytes) -> str:
 def key_ids_in(data: bytes) -> set[str]:
     """The key ids of all envelopes anywhere in an encoded row, log entry or export."""
     return {found[1].decode() for found in _ENVELOPE.finditer(data) if found[1]}
+
+
+def envelopes_in(data: bytes) -> Iterator[tuple[str, bytes, bytes]]:
+    """Yield the key id, the key's fingerprint and the whole envelope of each encrypted value in an
+    encoded row or log entry.
+    """
+    for found in _ENVELOPE.finditer(data):
+        if found[1]:
+            at = found.end()
+            envelope = data[found.start() : at - 1 + int.from_bytes(found[3])]
+            yield found[1].decode(), data[at : at + FINGERPRINT_BYTES], envelope
 
 
 def missing_key_of(reason: str) -> str:

@@ -1,7 +1,7 @@
 """``backup``: creates, lists, verifies and restores backups."""
 
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -14,6 +14,7 @@ from rich.filesize import decimal
 from flowactor.backups.blob_collection import checked_grace
 from flowactor.backups.blob_search import check_blobs_exist
 from flowactor.backups.catalog import find_backup, list_backups, newest_backups
+from flowactor.backups.key_check import check_keys
 from flowactor.backups.manifest import Backup
 from flowactor.backups.restore import not_empty, restore_backup
 from flowactor.backups.verify import verify_backup
@@ -32,7 +33,7 @@ from flowactor.client.connection.system import SystemEntropy
 from flowactor.client.search import parse_span
 from flowactor.client.views.starting import time_text
 from flowactor.cluster.system_clock import SystemClock
-from flowactor.errors import ConfigurationError, InvalidInput, KeyMissing, StorageCorrupt
+from flowactor.errors import ConfigurationError, InvalidInput, StorageCorrupt, UnsealError
 from flowactor.security.key_file import read_ring
 from flowactor.storage import DirectoryDisk
 from flowactor.storage.directory import ENCRYPTED_FILE, LOCK_FILE
@@ -208,8 +209,8 @@ def verify(
             chosen = newest_backups(store) if name is None else [find_backup(store, name)]
             *others, newest = (_verify(store, found, blobs, output) for found in chosen)
             if keys is not None:
-                _check_keys(chosen, keys)
-        except (StorageCorrupt, KeyMissing) as error:
+                check_keys(store, chosen, read_ring(keys))
+        except (StorageCorrupt, UnsealError) as error:
             output.error(error)
             return Exit.RUN_ENDED_BADLY
         if as_json:
@@ -217,18 +218,6 @@ def verify(
         return Exit.OK
 
     call_to_exit(body, output)
-
-
-def _check_keys(backups: Iterable[Backup], file: Path) -> None:
-    known = read_ring(file).secrets
-    for found in backups:
-        if found.keys is None:
-            raise KeyMissing(f"the backup {found.name} does not list its keys: take a new backup")
-        if missing := [key_id for key_id in found.keys if key_id not in known]:
-            raise KeyMissing(
-                f"the backup {found.name} needs the key {missing[0]}, which is not in {file}: add"
-                " it with `flowactor keys import`"
-            )
 
 
 def _keys_text(found: Backup) -> str:
