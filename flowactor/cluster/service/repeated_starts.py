@@ -17,6 +17,7 @@ from flowactor.codec.context_envelope import without_context
 from flowactor.codec.new_fields import with_new_fields_unset
 from flowactor.codec.payload_forms import first_form
 from flowactor.codec.payloads import payload_to_json
+from flowactor.codec.sealing import is_sealed
 from flowactor.machine.input_digests import digest_in_advance, input_digest, needs_digest
 from flowactor.machine.replies import Started
 from flowactor.machine.requests.start import StartRun
@@ -38,18 +39,25 @@ async def with_digest(group: ExecutionGroup, code: UserCode, start: StartRun) ->
 async def run_with_same_input(
     group: ExecutionGroup, code: UserCode, signature: Signature, start: StartRun
 ) -> Started | None:
-    """Return the reply to a start that only repeats the start of an existing run, or None."""
+    """Return the reply to a start that only repeats the start of an existing run, or None.
+
+    Raises:
+        UnsealError: the first input cannot be decrypted, so the two cannot be compared.
+    """
     machine = group.machine
     run = machine.find(start.workflow_id, "")
     if (
         run is None
         or run.workflow_type != start.workflow_type
         or (start.policy or StartPolicy()).choice(run.status) is not IfTaken.BY_INPUT
-        or (has_plain_types(signature) and group.sealer.keys is None)
     ):
         return None
     group.hand_over_rows()
     stored, level = first_input(group.state, run.run_id), machine.level
+    if stored is None or (
+        has_plain_types(signature) and group.sealer.keys is None and not is_sealed(stored)
+    ):
+        return None  # the state machine has compared all that there is to compare
 
     def repeats(stored: bytes) -> bool:
         recorded = group.sealer.open(stored)
@@ -62,7 +70,7 @@ async def run_with_same_input(
             signature, recorded, start.arguments
         )
 
-    is_same = stored is not None and await code.call(repeats, stored)
+    is_same = await code.call(repeats, stored)
     return Started(run.workflow_id, run.run_id, run.version, created=False) if is_same else None
 
 
