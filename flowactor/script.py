@@ -1,6 +1,7 @@
 """``run``: runs one workflow from a script, on a temporary node that needs no configuration."""
 
 import hashlib
+import hmac
 import logging
 import multiprocessing
 import os
@@ -32,6 +33,7 @@ from flowactor.errors import (
 from flowactor.machine.replies import RunStatus
 from flowactor.node_config import NodeConfig
 from flowactor.observability.events import LogTimeLeapt
+from flowactor.security.key_file import read_ring
 from flowactor.storage.file_locks import Locked
 from flowactor.workflow import App, RunOptions, definition_of
 from flowactor.workflow.discovery import collect_app
@@ -150,6 +152,7 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
             which a run can end, see ``WorkflowHandle.result``.
         DeterminismViolation: the unfinished run cannot continue, usually because the code has
             changed. The run is kept, and continues when you restore the code.
+        ConfigurationError: the data directory is encrypted, and ``keys`` is missing.
         InvalidInput: ``workflow`` is not a workflow, or does not accept the arguments.
         KeyMissing: the run is encrypted with a key that is not in ``keys``. The run is kept.
         StorageRefused: another call or node is using the data directory.
@@ -193,7 +196,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         start = partial(client.start, workflow, *args, **options)
         try:
             if id is None:
-                ended = _run_or_continue(client, start, request, if_running, directory)
+                name = _default_id(client, request, config.keys)
+                ended = _run_or_continue(client, start, name, if_running, directory)
             else:
                 policy = if_running if if_running == "replace" else None
                 ended = _wait(client, start(id=id, if_running=policy), directory)
@@ -203,10 +207,23 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     return outcome(ended, request.result_type)
 
 
+def _default_id(client: sync.Client, request: Call, keys: Path | None) -> str:
+    """The workflow's name and a hash of its arguments. Ids are stored in plain text, so with keys
+    the hash is keyed. Otherwise anyone could use it to confirm a guess of the arguments.
+    """
+    prefix, arguments = f"{request.name:.200}-", without_context(request.arguments)
+    plain = prefix + _digest(arguments)
+    if keys is None:
+        return plain
+    with suppress(NotFound):
+        return client.get_handle(plain).describe().workflow_id  # it began before the keys existed
+    return prefix + _digest(hmac.digest(read_ring(keys).hmac_key, arguments, "sha256"))
+
+
 def _run_or_continue(
     client: sync.Client,
     start: Callable[..., sync.WorkflowHandle[Any]],
-    request: Call,
+    name: str,
     if_running: str,
     directory: Path,
 ) -> Ended:
@@ -215,8 +232,7 @@ def _run_or_continue(
     A run can end without its caller: just before a crash, or while the node serves another call.
     Starting it again would repeat its steps, so a variable records the last delivered run.
     """
-    prefix = f"{request.name:.200}-"
-    name = prefix + _digest(without_context(request.arguments))
+    prefix = name.rpartition("-")[0] + "-"
     delivered = client.variable(f"flowactor.run/{_digest(name.encode())}", str)
     for other in client.select(status=RunStatus.RUNNING, id_prefix=prefix):
         # An argument that differs each time, such as a timestamp, would otherwise go unnoticed.

@@ -99,6 +99,9 @@ async def test_backups_name_their_keys(tmp_path, keys, command):
     change_ring(keys, lambda _: RING)
     refused = command("backup", "verify", store, "--keys", str(keys))
     assert (refused.exit_code, "key k2" in refused.stderr) == (1, True)
+    change_ring(keys, lambda ring: ring.add("k2", b"3" * 32))
+    refused = command("backup", "verify", store, "--keys", str(keys))
+    assert (refused.exit_code, "a different key with that id" in refused.stderr) == (1, True)
     assert command("backup", "verify", store).exit_code == 0
     assert "--keys" in command("backup", "restore", store, "--data", str(tmp_path / "new")).stdout
 
@@ -139,3 +142,22 @@ def test_a_script_without_its_key_is_not_told_to_start_over(tmp_path, keys):
     with pytest.raises(fa.KeyMissing, match=r"key k1.*keys import`$") as raised:
         fa.run(keep_card, SECRET, id="card", data=config.data, keys=tmp_path / "other")
     assert raised.value.key_id == "k1"
+
+
+@fa.workflow
+async def name_own_run(card: str) -> str:
+    await fa.sleep(0)
+    return fa.workflow_info().workflow_id
+
+
+@pytest.mark.long
+def test_the_default_id_of_a_script_confirms_no_guess(tmp_path, keys):
+    """With keys, the id has a keyed hash, except for a run that began before there were keys."""
+    plain = fa.run(name_own_run, SECRET, data=tmp_path / "old")
+    assert fa.run(name_own_run, SECRET, data=tmp_path / "old", keys=keys) == plain
+    keyed = fa.run(name_own_run, SECRET, data=tmp_path / "new", keys=keys)
+    assert keyed != plain
+    change_ring(keys, lambda ring: ring.add("k2", b"2" * 32).use("k2"))
+    assert fa.run(name_own_run, SECRET, data=tmp_path / "new", keys=keys) == keyed
+    with pytest.raises(fa.ConfigurationError, match="keys="):
+        fa.run(name_own_run, SECRET, data=tmp_path / "new")
