@@ -54,9 +54,10 @@ from flowactor.identity import GroupId, NodeId
 from flowactor.limits import LOOK_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node.identity import identify_node
+from flowactor.node.key_checks import EncryptionMarker
 from flowactor.node.membership import Membership
 from flowactor.node.sealing import watch_sealing
-from flowactor.node_config import NodeConfig, World, note_encryption, open_inspector, open_sealer
+from flowactor.node_config import NodeConfig, World, open_inspector, open_sealer
 from flowactor.observability import EventSink
 from flowactor.observability.events import NodeStarted, NodeStopped
 from flowactor.placement import MANAGEMENT_GROUP, NodeState, Topology
@@ -64,6 +65,7 @@ from flowactor.ports import Connection, Disk, Transport
 from flowactor.raft import Receiving
 from flowactor.security import TokenFile
 from flowactor.steps import StepExecutor, open_steps
+from flowactor.storage import DirectoryDisk
 from flowactor.web import bind_dashboard, bind_metrics
 from flowactor.workflow import App, Resources
 
@@ -155,20 +157,24 @@ class Assembly:
         disk = world.disk(config.data)
         with ExitStack() as closing:
             closing.callback(disk.close)
+            data = config.data if isinstance(disk, DirectoryDisk) else None
+            marker = EncryptionMarker(data, self.sealer)
+            marker.check()
             dashboard = bind_dashboard(self._app, config, observe, closing)
             probes = bind_metrics(config.metrics, closing)
             closing.callback(self._note_end)
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 await self._identify(nursery, disk)
-                note_encryption(config, world, observe)
+                marker.update()
+                closing.callback(marker.update)  # a key may have come into use a moment ago
                 self._open_executors(nursery, host, closing)
                 if self._app.lifespan is not None and resources is not None:
                     await self.steps.open_resources(self._app.lifespan, resources, nursery)
                 self._recorder = closing.enter_context(open_recorder(disk, observe))
                 home = self._assemble(nursery, closing)
                 if self.sealer.is_on:
-                    nursery.start_soon(self._watch_sealing, name="keys")
+                    nursery.start_soon(self._watch_sealing, marker, name="keys")
                 nursery.start_soon(self.failure.wait, name="failure of the node")
                 self.is_running, self.metrics.is_stopping = True, False
                 observe(NodeStarted(self.node_id, self.membership.identity.cluster, self.address))
@@ -229,11 +235,12 @@ class Assembly:
         self.address = await nursery.start(world.transport.serve, config.listen, self._accept)
         self.membership = Membership(
             disk,
-            await identify_node(disk, config, world, self.address, self._observe),
+            await identify_node(disk, config, world, self.address, self._observe, self.sealer.ring),
             incarnation=self._incarnation,
             world=world,
             observer=self._observe,
             failure=self.failure,
+            sealer=self.sealer,
         )
         self._clocks = WallClocks(self.node_id, world.clock, self._observe)
 
@@ -433,9 +440,9 @@ class Assembly:
             observer=self._observe,
         )
 
-    async def _watch_sealing(self) -> None:
+    async def _watch_sealing(self, marker: EncryptionMarker) -> None:
         await watch_sealing(
-            self.sealer, self.runtimes, lambda: self.controller.topology, self._links
+            self.sealer, marker, self.runtimes, lambda: self.controller.topology, self._links
         )
 
     async def _start_groups(self) -> None:

@@ -2,7 +2,8 @@
 
 from attrs import evolve
 
-from flowactor.client import connect
+from flowactor.client.connection.connect import connector
+from flowactor.client.connection.options import checked_options
 from flowactor.cluster.bootstrap import (
     NodeIdentity,
     check_peers,
@@ -11,24 +12,34 @@ from flowactor.cluster.bootstrap import (
     new_cluster_identity,
     stored_identity,
 )
+from flowactor.concurrency import single_error
 from flowactor.errors import ConfigurationError, Refused
 from flowactor.identity import ClusterId
+from flowactor.limits import CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS
+from flowactor.node.key_checks import check_new_node
 from flowactor.node_config import NodeConfig, World
 from flowactor.observability.events import JoinIgnored, Observer
 from flowactor.placement.operations import AdmitNode
 from flowactor.placement.replies import Admitted
 from flowactor.ports import Disk
+from flowactor.security.keys import KeyRing
 from flowactor.storage import forget_disk_id, keep_disk_id, open_identity, read_identity, remember
-from flowactor.transport import reachable
+from flowactor.transport import Hello, reachable
 
 
 async def identify_node(
-    disk: Disk, config: NodeConfig, world: World, address: str, observer: Observer
+    disk: Disk,
+    config: NodeConfig,
+    world: World,
+    address: str,
+    observer: Observer,
+    ring: KeyRing | None,
 ) -> NodeIdentity:
     """Return the identity of the node that listens on ``address``, and store it if it is new.
 
     Raises:
-        ConfigurationError: the settings do not match the data directory.
+        ConfigurationError: the settings do not match the data directory, or the cluster encrypts
+            its values and ``ring`` is not a copy of its keys.
         Refused, Unavailable: no seed node admits this node.
     """
     own = config.advertise or address
@@ -41,7 +52,7 @@ async def identify_node(
             observer(JoinIgnored(identity.node, identity.cluster, config.join))
         return _at_address(disk, identity, own)
     if config.join:
-        identity = await _join(disk, config, world, reachable(own))
+        identity = await _join(disk, config, world, reachable(own), ring)
     elif config.bootstrap or config.peers:
         identity = new_cluster_identity(own, config.peers, world.entropy.token_hex(8))
     else:
@@ -71,30 +82,39 @@ def _at_address(disk: Disk, identity: NodeIdentity, own: str) -> NodeIdentity:
     )
 
 
-async def _join(disk: Disk, config: NodeConfig, world: World, own: str) -> NodeIdentity:
+async def _join(
+    disk: Disk, config: NodeConfig, world: World, own: str, ring: KeyRing | None
+) -> NodeIdentity:
     """Join a cluster. An earlier start may have been admitted but killed before it got the answer,
     so its disk id is tried first. If that is refused, join as a new node.
     """
     fresh = world.entropy.token_hex(8)
     disk_id = keep_disk_id(disk, fresh)
     try:
-        return await _ask_seeds(config, world, own, disk_id)
+        return await _ask_seeds(config, world, own, disk_id, ring)
     except Refused as error:
         if error.outcome_unknown:
             raise
         forget_disk_id(disk)
         if disk_id == fresh:
             raise
-    return await _join(disk, config, world, own)
+    return await _join(disk, config, world, own, ring)
 
 
-async def _ask_seeds(config: NodeConfig, world: World, own: str, disk_id: str) -> NodeIdentity:
+async def _ask_seeds(
+    config: NodeConfig, world: World, own: str, disk_id: str, ring: KeyRing | None
+) -> NodeIdentity:
     """Ask a seed node to admit this node. The disk id belongs to this directory permanently."""
     seeds = ",".join(config.join)
-    async with connect(seeds, transport=world.transport, entropy=world.entropy) as client:
-        admitted = await client.manage(AdmitNode(disk_id, own, world.level))
-        assert isinstance(admitted, Admitted)
-        view = await client.cluster.view()
+    options = checked_options(seeds, CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, None, "")
+    hellos: list[Hello] = []
+    connected = connector(options, world.transport, world.entropy, on_greeted=hellos.append)
+    with single_error():
+        async with connected() as client:
+            check_new_node(ring, hellos[0])
+            admitted = await client.manage(AdmitNode(disk_id, own, world.level))
+            assert isinstance(admitted, Admitted)
+            view = await client.cluster.view()
     # The view may come from another seed, which has not applied the admission of this node yet.
     addresses = {node.node: node.address for node in view.nodes} | {admitted.node: own}
     disks = {node.node: node.disk for node in view.nodes if node.disk}

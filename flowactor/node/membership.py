@@ -13,10 +13,12 @@ from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.peers.disk_marks import MARK_DIGITS, OLD_COPY, DiskMarks
 from flowactor.cluster.protocol.peer_messages import MARKS_LEVEL
 from flowactor.cluster.protocol.views import ClusterView
+from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Promise
-from flowactor.errors import Refused, StorageError, StorageFull, StorageRefused
+from flowactor.errors import ConfigurationError, Refused, StorageError, StorageFull, StorageRefused
 from flowactor.identity import NodeId
 from flowactor.limits import RESEND_SECONDS
+from flowactor.node.key_checks import check_new_node, key_facts
 from flowactor.node_config import World
 from flowactor.observability.events import Observer, StorageFailed
 from flowactor.placement import NodeState, Topology
@@ -34,6 +36,7 @@ class Membership:
     Args:
         incarnation: a random id of this start of the node.
         failure: failing this promise stops the node with that error.
+        sealer: has the keys of this node.
 
     Attributes:
         has_groups: set once the topology contains this node and an execution group.
@@ -54,6 +57,7 @@ class Membership:
         world: World,
         observer: Observer,
         failure: Promise[None],
+        sealer: Sealer,
     ) -> None:
         self.disk: Final = disk
         self.identity = identity
@@ -61,6 +65,7 @@ class Membership:
         self._world: Final = world
         self._observe: Final = observer
         self._failure: Final = failure
+        self._sealer: Final = sealer
         self._bootstrap: Final = Bootstrap(identity, self._store_founders)
         self.has_groups: Final[Promise[None]] = Promise()
         self.gone: NodeState | None = None
@@ -93,10 +98,18 @@ class Membership:
             founding=self._bootstrap.digest,
         )
         extras = {"mark": self.disk_marks.own} if world.level >= MARKS_LEVEL else {}
+        self._sealer.refresh()
+        extras |= key_facts(self._sealer.ring)
         return with_facts(hello, level=world.level, clock=world.clock.now_ns(), **extras)
 
     def check_hello(self, theirs: Hello) -> str | None:
         """Return the reason to refuse a peer, or None to accept it."""
+        if not self._bootstrap.done.done:
+            try:
+                check_new_node(self._sealer.ring, theirs)
+            except ConfigurationError as error:
+                self._failure.fail(error)
+                return f"node {self.identity.node} lacks the keys of node {theirs.node}"
         return self._bootstrap.check_hello(theirs) or self.disk_marks.refusal(theirs)
 
     def on_greeted(self, theirs: Hello) -> None:

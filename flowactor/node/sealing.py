@@ -11,6 +11,7 @@ from flowactor.codec.sealing import Sealer
 from flowactor.errors import ConfigurationError
 from flowactor.identity import GroupId
 from flowactor.machine.level import SEALED_VALUES
+from flowactor.node.key_checks import EncryptionMarker
 from flowactor.placement import Topology
 from flowactor.placement.level_hold import is_level_held
 
@@ -19,6 +20,7 @@ _CHECK_SECONDS: Final = 1.0
 
 async def watch_sealing(
     sealer: Sealer,
+    marker: EncryptionMarker,
     runtimes: Mapping[GroupId, GroupRuntime],
     topology: Callable[[], Topology],
     links: PeerConnections,
@@ -32,11 +34,13 @@ async def watch_sealing(
     while True:
         await trio.sleep(_CHECK_SECONDS)
         sealer.refresh()
+        marker.update()
         if sealer.ring is not ring:
             ring = sealer.ring
             for runtime in runtimes.values():
                 runtime.run_actors.keys_changed()
         if obstacle := _obstacle(topology(), links):
+            marker.remove()
             raise (
                 ConfigurationError(
                     f"--keys and --compress (keys= and compress= in Python) need level"

@@ -38,11 +38,13 @@ from flowactor.limits import (
     SHARED_START_SECONDS,
 )
 from flowactor.node.assembly import Assembly
+from flowactor.node.key_checks import check_sharing_process
 from flowactor.node_config import NodeConfig
 from flowactor.ports import Connection, Entropy
+from flowactor.security.key_file import read_ring
 from flowactor.steps.worker import IMPORTING_MAIN
 from flowactor.storage.file_locks import FileLock, Locked
-from flowactor.transport import WebSocketTransport
+from flowactor.transport import Hello, WebSocketTransport
 from flowactor.transport.backoff import Backoff
 from flowactor.transport.system import UnixNetwork
 
@@ -86,7 +88,11 @@ class SharedNode:
         self._run: Final = run
         self._transport: Final = WebSocketTransport(UnixNetwork(self._socket), random_masks=False)
         self._levels: Final[dict[str, int]] = {}
-        self._dial_holder: Final = dial_one_cluster(self._transport, self._levels)
+        self._keys: Final = config.keys
+        self._holder: Hello | None = None
+        self._dial_holder: Final = dial_one_cluster(
+            self._transport, self._levels, on_greeted=self._on_greeted
+        )
         self._must_withdraw: Final = trio.Event()
         self._has_withdrawn: Final = trio.Event()
         self._is_entered = self._has_lock = False
@@ -98,6 +104,7 @@ class SharedNode:
 
         Raises (on entering):
             FlowactorError: this process got the lock, and the node did not start.
+            ConfigurationError: this process and the holder have different keys.
         """
         if IMPORTING_MAIN.is_set():  # the script would run again, as a client of its own node
             raise ConfigurationError(
@@ -118,6 +125,7 @@ class SharedNode:
             nursery.start_soon(self._compete, name="holder of the shared node")
             nursery.start_soon(channel.run_lazily, name="client of the shared node")
             await self._wait_for_node(channel.has_connected)
+            self._check_keys()
             self._is_entered = True
             yield
             await self.withdraw()  # the client stays open meanwhile, because steps may use it
@@ -145,6 +153,15 @@ class SharedNode:
                 self._data,
                 SHARED_START_SECONDS,
             )
+
+    def _on_greeted(self, holder: Hello) -> None:
+        self._holder = holder
+
+    def _check_keys(self) -> None:
+        """Only the holder's keys take effect, so a difference would otherwise go unnoticed."""
+        if self._holder is not None and not self._has_lock:
+            ring = None if self._keys is None else read_ring(self._keys)
+            check_sharing_process(ring, self._holder, self._data)
 
     async def _dial(self, address: str) -> Connection:
         try:

@@ -16,7 +16,7 @@ from flowactor.storage.plain_files import SystemFile, VfsFile
 from flowactor.storage.workers import ThreadWorker
 
 ENCRYPTED_FILE: Final = "encrypted"
-"""An empty file that marks a data directory whose node has had keys."""
+"""An empty file that marks a data directory whose node encrypts values."""
 LOCK_FILE: Final = "lock"
 STATEMENTS_CACHED: Final = 256
 """Enough to keep the INSERT statements for every number of rows prepared."""

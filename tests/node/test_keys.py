@@ -37,7 +37,7 @@ def test_problems(other, kind, summary):
 
 @pytest.mark.long
 async def test_status_follows_the_key_file(tmp_path):
-    """The status lists each node's keys, and reports a lost file and a start without keys."""
+    """The status lists each node's keys, and reports a lost file."""
     file, app = tmp_path / "keys", fa.App([])
     change_ring(file, lambda _: KeyRing(b"h" * 32).add("k1", b"1" * 32).use("k1"))
 
@@ -54,5 +54,31 @@ async def test_status_follows_the_key_file(tmp_path):
         keys, problems = await status(nodes)
         assert [each.in_use for each in keys] == ["k1", "k1"]
         assert "does not exist" in problems[0].summary
-    async with fa.local_cluster(app, data=tmp_path, size=2) as nodes:
-        assert "was started without keys" in (await status(nodes))[1][0].summary
+
+
+@pytest.mark.long
+def test_processes_that_share_a_node_need_the_same_keys(tmp_path):
+    """Whichever process holds the node, one with other key settings does not start."""
+    file, other = tmp_path / "keys", tmp_path / "other"
+    change_ring(file, lambda _: KeyRing(b"h" * 32).add("k1", b"1" * 32))
+    change_ring(other, lambda _: KeyRing(b"x" * 32).add("k1", b"2" * 32).use("k1"))
+
+    def process(keys):
+        usual = {"listen": "127.0.0.1:0", "bootstrap": True, "shared": True}
+        return fa.sync.Node(fa.App([]), fa.NodeConfig(data=tmp_path / "data", keys=keys, **usual))
+
+    def refusal(keys):
+        with pytest.raises(fa.ConfigurationError) as raised, process(keys):
+            pass
+        return str(raised.value)
+
+    with process(None) as old, process(file) as new:
+        assert "would be stored unencrypted" in refusal(other)
+        old.stop()
+        new.client.status()  # waits until it has taken over
+        change_ring(file, lambda ring: ring.use("k1"))
+        assert "no keys were given" in refusal(None)
+        assert "created separately" in refusal(other)
+        with process(file) as third:
+            assert third.client.status().keys.nodes[0].in_use == "k1"
+    assert "no keys were given" in refusal(None)

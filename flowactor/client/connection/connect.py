@@ -80,8 +80,9 @@ def connector(
     entropy: Entropy | None = None,
     *,
     lazy: bool = False,
+    on_greeted: Callable[[Hello], None] | None = None,
 ) -> Callable[[], AbstractAsyncContextManager[Client]]:
-    """Return a function that connects under Trio."""
+    """Return a function that connects under Trio. For ``on_greeted``, see ``dial_one_cluster``."""
     return partial(
         _connected,
         options.addresses,
@@ -90,6 +91,7 @@ def connector(
         {"token": options.token} if options.token else {},
         transport or WebSocketTransport(tls=options.tls),
         entropy or SystemEntropy(),
+        on_greeted,
     )
 
 
@@ -101,6 +103,7 @@ async def _connected(
     hello_fields: Mapping[str, str],
     network: Transport,
     entropy: Entropy,
+    on_greeted: Callable[[Hello], None] | None,
 ) -> AsyncIterator[Client]:
     """Keep a client connected during the block. Without ``connect_timeout``, start it at once."""
     if isinstance(network, WebSocketTransport):
@@ -108,7 +111,7 @@ async def _connected(
     if (redirected := CLIENT_REDIRECTION.instead_of(network)) is not None:
         network, addresses, hello_fields = redirected, addresses[:1], {}
     levels: dict[str, int] = {}
-    dial = dial_one_cluster(network, levels, hello_fields)
+    dial = dial_one_cluster(network, levels, hello_fields, on_greeted)
     kind = _ChannelOutsideTests if CLIENT_REDIRECTION.active is None else RemoteChannel
     channel = kind(addresses, dial, entropy.seed(), levels)
     async with trio.open_nursery() as nursery:
@@ -140,10 +143,12 @@ def dial_one_cluster(
     network: Transport,
     levels: dict[str, int],
     hello_fields: Mapping[str, str] = MappingProxyType({}),
+    on_greeted: Callable[[Hello], None] | None = None,
 ) -> Dial:
     """Return a dialer that only accepts nodes from the same cluster as the first node to answer.
 
     It stores each node's level in ``levels``, by address, and adds ``hello_fields`` to the hello.
+    ``on_greeted`` gets the hello of each node that it connects to.
     """
     cluster = ""
 
@@ -165,6 +170,8 @@ def dial_one_cluster(
         connection, node = await dial_and_greet(network, address, own, accept)
         levels[address] = level_of(node)
         cluster = theirs
+        if on_greeted is not None:
+            on_greeted(node)
         return connection
 
     return dial

@@ -52,10 +52,10 @@ class KeysView:
     nodes: tuple[NodeKeys, ...]
 
 
-def keys_of(node: NodeId, sealer: Sealer, problem: str = "") -> NodeKeys:
-    """Describe the keys of a sealer. ``problem`` applies if it has no keys."""
+def keys_of(node: NodeId, sealer: Sealer) -> NodeKeys:
+    """Describe the keys of a sealer."""
     if sealer.keys is None:
-        return NodeKeys(node, missing=sealer.missing, problem=problem)
+        return NodeKeys(node, missing=sealer.missing)
     ring = sealer.keys.ring
     return NodeKeys(
         node,

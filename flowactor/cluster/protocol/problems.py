@@ -72,9 +72,7 @@ def problems_of_keys(view: KeysView) -> Iterator[Problem]:
         yield Problem("key_missing", key_id, 1, summary, advice)
     for each in view.nodes:
         if each.problem:
-            advice = "Start the node with --keys."
-            if each.family:
-                advice = "Fix the file before the node restarts. It still uses the last good keys."
+            advice = "Fix the file before the node restarts. It still uses the last good keys."
             yield Problem("key_file", "", 1, f"node {each.node}: {each.problem}", advice)
     with_file = [each for each in view.nodes if each.family]
     if with_file and (without := [each.node for each in view.nodes if not each.family]):
