@@ -18,12 +18,15 @@ BLOB_KEY_DIGITS: Final = 64
 BLOB_KEY: Final = re.compile(f"{BLOB_KEY_PREFIX}[0-9a-f]{{{BLOB_KEY_DIGITS}}}")
 HIDDEN_KEY: Final = "(hidden)"
 
+_PREFIX: Final = BLOB_ID_PREFIX.encode()
 # The lookahead leaves the digits unconsumed: they may end with the "fa" that begins another id.
 _ID: Final = re.compile(f"{BLOB_ID_PREFIX}(?=([0-9a-f]{{{BLOB_ID_DIGITS}}}))".encode())
 
 
 def find_blob_ids(data: bytes) -> list[str]:
     """Return the blob ids that occur anywhere in ``data``, sorted and without duplicates."""
+    if _PREFIX not in data:
+        return []
     return sorted({BLOB_ID_PREFIX + digits.decode() for digits in _ID.findall(data)})
 
 

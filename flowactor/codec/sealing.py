@@ -59,7 +59,9 @@ _ENVELOPE: Final = re.compile(
 _MISSING: Final = "a value is encrypted with the key "
 _SALT_BYTES: Final = 16
 _SALTS_PER_DRAW: Final = 64
-"""Asking the operating system for randomness releases the GIL, which is slow on a busy node."""
+"""Asking the operating system for randomness releases the GIL, which is slow on a busy node. Setting
+up the ciphers together is several times faster, too, because that code stays in the CPU's cache.
+"""
 _MISSED_MAX: Final = 100
 """Missing keys that are remembered for the status. Damaged values may name any number."""
 _TAG_BYTES: Final = 16
@@ -161,7 +163,7 @@ class Sealer:
         self.compress: Final = compress
         self.is_on: Final = keys is not None or compress
         self._token_hex: Final = token_hex
-        self._salts: Final[list[bytes]] = []
+        self._unused: Final[list[tuple[_Key, bytes, AESGCM]]] = []
         self._missed: Final[dict[str, bytes]] = {}
         if keys is not None:
             _cryptography()  # now, so that sealing never starts an import
@@ -212,11 +214,11 @@ class Sealer:
         if is_start:
             compared = first_form(without_context(data))
             start = _WITH_FIRST + hmac.new(ring.hmac_key, compared, "sha256").digest() + b"\x84"
-        salt = self._salt()
+        salt, cipher = self._new_cipher(key)
         size = FINGERPRINT_BYTES + _SALT_BYTES + len(body) + _TAG_BYTES
         header = _header(start + key.encoded_id, data, size, is_compressed=body is not data)
         header += key.fingerprint + salt
-        return header + key.for_salt(salt).encrypt(_NONCE, body, header)
+        return header + cipher.encrypt(_NONCE, body, header)
 
     def _compressed_only(self, data: bytes, *, is_start: bool) -> bytes:
         must_wrap = data.startswith(_PREFIXES)
@@ -226,15 +228,19 @@ class Sealer:
         sealed = _header(_NO_FIRST + b"\x60", data, len(body), is_compressed=True) + body
         return sealed if must_wrap or len(sealed) < len(data) else data
 
-    def _salt(self) -> bytes:
-        try:
-            return self._salts.pop()
-        except IndexError:
-            assert self._token_hex is not None, "this sealer can only open values"
-            drawn = bytes.fromhex(self._token_hex(_SALT_BYTES * _SALTS_PER_DRAW))
-            salts = [drawn[at : at + _SALT_BYTES] for at in range(0, len(drawn), _SALT_BYTES)]
-            self._salts.extend(salts[1:])
-            return salts[0]
+    def _new_cipher(self, key: _Key) -> "tuple[bytes, AESGCM]":
+        """Return a salt that has never been used, and the cipher for it."""
+        while True:
+            try:
+                made_for, salt, cipher = self._unused.pop()
+            except IndexError:
+                assert self._token_hex is not None, "this sealer can only open values"
+                drawn = bytes.fromhex(self._token_hex(_SALT_BYTES * _SALTS_PER_DRAW))
+                salts = [drawn[at : at + _SALT_BYTES] for at in range(0, len(drawn), _SALT_BYTES)]
+                self._unused.extend([(key, salt, key.for_salt(salt)) for salt in salts])
+            else:
+                if made_for is key:  # otherwise the key has been rotated
+                    return salt, cipher
 
     def open(self, data: bytes) -> bytes:
         """Return the plain form of a stored payload. A plain payload is returned as it is.
