@@ -18,6 +18,9 @@ from flowactor.ports import RowWrite, Table
 from flowactor.storage import DirectoryDisk, InlineWorker, LogStore, StateStore, file_locks
 from tests.storage.building import ENVIRONMENT
 
+# Python warns of any fork with threads, and other tests have left idle ones.
+pytestmark = pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")
+
 FORK = multiprocessing.get_context("fork")
 THINGS = Table("thing", (("id", "INTEGER"),), (("value", "TEXT"),))
 ANOTHER_PROCESS = """
