@@ -23,6 +23,7 @@ from flowactor.codec import model_json
 from flowactor.codec.cbor import load_one
 from flowactor.codec.compact_form import expanded, may_have_short_models
 from flowactor.codec.declared_classes import classes_in, declare
+from flowactor.codec.merged_keys import merged_keys
 from flowactor.codec.payload_converters import CONVERTERS, has_converter
 from flowactor.codec.payload_decoder import Decode, Reader, from_wire
 from flowactor.codec.payload_encoder import to_wire
@@ -204,7 +205,14 @@ def from_api_json(value: Any, hint: Any, where: str, path: str = "$") -> Any:
 def decode_api_json(value: Any, hint: Any) -> Any:
     """Like ``from_api_json``, but raises ``TypeMismatch``, which names each invalid field."""
     declare(hint)
-    return from_caller("json", _decode, value, hint)
+    return from_caller("json", _decode_all_keys, value, hint)
+
+
+def _decode_all_keys(given: Any, hint: Any) -> Any:
+    value = _decode(given, hint)
+    if merged := list(merged_keys(given, value, _decode)):
+        raise TypeMismatch(merged[0].text, merged[0].path, others=merged[1:])
+    return value
 
 
 def _decode(value: Any, hint: Any) -> Any:

@@ -188,6 +188,14 @@ def test_all_errors_are_next_to_their_fields(node, visitor):
         node.client.get_handle("wrong").describe()
 
 
+def test_equal_keys_of_a_dict_are_an_error(visitor):
+    """The keys 1 and 01 are the same integer, so one of the two rows would be lost."""
+    rows = {"arg.stock.0:key": "1", "arg.stock.0": "5", "arg.stock.1:key": "01", "arg.stock.1": "6"}
+    add = {"edit": "add:arg.stock"}
+    page = fill(visitor, "/start?type=Assorted", add, add, {"arg.text": "a", **rows})
+    assert page.errors == {"arg.stock.1:key": "this is the same key as '1'"}
+
+
 @pytest.mark.parametrize(
     ("blank", "note"), [("default", "none given"), ("none", None), ("empty", "")]
 )

@@ -155,8 +155,9 @@ async def assorted(
     mode: Literal["a", "b"] | None = "a",
     kennel: Kennel | None = None,
     tag: Tag | int = 0,
+    stock: dict[int, int] | None = None,
 ) -> str:
-    given = (text, window, tree, home, when, either, pair, extra, mode, kennel, tag)
+    given = (text, window, tree, home, when, either, pair, extra, mode, kennel, tag, stock)
     return " ".join(repr(each) for each in given if each not in (None, 0, "a"))
 
 
