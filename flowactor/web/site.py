@@ -11,7 +11,16 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp
 
-from flowactor.errors import FlowactorError, Forbidden, NotFound, WorldError
+from flowactor.errors import (
+    DeadlineExceeded,
+    FlowactorError,
+    Forbidden,
+    NotFound,
+    Overloaded,
+    Refused,
+    Unavailable,
+    WorldError,
+)
 from flowactor.limits import WEB_FORM_BYTES_MAX, WEB_LOGIN_FORM_BYTES_MAX
 from flowactor.web.cookies import FORM_COOKIE, set_cookie
 from flowactor.web.guard import FORM_FIELD, Guard, is_from_this_site
@@ -129,5 +138,9 @@ def _error_page(visit: Visit, error: FlowactorError) -> Response:
     elif isinstance(error, Forbidden):
         status, title = HTTPStatus.FORBIDDEN, "Not allowed"
     elif isinstance(error, WorldError):
-        status, title = HTTPStatus.SERVICE_UNAVAILABLE, "No answer from the cluster"
+        status = HTTPStatus.SERVICE_UNAVAILABLE
+        if isinstance(error, Refused):
+            title = "The cluster refused this request"
+        elif isinstance(error, Unavailable | Overloaded | DeadlineExceeded):
+            title = "No answer from the cluster"
     return visit.page("error.html", status, title=title, text=str(error))

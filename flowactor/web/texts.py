@@ -15,7 +15,7 @@ from flowactor.cluster.protocol.run_views import RunView
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.retention.attributes import text_of
+from flowactor.machine.retention.attributes import decode_attributes, text_of
 from flowactor.workflow import failure_lines, summary
 
 _UNITS: Final = ((86_400, "d"), (3_600, "h"), (60, "min"))
@@ -48,9 +48,14 @@ def stopwatch(length_ns: int) -> str:
 
 
 def attributes(run: RunView) -> list[tuple[str, str, str]]:
-    """Name, value and search term of each attribute."""
+    """Name, value and search term of each attribute. Only the term has fractions of a second."""
     pairs = run.filing.attributes if run.filing else ()
-    return [(name, text_of(value), term_of(name, text_of(value))) for name, value in pairs]
+    values, found = decode_attributes(pairs), []
+    for name, encoded in pairs:
+        value, text = values[name], text_of(encoded)
+        shown = f"{value:%Y-%m-%d %H:%M:%S} UTC" if isinstance(value, datetime) else text
+        found.append((name, shown, term_of(name, text)))
+    return found
 
 
 def ago(stamp_ns: int, now_ns: int) -> str:

@@ -142,8 +142,12 @@ async def test_searches_and_actions_span_groups(autojump_clock, tmp_path):
 
 
 @pytest.mark.long
-async def test_older_nodes_never_get_the_new_criteria(autojump_clock, tmp_path):
+async def test_older_nodes_never_get_the_new_criteria(autojump_clock, tmp_path, monkeypatch):
     """A bulk action is refused, because an older node might carry it out."""
+
+    async def refuse(*_, **__):
+        raise fa.Refused("node 2 is too old")
+
     async with cluster(tmp_path, APP, 1, level=5) as c:
         client = c.client(1)
         await client.start(Parcel.run, "wait", attributes={"kg": 1})
@@ -157,6 +161,9 @@ async def test_older_nodes_never_get_the_new_criteria(autojump_clock, tmp_path):
                     check_level(body, 5, "node 2")
         assert await client.search("parent=truck error_type=ValueError").terminate() == 0
         assert await client.select(status="running").count() == 1
+        async with browser_of(client) as http:
+            monkeypatch.setattr(fa.Selection, "page", refuse)
+            assert "<h1>The cluster refused this request" in (await http.get("/?q=kg>5")).text
 
 
 @pytest.mark.long
@@ -204,3 +211,8 @@ async def test_columns_stay_in_the_address(autojump_clock, tmp_path, monkeypatch
             assert re.findall(r'<th class="attribute">(\w+)', other.text) == ["kg", "absent"]
         assert listed(other) == ["parcel-3"]
         assert '<a href="/?q=kg%3D12&amp;columns=kg%2Cabsent" title="12">12</a>' in other.text
+        due = NOW + timedelta(microseconds=123_456)
+        await c.client(1).start(Parcel.run, "wait", id="due", attributes={"due": due})
+        page = await http.get("/?columns=due")
+        address = re.search(r'href="([^"]*)" title="2026-03-01 00:00:00 UTC"', page.text)[1]
+        assert listed(await http.get(html.unescape(address))) == ["due"]
