@@ -11,11 +11,13 @@ from flowactor.client import WorkflowHandle
 from flowactor.client.connection.request_sender import expect
 from flowactor.cluster.protocol.requests import EventPage, EventView, GetHistory
 from flowactor.cluster.protocol.run_views import RunView
+from flowactor.cluster.service.revealing import placeholder
 from flowactor.errors import NotFound
 from flowactor.identity import ACTOR_VERSION
 from flowactor.limits import NANOSECONDS, PAGE_ITEMS_MAX
+from flowactor.machine.sealed_failures import names_a_key
 from flowactor.ports import Clock
-from flowactor.security import Account
+from flowactor.security import Account, Role
 from flowactor.web.history_rows import HistoryRows
 
 _READ_SECONDS_MAX: Final = 3
@@ -25,6 +27,8 @@ _SHORT_EVENTS_MAX: Final = 200
 _RUNS_MAX: Final = 8
 _EVENTS_MAX: Final = 200_000
 """The remembered histories together. The latest one is kept even if it is longer."""
+_PLACEHOLDER: Final = placeholder("")[:-1]
+"""How the payload begins that stands for an encrypted value."""
 
 
 class _Reading:
@@ -33,6 +37,7 @@ class _Reading:
     def __init__(self) -> None:
         self.rows: Final = HistoryRows()
         self.place = (0, 0)
+        self.has_placeholders = False
 
 
 class Histories:
@@ -51,7 +56,7 @@ class Histories:
         is_whole = bool(reading.rows.closed_ns)
         while not is_whole and clock.now_ns() < deadline_ns:
             place = reading.place
-            page = await _page_at(handle, place)
+            page = await _page_at(handle, place, PAGE_ITEMS_MAX)
             if place != reading.place:  # another request has read this page meanwhile
                 continue
             if reading.rows.input is not None and _continues_as_new(page.events):
@@ -60,10 +65,13 @@ class Histories:
                 continue
             for event in page.events:
                 reading.rows.read(event)
+            reading.has_placeholders |= any(map(_is_encrypted, page.events))
             reading.place = (page.next_after, page.next_offset)
             is_whole = not page.events or bool(reading.rows.closed_ns)
         is_long = reading.rows.count > _SHORT_EVENTS_MAX or not is_whole
-        if is_long and run.version != ACTOR_VERSION:  # the history of an actor is cut regularly
+        if is_whole and reading.has_placeholders and account.role is not Role.READER:
+            self._readings.pop(key, None)  # the node may get the missing key at any moment
+        elif is_long and run.version != ACTOR_VERSION:  # the history of an actor is cut regularly
             self._remember(key, reading)
         return reading.rows, is_whole
 
@@ -83,18 +91,32 @@ async def read_event(handle: WorkflowHandle[Any], number: int, stamp_ns: int) ->
     Raises:
         NotFound: the history has no such event.
     """
-    place = (0, 0)
-    while number > 0 and (page := await _page_at(handle, place)).events:
-        if number <= len(page.events) and page.events[number - 1].stamp_ns == stamp_ns:
-            return page.events[number - 1]
-        number -= len(page.events)
-        place = (page.next_after, page.next_offset)
+    events = await read_events(handle, number - 1, 1) if number else []
+    if events and events[0].stamp_ns == stamp_ns:
+        return events[0]
     raise NotFound(f"this value is not in the history of {handle.id} any more")
 
 
-async def _page_at(handle: WorkflowHandle[Any], place: tuple[int, int]) -> EventPage:
-    body = GetHistory(handle.id, handle.run_id, place[0], PAGE_ITEMS_MAX, offset=place[1])
+async def read_events(handle: WorkflowHandle[Any], skip: int, count: int) -> list[EventView]:
+    """Up to ``count`` events that follow the first ``skip`` ones."""
+    events: list[EventView] = []
+    place = (0, 0)
+    while len(events) < count:
+        page = await _page_at(handle, place, min(PAGE_ITEMS_MAX, skip + count - len(events)))
+        if not page.events:
+            break
+        events += page.events[skip:]
+        skip, place = max(0, skip - len(page.events)), (page.next_after, page.next_offset)
+    return events
+
+
+async def _page_at(handle: WorkflowHandle[Any], place: tuple[int, int], limit: int) -> EventPage:
+    body = GetHistory(handle.id, handle.run_id, place[0], limit, offset=place[1])
     return expect(await handle._sender.read(body), EventPage)  # noqa: SLF001
+
+
+def _is_encrypted(event: EventView) -> bool:
+    return event.payload.startswith(_PLACEHOLDER) or names_a_key(event.detail)
 
 
 def _continues_as_new(events: Sequence[EventView]) -> bool:

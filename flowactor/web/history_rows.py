@@ -2,9 +2,9 @@
 
 import re
 from collections import deque
-from typing import Final
+from typing import Final, NamedTuple
 
-from attrs import define, field, frozen
+from attrs import define, field
 
 from flowactor.cluster.protocol.requests import EventView
 
@@ -23,8 +23,7 @@ _SMALL_KEPT_BYTES: Final = 8 * 1024 * 1024
 """Once the rows hold this many bytes of payloads, further large or small ones are left out."""
 
 
-@frozen
-class Value:
+class Value(NamedTuple):
     """The payload of an event.
 
     Attributes:
@@ -133,6 +132,7 @@ class HistoryRows:
         self.variables: Final[dict[str, bytes]] = {}
         self._latest: dict[tuple[str, str], Row] = {}
         self._unanswered: dict[tuple[str, str, bool], deque[Row]] = {}
+        self._children: dict[str, list[Row]] = {}  # those without an outcome, by workflow id
         self._sagas: dict[str, list[tuple[int, Row]]] = {}  # those that compensate now, by branch
         self._kept_bytes = 0
 
@@ -233,7 +233,8 @@ class HistoryRows:
             name, _, subject = event.detail.rpartition(": ")
             row = self._add(name, "child", subject, Bar("running", event.stamp_ns))
             row.input = self._value(event, subject)
-        elif child := self._child_in(event.detail):
+            self._children.setdefault(name, []).append(row)
+        elif child := self._take_child(event):
             rest = event.detail.removeprefix(f"{child.name}: ")
             status = rest.partition(": ")[0]
             outcome = {"completed": "done", "cancelled": "cancelled"}.get(status, "failed")
@@ -241,11 +242,17 @@ class HistoryRows:
             _finish(child, event.stamp_ns, outcome, error)
             child.result = self._value(event, child.subject)
 
-    def _child_in(self, detail: str) -> Row | None:
-        """The open child whose id starts the detail. An id may contain the separator itself."""
-        ids = (detail[: found.start()] for found in re.finditer(": ", detail))
-        rows = (self._latest.get(("child", each)) for each in ids)
-        return next((row for row in rows if row and not row.outcome), None)
+    def _take_child(self, event: EventView) -> Row | None:
+        """The open child whose id starts the detail. An id may contain the separator itself.
+
+        If several children ask for one id, the first one runs and the later ones are refused.
+        """
+        for found in re.finditer(": ", event.detail):
+            if rows := self._children.get(name := event.detail[: found.start()]):
+                if len(rows) == 1:
+                    del self._children[name]
+                return rows.pop() if event.kind == "child_refused" else rows.pop(0)
+        return None
 
     def _saga(self, event: EventView) -> None:
         if (found := _SAGA.fullmatch(event.detail)) is None:

@@ -30,6 +30,7 @@ T = TypeVar("T")
 _MEMBERS_SHOWN: Final = 20
 _ROWS_SHOWN: Final = 60
 """Rows of the timeline in one page. A group is one row."""
+_TIMELINE: Final = f"{PAGE_PREFIX}timeline"
 _EVENTS_MAX: Final = 50
 _EVENTS_SHOWN: Final = 10
 """A history with more than ``_EVENTS_MAX`` events shows only this many of the newest."""
@@ -45,6 +46,9 @@ class RunPage:
         history: the rows of its history.
         is_whole: False while the end of a very long history has not been read yet.
         types: the type hints of its values, as far as this process has imported them.
+        handlers: the kind and the name of its handlers, or None if they are unknown.
+        may_read_values: if False, there are no ``handlers``, and panels must not ask for values.
+            Each refusal would be written to the audit log.
     """
 
     visit: Visit
@@ -54,25 +58,34 @@ class RunPage:
     history: HistoryRows
     is_whole: bool
     types: EventTypes
+    timeline: Timeline
+    handlers: Sequence[tuple[str, str]] | None
+    may_read_values: bool
 
     def slice(self, items: Sequence[T], name: str, size: int = _MEMBERS_SHOWN) -> Slice[T]:
         """The page of a list that the address asks for."""
         return slice_of(items, name, self.visit.number(name), size)
 
-    def address(self, name: str, number: int) -> str:
-        """The address of this page, with another page of one list."""
+    def address(self, name: str, number: int, timeline: int = 0) -> str:
+        """The address of this page, with another page of one list, and perhaps of the timeline."""
         asked = self.visit.request.query_params
         kept = {key: asked[key] for key in asked if key.startswith(PAGE_PREFIX)}
+        kept |= {_TIMELINE: str(timeline)} if timeline else {}
         kept |= {"id": self.run.workflow_id, "run": self.run.run_id, name: str(number)}
         return self.visit.url("/run", **kept)
 
 
-async def read_run_page(visit: Visit, run: RunView) -> RunPage:
+async def read_run_page(
+    visit: Visit, run: RunView, handlers: Sequence[tuple[str, str]] | None, *, may_read_values: bool
+) -> RunPage:
     """Read what the panels of a run have in common."""
     handle, site = visit.client.get_handle(run.workflow_id, run.run_id), visit.site
     ended = None if run.status.is_open else await handle.wait(0)
     history, is_whole = await site.histories.read(visit.user, handle, run, site.clock)
-    return RunPage(visit, handle, run, ended, history, is_whole, types_of(run))
+    timeline, types = Timeline(history, site.clock.now_ns()), types_of(run)
+    return RunPage(
+        visit, handle, run, ended, history, is_whole, types, timeline, handlers, may_read_values
+    )
 
 
 def types_of(run: RunView) -> EventTypes:
@@ -83,6 +96,7 @@ def types_of(run: RunView) -> EventTypes:
 _STREAMS_SHOWN: Final = 5
 _VALUES_SHOWN: Final = 20
 """The page has so many of the newest values of the first streams."""
+_PROMISES_SHOWN: Final = 10
 _FAILED_SHOWN: Final = 10
 """Failed messages of an actor in one page."""
 
@@ -123,10 +137,8 @@ async def _waits(page: RunPage) -> Values | None:
         _Wait(step.key, step.name, "retrying" if step.last_failure else step.state, step=step)
         for step in run.steps
     ]
-    waits += [
-        _Wait(each.expects, each.expects, "open", "promise, not answered yet")
-        for each in run.calls.promises
-    ]
+    if run.calls.promises:
+        waits.append(_Wait("promises", "promises", "open", "not answered yet, see below"))
     if any(child.pending for child in run.family.children):
         waits.append(_Wait("children", "children", "open", "still open, see below"))
     for name, due_ns in run.timers:
@@ -174,7 +186,10 @@ async def _messages(page: RunPage) -> Values | None:
 
 async def _promises(page: RunPage) -> Values | None:
     may_answer = page.visit.user.may(Role.OPERATOR, page.run.workflow_type)
-    return {"may_answer": may_answer} if page.run.calls.promises else None
+    promises = page.slice(page.run.calls.promises, f"{PAGE_PREFIX}promises", _PROMISES_SHOWN)
+    total = sum(row.kind == "promise" and not row.outcome for row in page.history.rows)
+    values = {"may_answer": may_answer, "promises": promises, "total": total}
+    return values if promises.total else None
 
 
 async def _updates(page: RunPage) -> Values | None:
@@ -183,7 +198,7 @@ async def _updates(page: RunPage) -> Values | None:
 
 async def _streams(page: RunPage) -> Values | None:
     newest: dict[str, str] = {}
-    for stream in page.run.calls.streams[:_STREAMS_SHOWN]:
+    for stream in page.run.calls.streams[:_STREAMS_SHOWN] if page.may_read_values else ():
         after = max(stream.dropped, stream.last - _VALUES_SHOWN)
         reader = page.handle.stream_json(stream.name, after=after, follow=False)
         with suppress(NotFound, Forbidden, UnsealError):  # dropped just now, or encrypted
@@ -211,9 +226,8 @@ async def _failed(page: RunPage) -> Values | None:
 
 
 async def _timeline(page: RunPage) -> Values | None:
-    timeline = Timeline(page.history, page.visit.site.clock.now_ns())
-    rows = page.slice(timeline.rows, f"{PAGE_PREFIX}timeline", _ROWS_SHOWN)
-    return {"timeline": timeline, "rows": rows} if timeline.rows else None
+    rows = page.slice(page.timeline.rows, _TIMELINE, _ROWS_SHOWN)
+    return {"timeline": page.timeline, "rows": rows} if rows.total else None
 
 
 async def _data(page: RunPage) -> Values | None:
@@ -231,11 +245,22 @@ async def _variables(page: RunPage) -> Values | None:
 
 
 async def _graph(page: RunPage) -> Values | None:
+    if page.handlers is not None and ("query", "progress") not in page.handlers:
+        return None  # a query would replay the whole history of a closed run
     graph = await graph_of(page.visit.site, page.handle, page.run)
-    return None if graph is None else {"graph": graph}
+    if graph is None:
+        return None
+    links: dict[str, str] = {}
+    for position, row in enumerate(page.timeline.rows):
+        if isinstance(row, Group) and row.members[0].kind in ("step", "child"):
+            address = page.address(row.id, 1, timeline=position // _ROWS_SHOWN + 1)
+            links.setdefault(row.members[0].subject, f"{address}#{row.id}")
+    return {"graph": graph, "links": links}
 
 
 async def _logs(page: RunPage) -> Values | None:
+    if not page.may_read_values:
+        return {"logs": None}
     try:
         logs = await page.handle.logs()
     except Forbidden:

@@ -13,9 +13,11 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from flowactor.client import Client
+from flowactor.client.connection.request_sender import expect
 from flowactor.client.connection.system import SystemEntropy
+from flowactor.cluster.protocol.key_views import DescribeKeys, KeysView
 from flowactor.cluster.system_clock import SystemClock
-from flowactor.errors import Forbidden, InvalidInput
+from flowactor.errors import Forbidden, InvalidInput, Refused
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.observability.events import AccountRefused
 from flowactor.ports import Clock, Entropy
@@ -91,6 +93,16 @@ class Visit:
     def may_see(self, workflow_type: str) -> bool:
         """Whether the visitor may see runs of this type."""
         return self.user.may(Role.READER, workflow_type)
+
+    async def may_read_values(self) -> bool:
+        """False for a reader if the node has keys. Queries, streams and logs would be refused."""
+        if self.user.role is not Role.READER:
+            return True
+        try:
+            answer = await self.client._sender.read(DescribeKeys(everywhere=False))  # noqa: SLF001
+        except Refused:  # the node is too old to have keys
+            return True
+        return not any(node.family for node in expect(answer, KeysView).nodes)
 
     @property
     def here(self) -> str:

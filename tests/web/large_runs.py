@@ -87,4 +87,18 @@ async def print_photos(count: int) -> None:
     await fa.gather(fa.sleep(3 * 86_400), *(call_printer(number) for number in range(count)))
 
 
-app = fa.App([Album, shrink_one, publish_photo, print_photos])
+@fa.workflow
+async def collect_likes(count: int) -> None:
+    async def like() -> None:
+        await fa.promise(bool)
+
+    await fa.gather(fa.sleep(3600), *(like() for _ in range(count)))
+
+
+graph = fa.Graph("Thumbnails", Photo)
+_photo = graph.input
+for _ in range(5):
+    _photo = graph.step(shrink, _photo)
+Thumbnails = graph.returns(_photo)
+
+app = fa.App([Album, shrink_one, publish_photo, print_photos, collect_likes, Thumbnails])

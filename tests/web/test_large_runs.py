@@ -6,9 +6,19 @@ import re
 import pytest
 
 import flowactor as fa
-from flowactor.web import histories
+from flowactor.cluster.service import views
+from flowactor.web import histories, panels
 from tests.processes.tab import Tab, needs_browser
-from tests.web.large_runs import Album, Photo, app, print_photos, publish_photo, shrink_one
+from tests.web.large_runs import (
+    Album,
+    Photo,
+    Thumbnails,
+    app,
+    collect_likes,
+    print_photos,
+    publish_photo,
+    shrink_one,
+)
 
 pytestmark = pytest.mark.long
 COVER, BROKEN = Photo(number=1), Photo(number=107)
@@ -81,6 +91,31 @@ def test_children_are_grouped_by_type(node, visitor):
     assert page.count('title="22 of 22 done"') == 2
     assert page.count('<tr id="member-') == 20
     assert "not shown" not in page
+
+
+def test_many_promises_have_pages(node, visitor, monkeypatch):
+    """The view of a run has only the oldest promises, so the page says how many there are."""
+    monkeypatch.setattr(views, "_ITEMS_MAX", 12)
+    reach(node.client.start(collect_likes.run, 15, id="likes"), "promise_created", 15)
+    page = visitor.get("/run?id=likes").text
+    assert page.count('class="promise" id=') == 10
+    assert "the oldest 12 of 15 open promises" in page
+    assert "12 open" not in page
+
+
+def test_a_group_in_the_graph_links_to_its_steps(node, visitor):
+    """The link opens their row in the timeline."""
+    node.client.start(Thumbnails.run, COVER, id="graph").wait(30)
+    address = link(visitor.get("/run?id=graph").text, r'<a href="([^"]*)">\s*<g class="done"')
+    anchor = address.partition("#")[2]
+    assert f'id="{anchor}" class="group step" open' in visitor.get(address).text
+
+
+def test_only_a_run_with_the_query_is_asked_for_its_graph(node, visitor, monkeypatch):
+    """The query would replay the whole history."""
+    monkeypatch.delattr(panels, "graph_of")
+    node.client.start(shrink_one.run, COVER, id="no-graph").wait(30)
+    assert visitor.get("/run?id=no-graph").status_code == 200
 
 
 def test_a_saga_shows_its_compensations(node, visitor):

@@ -126,9 +126,9 @@ def test_a_long_history_has_pages(node, visitor):
     assert "<h3>Input</h3><pre>213</pre>" in page
     assert "Show all from the beginning" in page
     assert "bar cancelled" not in page
-    first, last = (visitor.get(f"/history?id=long&skip={skip}").text for skip in (0, 400))
-    assert (first + last).count('class="kind"') == len(run.history())
-    assert "skip=400" in first
+    first, second, last = (visitor.get(f"/history?id=long&skip={n}").text for n in (0, 200, 400))
+    assert (first + second + last).count('class="kind"') == len(run.history())
+    assert "skip=200" in first
     assert 'rel="next"' not in last
 
 

@@ -183,6 +183,19 @@ def test_only_the_steps_of_a_compensating_saga_are_compensations():
     assert [row.name for row in timeline.rows if row.is_compensation] == during[:2]
 
 
+def test_children_with_one_id_are_counted_separately():
+    """The second one is refused, and the result belongs to the first."""
+    timeline = build_timeline(
+        events(
+            *[(0, "child_requested", "mail: 7: Send")] * 2,
+            (1, "child_refused", "mail: 7: AlreadyExists: this id is in use"),
+            (2, "child_ended", "mail: 7: completed"),
+        ),
+        now_ns=0,
+    )
+    assert [row.outcome for row in timeline.rows] == ["done", "failed"]
+
+
 def test_repeated_nodes_of_a_graph_are_one_shape():
     """The shape counts them, and has the edges of all of them."""
     names = ["fetch", *(f"fetch {n}" for n in range(2, 301))]

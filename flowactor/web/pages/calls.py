@@ -18,6 +18,7 @@ from flowactor.web.actions import SIGNAL, UPDATE
 from flowactor.web.call_form import is_type_unknown, open_form
 from flowactor.web.calls import HandlerCall, PromiseCall, StartCall
 from flowactor.web.http_api.parameters import START_OPTIONS
+from flowactor.web.panels import RunPage
 from flowactor.web.typed_forms.scalars import QUIET
 from flowactor.web.visit import Visit
 from flowactor.workflow import HandlerKind
@@ -67,15 +68,20 @@ async def _types(visit: Visit) -> dict[str, list[int]]:
     return {name: sorted(found[name], reverse=True) for name in sorted(found, key=str.lower)}
 
 
-async def kinds_of(visit: Visit, run: RunView) -> list[str]:
-    """The kinds of handlers that the visitor can call on a run, for the buttons on its page."""
-    if not (kinds := _allowed_kinds(visit, run.workflow_type, is_open=run.status.is_open)):
-        return kinds
-    # The page must not wait for a node that has the code, or fail because of these buttons.
-    with anyio.move_on_after(_HANDLERS_SECONDS), suppress(Forbidden):
+async def handlers_of(visit: Visit, run: RunView) -> Sequence[tuple[str, str]] | None:
+    """The kind and the name of each handler of a run, or None if they are unknown."""
+    # The page must not wait for a node that has the code, or fail because of its buttons.
+    with anyio.move_on_after(_HANDLERS_SECONDS), suppress(Forbidden, NotFound):
         handlers, unknown = await _handlers(visit, run.workflow_type, run.version)
-        return [kind for kind in kinds if unknown or kind in dict(handlers)]
-    return kinds
+        return None if unknown else handlers
+    return None
+
+
+def kinds_of(page: RunPage) -> list[str]:
+    """The kinds of handlers that the visitor can call on a run, for the buttons on its page."""
+    run, handlers = page.run, page.handlers
+    kinds = _allowed_kinds(page.visit, run.workflow_type, is_open=run.status.is_open)
+    return [kind for kind in kinds if handlers is None or kind in dict(handlers)]
 
 
 def _allowed_kinds(visit: Visit, workflow_type: str, *, is_open: bool) -> list[str]:
@@ -100,6 +106,8 @@ async def _handlers(
 
 async def call_handler(visit: Visit) -> Response:
     """The form for a handler of a run, or of an actor that need not exist yet."""
+    if not await visit.may_read_values():
+        await visit.require(Role.OPERATOR, "a call in a cluster that encrypts values")
     actor, run = visit.asked("actor"), None
     if not actor:
         run = await visit.client.get_handle(visit.asked("id"), visit.asked("run")).describe()

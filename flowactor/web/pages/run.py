@@ -5,26 +5,27 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from flowactor.client import WorkflowHandle
-from flowactor.cluster.protocol.requests import EventView
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.errors import PromiseRejected
 from flowactor.machine.requests import DeleteRun
 from flowactor.security import Role
 from flowactor.web.actions import ACTIONS, FORK, SIGNAL, UPDATE, action_named
 from flowactor.web.fork_wording import fork_action
-from flowactor.web.histories import read_event
-from flowactor.web.pages.calls import kinds_of
+from flowactor.web.histories import read_event, read_events
+from flowactor.web.pages.calls import handlers_of, kinds_of
 from flowactor.web.panels import PANELS, read_run_page, types_of
 from flowactor.web.visit import Visit
 
-_EVENTS_MAX: Final = 400
+_EVENTS_MAX: Final = 200
 """Events in one page."""
 
 
 async def show(visit: Visit) -> Response:
     """All panels that have something to show."""
     run = await _handle(visit).describe()
-    page = await read_run_page(visit, run)
+    may_read_values = await visit.may_read_values()
+    handlers = await handlers_of(visit, run) if may_read_values else ()
+    page = await read_run_page(visit, run, handlers, may_read_values=may_read_values)
     panels = [(panel, await panel.load(page)) for panel in PANELS]
     return visit.page(
         "run.html",
@@ -37,7 +38,7 @@ async def show(visit: Visit) -> Response:
             if visit.user.may(action.needs, run.workflow_type) and action.fits(run)
             if action not in (SIGNAL, UPDATE)  # they have pages of their own
         ],
-        call_kinds=await kinds_of(visit, run),
+        call_kinds=kinds_of(page),
         said=_said(visit, run),
     )
 
@@ -46,18 +47,11 @@ async def history(visit: Visit) -> Response:
     """A long history from its beginning, page by page; or the value of one event."""
     if visit.asked("event"):
         return await _value(visit)
-    handle, skip = _handle(visit), visit.number("skip")
-    run = await handle.describe()
-    events: list[EventView] = []
-    read = 0
-    async for event in handle.events(follow=False):
-        read += 1
-        if len(events) == _EVENTS_MAX:
-            break
-        if read > skip:
-            events.append(event)
+    run, skip = await _handle(visit).describe(), visit.number("skip")
+    handle = visit.client.get_handle(run.workflow_id, run.run_id)
+    events = await read_events(handle, skip, _EVENTS_MAX + 1)
+    events, has_more = events[:_EVENTS_MAX], len(events) > _EVENTS_MAX
     values = {"events": events, "start_ns": run.started_ns, "hidden": False, "types": types_of(run)}
-    has_more = read > skip + _EVENTS_MAX
     return visit.page(
         "history.html", run=run, values=values, skip=skip, size=_EVENTS_MAX, has_more=has_more
     )
