@@ -73,6 +73,7 @@ from flowactor.codec.payload_types import (
     bare,
     class_named,
     describe,
+    describes,
     expected,
     first_mismatch,
     has_choice,
@@ -604,7 +605,7 @@ class Reader:
     def exact_member(self, value: CBORTag, members: list[Any], hint: Any) -> Any:
         """Decode an annotated value of a union. It names a member or a subclass."""
         name = value.value[0]
-        named = [member for member in members if describe(member) == name] or [
+        named = [member for member in members if describes(name, member)] or [
             member for member in members if type_name(origin_of(member)) == name
         ]
         return self.first_fit(value, named or sorted(members, key=is_any), hint)

@@ -22,7 +22,7 @@ from flowactor.codec.payload_guard import OBJECT_HOOKS, check_methods, has_large
 from flowactor.codec.payload_types import (
     TEXTS,
     TypeMismatch,
-    describe,
+    describes,
     expected,
     find_imported,
     is_any,
@@ -305,7 +305,7 @@ def class_for(name: str, hint: Any) -> type | None:
         return typing.cast("type", declared)
     if name in _BUILTINS:
         return _BUILTINS[name]
-    if name == describe(hint):
+    if describes(name, hint):
         return None
     found: Any = find_imported(name)
     if isinstance(found, type) and (

@@ -379,6 +379,35 @@ def describe(hint: Any) -> str:
     )
 
 
+def describes(name: str, hint: Any) -> bool:
+    """True if ``name`` is what ``describe`` returns for the hint on some version of Python. Since
+    3.14, ``list[Optional[int]]`` is shown as ``list[int | None]``.
+    """
+    own = describe(hint)
+    if name == own:
+        return True
+    return len(name) <= _NAME_GROWTH_MAX * len(own) and _with_bars(name) == _with_bars(own)
+
+
+_NAME_GROWTH_MAX: Final = 4
+"""No other spelling is this much longer. It limits the work for a name that a caller has chosen."""
+_CLOSINGS: Final = {"Optional[": " | None", "Union[": "", "[": "]"}
+
+
+def _with_bars(name: str) -> str:
+    """The description of a hint, with all its unions written with ``|``."""
+    parts, opened = [], []
+    for part in re.split(r"((?<![\w.])(?:Optional|Union)\[|\[|\]|, )", name):
+        if part in _CLOSINGS:
+            opened.append(part)
+            parts.append(part if part == "[" else "")
+        elif part == "]" and opened:
+            parts.append(_CLOSINGS[opened.pop()])
+        else:
+            parts.append(" | " if part == ", " and opened[-1:] == ["Union["] else part)
+    return "".join(parts)
+
+
 def object_in(tag: CBORTag) -> tuple[str, Any]:
     if tag.tag != OBJECT_TAG or not isinstance(tag.value, ARRAYS) or len(tag.value) != 2:
         raise TypeMismatch(f"unknown kind of value: CBOR tag {tag.tag}")
