@@ -59,8 +59,8 @@ _ENVELOPE: Final = re.compile(
 _MISSING: Final = "a value is encrypted with the key "
 _SALT_BYTES: Final = 16
 _SALTS_PER_DRAW: Final = 64
-"""Asking the operating system for randomness releases the GIL, which is slow on a busy node. Setting
-up the ciphers together is several times faster, too, because that code stays in the CPU's cache.
+"""Asking the operating system for randomness releases the GIL, which is slow on a busy node. It is
+also faster to set up many ciphers together, because that code then stays in the CPU's cache.
 """
 _MISSED_MAX: Final = 100
 """Missing keys that are remembered for the status. Damaged values may name any number."""
