@@ -134,7 +134,7 @@ async def test_credentials_stay_out_of_the_cluster(s3, tmp_path):
             run = await node.client.schedules.trigger("flowactor.backups")
             with pytest.raises(fa.WorkflowFailed, match="NoSuchBucket"):
                 await run.result()
-            (s3.folder / "late-bucket").mkdir()
+            s3.new_bucket("late-bucket")
             run = await node.client.schedules.trigger("flowactor.backups")
             assert (s3.folder / "late-bucket" / await run.result() / "manifest.json").exists()
     files = [path for top in (tmp_path, s3.folder / "late-bucket") for path in top.rglob("*")]

@@ -148,7 +148,7 @@ def test_the_commands_of_the_page_work(command, starter, s3, tmp_path, monkeypat
     """They run in order against the page's app, and print what the page shows."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "orders.py").write_text(files_of(PAGE)["orders.py"])
-    (s3.folder / "my-bucket").mkdir()
+    s3.new_bucket("my-bucket")
     text = PAGE.read_text()
     assert set(re.findall(r"AWS_\w+", text)) == s3.environment.keys()
     written = sorted(set(re.findall(r"127\.0\.0\.1:\d+", text)))

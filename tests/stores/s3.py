@@ -1,5 +1,9 @@
 """A real S3-compatible server on loopback: ``rclone serve s3``, which checks signatures and has no
 telemetry. Clients get explicit credentials, so they never look for a metadata service.
+
+The server caches a directory once it has read it, so tests must not change its files after that.
+Do not turn the cache off: with ``--dir-cache-time 0s``, rclone starts a busy loop for each
+directory that it reads, and soon stops answering.
 """
 
 import os
@@ -29,9 +33,12 @@ class S3Server:
             "AWS_REGION": "us-east-1",
         }
 
-    def new_bucket(self):
-        name = f"bucket-{next(_buckets)}"
-        (self.folder / name).mkdir()
+    def new_bucket(self, name=None):
+        name = name or f"bucket-{next(_buckets)}"
+        command = [shutil.which("rclone"), "mkdir", f":s3:{name}", "--s3-provider", "Rclone"]
+        command += ["--s3-endpoint", self.endpoint, "--s3-region", "us-east-1"]
+        command += ["--s3-access-key-id", KEY, "--s3-secret-access-key", SECRET, "--quiet"]
+        subprocess.run(command, env={"HOME": str(self.folder.parent)}, check=True, timeout=60)
         return name
 
 
@@ -46,7 +53,7 @@ def s3_server(tmp_path_factory):
     home = tmp_path_factory.mktemp("s3")
     (home / "buckets").mkdir()
     command = [program, "serve", "s3", home / "buckets", "--addr", "127.0.0.1:0"]
-    command += ["--auth-key", f"{KEY},{SECRET}", "--dir-cache-time", "0s"]
+    command += ["--auth-key", f"{KEY},{SECRET}"]
     log = home / "log"
     with subprocess.Popen([*command, "--log-file", log], env={"HOME": str(home)}) as server:
         try:

@@ -129,10 +129,10 @@ async def test_scheduled_backups_collect(tmp_path, autojump_clock):
 def test_collecting_in_s3(tmp_path, s3, options):  # noqa: F811
     """A real server dates the blobs, and a reference counts inside an envelope too."""
     bucket = s3.new_bucket()
-    blobs = fa.Blobs(url := f"s3://{bucket}/files")
-    kept, dropped, young = map(blobs.put_sync, "abc")
+    kept, dropped = map(fa.Blobs(folder := s3.folder / bucket / "files").put_sync, "ab")
     for blob in (kept, dropped):
-        os.utime(s3.folder / bucket / "files" / blob.id, (1, 1))
+        os.utime(folder / blob.id, (1, 1))
+    young = fa.Blobs(url := f"s3://{bucket}/files").put_sync("c")
     config = fa.NodeConfig(data=tmp_path / "data", listen="127.0.0.1:0", bootstrap=True, **options)
     with fa.sync.Node(APP, config) as node:
         node.client.execute(hold_blob, kept, "x" * 20_000)
