@@ -3,6 +3,7 @@
 import json
 import runpy
 import sys
+from importlib.util import find_spec
 
 import django
 import pytest
@@ -59,7 +60,7 @@ def test_the_settings_must_name_an_app_from_make_app():
 
     def load(path):
         with override_settings(FLOWACTOR={"app": path}):
-            return runpy.run_module("flowactor.ext.django.project")["app"]
+            return runpy.run_path(find_spec("flowactor.ext.django.project").origin)["app"]
 
     assert load(f"{workflows.__name__}:app") is workflows.app
     with pytest.raises(ImproperlyConfigured, match="make_app instead of"):
