@@ -1,7 +1,7 @@
 """Tools for testing workflows, and for testing your own implementations of flowactor's ports.
 
 Names are imported at their first use, so that pytest and Hypothesis are needed only by what builds
-on them. ``pip install flowactor[testing]`` installs both.
+on them. ``pip install 'flowactor[testing]'`` installs both.
 """
 
 from typing import TYPE_CHECKING

@@ -10,7 +10,7 @@ Subclass a suite in a test module, with a name that starts with ``Test``, and ov
             return MyWorld()
 
 Each test covers one guarantee. flowactor's own transports and disks, real and simulated, run the
-same suites. They need pytest and pytest-trio (``pip install flowactor[testing]``).
+same suites. They need pytest and pytest-trio (``pip install 'flowactor[testing]'``).
 """
 
 import pytest
