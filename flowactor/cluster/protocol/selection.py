@@ -50,8 +50,6 @@ class Criteria:
         bounds: the ranges in which attributes must lie.
         parent: the workflow id of the run that started it.
         error_type: the class of the error that it failed with, with or without the module.
-        attribute_first: contains ``parent`` or ``error_type`` if, for a run that has an attribute
-            of this name, the attribute is compared instead.
         actors: only keyed actors, or only other runs.
     """
 
@@ -71,15 +69,11 @@ class Criteria:
     bounds: tuple[Bound, ...] = since(RANGE_SEARCHES, default=())
     parent: str = since(RANGE_SEARCHES, default="")
     error_type: str = since(RANGE_SEARCHES, default="")
-    attribute_first: tuple[str, ...] = since(RANGE_SEARCHES, default=())
     actors: bool | None = since(RANGE_SEARCHES, default=None)
 
     @property
     def feature(self) -> str:
         """What a node below ``RANGE_SEARCHES`` could not do, if anything, for an error."""
-        if self.attribute_first:
-            name = self.attribute_first[0]
-            return f"a search by {name} (for the attribute alone, write attr.{name}=...)"
         used = {
             "a search by a range": self.bounds,
             "a search by parent": self.parent,

@@ -58,7 +58,6 @@ _VERSIONS: Final = f"""
 """
 _DECLARED: Final = "SELECT 1 FROM declarations WHERE actor = :actor"
 _CODE: Final = "SELECT node, workflows FROM nodes JOIN voters USING (node) WHERE alive"
-_ALSO_ATTRIBUTES: Final = ("parent", "error_type")
 
 
 class _Part(NamedTuple):
@@ -73,10 +72,6 @@ def check_selection(asked: SelectRuns) -> None:
     criteria = asked.criteria
     check_attributes(criteria.attributes)
     check_bounds(criteria.bounds)
-    for name in criteria.attribute_first:
-        is_set = name in _ALSO_ATTRIBUTES and getattr(criteria, name)
-        if not is_set or criteria.attribute_first.count(name) > 1:
-            raise InvalidInput(f"{name!r:.80} is not a criterion of this search")
     known = [status.value for status in RunStatus]
     for status in criteria.statuses:
         if status not in known:
@@ -118,16 +113,6 @@ def _parts(criteria: Criteria, select: Select) -> list[_Part]:
         if not criteria.or_attribute or list(select(_DECLARED, actor)):
             renamed = _with_attribute(criteria, QUEUE_ROW, criteria.queue)
             parts = [_Part(usual, (QUEUE_ROW,)), _Part(renamed)]
-    for name in criteria.attribute_first:
-        cleared: dict[str, Any] = {name: ""}
-        value = getattr(criteria, name)
-        parts = [
-            *(_Part(each, (*lacking, name)) for each, lacking in parts),
-            *(
-                _Part(_with_attribute(evolve(each, **cleared), name, value), lacking)
-                for each, lacking in parts
-            ),
-        ]
     return parts
 
 

@@ -92,7 +92,6 @@ def test_the_bounds_decide_how_values_are_compared(values, bounds, wanted):
         {"bounds": (Bound("a", ">", ""),)},
         {"bounds": (Bound("a", ">", "i1"), Bound("a", "<", "sx"))},
         {"bounds": (Bound("a", ">", "i1"),) * 65},
-        {"attribute_first": ("parent",)},
     ],
 )
 def test_the_node_checks_the_criteria_again(fields):
@@ -144,7 +143,6 @@ def draw_criteria(random):
         bounds=bounds,
         paused=maybe(True, False),
         parent=parent,
-        attribute_first=("parent",) if parent and random.random() < 0.5 else (),
         error_type=maybe("Declined", "shop.Declined") or "",
         actors=maybe(True, False),
     )
@@ -159,7 +157,7 @@ def matches(c, run, facts):
         and (not c.closed_before_ns or 0 < run.closed_ns < c.closed_before_ns)
         and {*c.attributes} <= {*encode_attributes(attributes)}
         and all(compare[b.operator](attributes[b.name], int(b.value[1:])) for b in c.bounds)
-        and c.parent in ("", attributes.get("parent", parent) if c.attribute_first else parent)
+        and c.parent in ("", parent)
         and c.error_type in ("", facts["error"], facts["error"].partition(".")[2])
         and c.paused in (None, facts["paused"])
         and (facts["failing"] or not c.failing)
