@@ -3,8 +3,8 @@
 The first release is level 1. An entry of the group's own log raises the level. The effect of an
 entry is therefore defined by the level at its position, on every node and forever.
 
-The rules of levels 1 to 5 are fixed: ``tests/released`` has logs that were written with them.
-Level 6 is not released yet, so every changed rule begins there.
+Levels 1 to 6 are released, and their rules are fixed: ``tests/released`` has logs that were written
+with them. The next change of a rule needs level 7.
 """
 
 from collections.abc import Iterator

@@ -21,6 +21,8 @@ from flowactor.transport import MemoryNetwork, MemoryTransport
 from tests.cluster.harness import InlineDisk, SeededEntropy, TrioClock
 
 DATA = Path(__file__).parent / "data"
+KEYS = "keys.json"
+"""The key file next to the directories of a cluster that encrypts."""
 PATIENCE_SECONDS = 60
 
 
@@ -120,7 +122,11 @@ def node_at(
         transport=MemoryTransport(network, address),
         disk=InlineDisk,
     )
-    return fa.Node(app, fa.NodeConfig(data=directory, listen=address), world)
+    keys = None
+    if (directory.parent / KEYS).exists():
+        keys = directory.parent / KEYS
+        keys.chmod(0o600)
+    return fa.Node(app, fa.NodeConfig(data=directory, listen=address, keys=keys), world)
 
 
 async def until(condition: Any, what: str) -> None:
