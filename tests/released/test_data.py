@@ -12,6 +12,7 @@ import flowactor as fa
 from flowactor.client.exports import ExportedHistory, read_histories
 from flowactor.cluster.protocol.peer_messages import PeerMessage, RaftMessage
 from flowactor.cluster.protocol.requests import Request, Response
+from flowactor.cluster.protocol.workers import FromNode, FromWorker
 from flowactor.codec import records
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.entries import Batch, decode_batch, encode_batch, encode_kept
@@ -49,7 +50,7 @@ pytestmark = pytest.mark.filterwarnings(
 
 FORMATS = ("", "2/", "3/")
 """The folders of their fixtures; those of format 1 lie at the top. Later formats have other runs,
-which ``test_data_4.py`` and ``test_data_5.py`` open.
+which ``test_data_4.py`` to ``test_data_6.py`` open.
 """
 ONES = tuple(f"{folder}one" for folder in FORMATS)
 THREES = tuple(f"{folder}three" for folder in FORMATS)
@@ -331,7 +332,7 @@ def test_histories_replay(folder):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("folder", [*FORMATS, "4/", "5/"])
+@pytest.mark.parametrize("folder", [*FORMATS, "4/", "5/", "6/"])
 def test_exports_are_written_as_they_were(folder):
     """Exported rows that are read and written again are the same rows."""
     data = fixture(folder, "histories.jsonl.xz")
@@ -344,7 +345,7 @@ def rows(data: bytes) -> list[bytes]:
     return [line for line in data.splitlines() if line.startswith(b"[")]
 
 
-@pytest.mark.parametrize("folder", [*FORMATS, "4/", "5/"])
+@pytest.mark.parametrize("folder", [*FORMATS, "4/", "5/", "6/"])
 def test_frames_are_read_and_written_as_they_were(folder):
     """Every kind of message of nodes and clients, with the log entries in it, means the same and
     has the same bytes.
@@ -355,7 +356,7 @@ def test_frames_are_read_and_written_as_they_were(folder):
         if type(records.decode_plain(frame)[0]) is int:  # a greeting stands alone
             assert records.encode(records.decode(frame)) == frame
             continue
-        said = frames.unpack(frame, Request | Response | PeerMessage)
+        said = frames.unpack(frame, Request | Response | PeerMessage | FromWorker | FromNode)
         assert frames.pack([records.encode(record) for record in said]) == [frame]
         for entry in entries(said):
             if entry.kind is EntryKind.CONFIGURATION:
