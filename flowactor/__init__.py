@@ -8,7 +8,7 @@ minority of machines. ``README.md`` is where to begin.
 from typing import TYPE_CHECKING
 
 import flowactor.startup
-from flowactor.lazy_names import import_on_first_use
+from flowactor.lazy_names import hide_subpackage, import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor import flows, sync, web
@@ -165,11 +165,7 @@ if TYPE_CHECKING:
     from flowactor.workflow.starting.scheduled_time import scheduled_time
 else:
     import_on_first_use(public=True)
-    # Importing a subpackage sets an attribute of its parent, which here would hide the decorator
-    # ``workflow``. Python does that only once, so get it over with.
-    import flowactor.workflow  # noqa: F401
-
-    globals().pop("workflow", None)
+    hide_subpackage(__name__, "workflow")  # it has the name of the decorator
 
 __all__ = [
     "ActorHandle",

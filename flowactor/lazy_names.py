@@ -127,6 +127,17 @@ def import_on_first_use(*, public: bool = False, extra: Extra | None = None) -> 
         _PACKAGES.append(package)
 
 
+def hide_subpackage(package_name: str, name: str) -> None:
+    """Keep a subpackage from replacing the package's attribute with the same name."""
+    package, subpackage = sys.modules[package_name], f"{package_name}.{name}"
+    is_requested = subpackage in getattr(sys, "lazy_modules", ())
+    # Importing a subpackage sets that attribute. Python does it only once, so get it over with.
+    import_module(subpackage)
+    vars(package).pop(name, None)
+    if is_requested:  # by ``lazy from package import name``, which prefers a subpackage
+        package.__getattr__(name)
+
+
 @cache
 def import_everything() -> None:
     """Import all names of all packages. This also registers every record, table and built-in

@@ -4,6 +4,7 @@ They are kept as strings, because older versions cannot compile them.
 """
 
 import importlib
+import subprocess
 import sys
 import textwrap
 
@@ -222,3 +223,11 @@ def test_a_frozendict_is_refused_with_any_hint(load, encode):
             encode(value, hint, "prices")
     with pytest.raises(fa.UnencodableValue, match="has fields and extends a builtin type"):
         encode(values.Both(a=1), values.Both, "prices")
+
+
+@python_3_15
+@pytest.mark.long
+def test_the_decorator_can_be_imported_lazily():
+    """It has the name of a subpackage, which Python would prefer."""
+    program = "lazy from flowactor import workflow\nprint(callable(workflow))"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "True\n"
