@@ -193,7 +193,8 @@ def _problem(found: Finding) -> Problem:
             summary = f"{_runs(count)} parked{', for example' if count > 1 else ':'} {detail}"
             advice = (
                 "See `flowactor list --status parked`, and `flowactor show ID` for the reason."
-                " Deploy code that matches the runs. If they stay parked, use `flowactor resume`."
+                " Deploy code that matches the runs, or add the encryption key that they need."
+                " If they stay parked, use `flowactor resume`."
             )
             return Problem("parked_runs", name, count, summary, advice)
         case Cause.REFUSED:
