@@ -7,7 +7,7 @@ minority of machines. ``README.md`` is where to begin.
 
 from typing import TYPE_CHECKING
 
-import flowactor.startup
+import flowactor.startup  # noqa: F401
 from flowactor.lazy_names import hide_subpackage, import_on_first_use
 
 if TYPE_CHECKING:
