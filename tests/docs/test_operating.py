@@ -123,7 +123,7 @@ def test_the_life_of_a_cluster(operator):
     assert "6 runs open" in operator.run("flowactor status")
 
     operator.run("level hold")
-    operator.step("Install the next")  # tests/processes/test_upgrade.py mixes real versions
+    operator.step("Install the new")  # tests/processes/test_upgrade.py mixes real versions
     operator.step("If your workflow code changes")
     operator.run("flowactor check")
     operator.step("Do a [rolling restart]")
@@ -139,6 +139,7 @@ def test_the_life_of_a_cluster(operator):
     nodes[1] = operator.type(nodes[1].command)
     operator.step("Wait until it has caught up")
     operator.run_as_shown("--ready")
+    operator.step("Upgrade your clients")
     assert "held at level" in operator.run("flowactor status")
     operator.run("level release")
 
