@@ -28,7 +28,13 @@ from flowactor.codec.payload_converters import (
     has_converter,
     is_converted,
 )
-from flowactor.codec.payload_fields import field_hints, layout_of, rebuild, text_hints
+from flowactor.codec.payload_fields import (
+    field_hints,
+    layout_of,
+    rebuild,
+    required_keys,
+    text_hints,
+)
 from flowactor.codec.payload_forms import (
     ARRAYS,
     NO_FIRST_FORM,
@@ -405,7 +411,7 @@ class Reader:
         return decode
 
     def typed_dict(self, hint: Any) -> Decode:
-        name, required = type_name(origin_of(hint)), origin_of(hint).__required_keys__
+        name, required = type_name(origin_of(hint)), required_keys(origin_of(hint))
         hints = field_hints(hint)
 
         def decode(value: Any, _: Any) -> Any:

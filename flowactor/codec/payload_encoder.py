@@ -35,6 +35,7 @@ from flowactor.codec.payload_fields import (
     has_own_state,
     layout_of,
     rebuild,
+    required_keys,
     text_hints,
 )
 from flowactor.codec.payload_forms import (
@@ -593,7 +594,7 @@ def _typed_dict_encoder(hint: Any, _: Any) -> Encode:
             hooks.update({name: to_wire(inner) for name, inner in hints.items()})
         if unknown := value.keys() - hooks.keys():
             raise TypeMismatch(f"{type_name(cls)} has no field {min(unknown, key=repr)!r}")
-        if missing := cls.__required_keys__ - value.keys():
+        if missing := required_keys(cls) - value.keys():
             raise TypeMismatch(f"the field {min(missing)!r} is missing")
         return _with_class(value, dict, {k: hooks[k](x) for k, x in _content(value).items()})
 

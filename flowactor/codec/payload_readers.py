@@ -27,7 +27,7 @@ from flowactor.codec.payload_code import (
     tree_test,
 )
 from flowactor.codec.payload_decoder import decoder_of
-from flowactor.codec.payload_fields import field_hints, layout_of
+from flowactor.codec.payload_fields import field_hints, layout_of, required_keys
 from flowactor.codec.payload_forms import (
     ARRAYS,
     NO_FIRST_FORM,
@@ -204,7 +204,7 @@ class _Readers:
 
     def _typed_dict(self, hint: Any, source: Source) -> list[str]:
         hints = {name: bare(inner) for name, inner in field_hints(hint).items()}
-        required = source.name(origin_of(hint).__required_keys__)
+        required = source.name(required_keys(origin_of(hint)))
         readers = source.name(Functions(lambda name: self._by_hint[hints[name]]))
         types = source.name({name: atom_types(inner) for name, inner in hints.items()})
         return [

@@ -26,7 +26,7 @@ from flowactor.codec import model_json
 from flowactor.codec.api_json import to_api_json
 from flowactor.codec.declared_classes import classes_in
 from flowactor.codec.payload_converters import converter_of
-from flowactor.codec.payload_fields import field_hints, layout_of
+from flowactor.codec.payload_fields import field_hints, layout_of, required_keys
 from flowactor.codec.payload_kinds import KINDS, base_of
 from flowactor.codec.payload_models import declared_fields
 from flowactor.codec.payload_types import (
@@ -275,7 +275,7 @@ class _Walk:
         hints = field_hints(hint)
         if is_typed_dict(hint):
             properties = {name: self.schema(inner) for name, inner in hints.items()}
-            return about | _object(properties, [x for x in hints if x in cls.__required_keys__])
+            return about | _object(properties, [x for x in hints if x in required_keys(cls)])
         fields = layout_of(cls).fields
         properties = {field.name: self.schema(hints.get(field.name, Any)) for field in fields}
         for name, default in _constant_defaults(cls).items():

@@ -40,7 +40,7 @@ from flowactor.codec.payload_code import (
 )
 from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_encoder import findable, is_undeclared_in_request, to_wire
-from flowactor.codec.payload_fields import field_hints
+from flowactor.codec.payload_fields import field_hints, required_keys
 from flowactor.codec.payload_forms import DEPTH_MAX
 from flowactor.codec.payload_guard import constructor_code
 from flowactor.codec.payload_kinds import zone_of
@@ -314,7 +314,7 @@ class _Writers:
 
     def _typed_dict(self, hint: Any, source: Source) -> list[str]:
         hints = {name: bare(inner) for name, inner in field_hints(hint).items()}
-        required = source.name(origin_of(hint).__required_keys__)
+        required = source.name(required_keys(origin_of(hint)))
         writers = source.name(Functions(lambda name: self._by_hint[hints[name]]))
         return [
             _unless(

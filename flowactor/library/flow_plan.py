@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from attrs import define, field, frozen
 
+from flowactor.codec.payload_fields import required_keys
 from flowactor.errors import ConfigurationError
 from flowactor.library.annotations import (
     add_signals,
@@ -289,7 +290,7 @@ class FlowPlan:
                     f"{self.name}: {first} has the context {shown(kind)}, but {name} has "
                     f"{shown(other)}"
                 )
-        missing = [name for name in kind.__required_keys__ if name not in self.context]
+        missing = [name for name in required_keys(kind) if name not in self.context]
         if missing:
             listed = ", ".join(sorted(missing))
             raise ConfigurationError(f"{self.name}: the context has no {listed}")
