@@ -1,7 +1,8 @@
 """Every page of the dashboard, and searches of all kinds, on a node with 100,000 runs.
 
 A page should take at most 100 ms. The CPU time includes the node and the HTTP client, and says more
-than the latency if the machine is busy. ``busy_shop`` describes the runs.
+than the latency if the machine is busy. ``busy_shop`` describes the runs. The dashboard remembers
+long histories, so the first visit to a run is listed separately.
 """
 
 import argparse
@@ -57,7 +58,7 @@ def paths() -> Iterator[str]:
     yield from (page.path for page in PAGES if page.title)
     for workflow_id in ("20-steps", "2000-steps", "200-children", "open-0", "Cart/c-00000"):
         yield f"/run?id={workflow_id}"
-    yield "/history?id=2000-steps"
+    yield from ("/history?id=2000-steps", "/history?id=2000-steps&skip=3800")
     yield "/overview?period=30d"  # all runs are in this period
     yield from ("/?status=failed", "/?status=failing", "/?type=refund&since=7d")
     for search in SEARCHES:
@@ -70,7 +71,6 @@ def paths() -> Iterator[str]:
 
 def measure(http: httpx.Client, path: str, runs: int, repeats: int) -> Row:
     address = quote(path, safe="/?&=")
-    http.get(address).raise_for_status()
     seconds, cpu = [], time.process_time()
     for _ in range(repeats):
         began = time.perf_counter()
@@ -79,6 +79,13 @@ def measure(http: httpx.Client, path: str, runs: int, repeats: int) -> Row:
     cpu = time.process_time() - cpu
     line = row(path, runs, seconds, sum(seconds), cpu)
     return attrs.evolve(line, ratio=cpu / repeats * 1000 / LIMIT_MS)
+
+
+def visits(http: httpx.Client, path: str, runs: int, repeats: int) -> Iterator[Row]:
+    first = measure(http, path, runs, 1)
+    if path.startswith("/run?"):
+        yield attrs.evolve(first, name=f"{path}, first visit")
+    yield measure(http, path, runs, repeats)
 
 
 def main(given: argparse.Namespace, data: Path) -> None:
@@ -95,7 +102,8 @@ def main(given: argparse.Namespace, data: Path) -> None:
         ) as http,
     ):
         runs, repeats = node.client.select().count(), 3 if given.quick else 20
-        rows = [measure(http, path, runs, repeats) for path in given.paths or paths()]
+        chosen = given.paths or paths()
+        rows = [line for path in chosen for line in visits(http, path, runs, repeats)]
     report("Pages", "runs", rows, Options(given.json, given.quick), f"CPU / {LIMIT_MS} ms")
 
 
