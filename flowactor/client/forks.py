@@ -17,7 +17,7 @@ from flowactor.client.fork_checkpoints import inherited_checkpoints, with_resume
 from flowactor.client.fork_effects import ForkPoint, check_repeats
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.codec.records import encode
-from flowactor.errors import InvalidInput, NotFound
+from flowactor.errors import AlreadyExists, InvalidInput, NotFound
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, TimerKey, describe_key
 from flowactor.limits import FORK_BYTES_MAX
 from flowactor.machine import commands, events
@@ -111,6 +111,7 @@ def fork_request(
 
     Raises:
         InvalidInput, NotFound: the run cannot be forked, or not at that point.
+        AlreadyExists: the run is open, so the fork cannot take over its id.
     """
     info = origin.info
     forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
@@ -124,6 +125,13 @@ def fork_request(
                 " Fork before an earlier step or start a new run, which both repeat those calls"
             )
         raise InvalidInput(f"{problem}: fork before an earlier step")
+    if workflow_id == info.workflow_id and origin.status == "open":
+        # The cluster would accept this plan if the run has ended by then. But the plan lacks all
+        # that the run did meanwhile, such as compensations.
+        raise AlreadyExists(
+            f"workflow id {workflow_id!r} has an open run: terminate it first, or give the fork"
+            " another id"
+        )
     first = plan.events[0]
     assert isinstance(first, events.RunStarted), "every history begins with this record"
     code = (info.workflow_type, version or info.version)

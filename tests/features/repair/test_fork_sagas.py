@@ -7,6 +7,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.client.handle import read_origin
 from flowactor.machine.level import FAITHFUL_FORKS
 from tests.cluster.harness import cluster
 
@@ -289,6 +290,26 @@ async def test_a_compensation_that_failed_once_is_not_the_cause(node, autojump_c
 
 
 @pytest.mark.long
+async def test_a_run_that_compensates_while_it_is_being_forked(node, autojump_clock, monkeypatch):
+    """A fork from the history of the open run would keep the compensated steps."""
+
+    async def read_slowly(*arguments):
+        origin = await read_origin(*arguments)
+        await trio.sleep(5)
+        return origin
+
+    monkeypatch.setattr("flowactor.client.handle.read_origin", read_slowly)
+    async with node() as client:
+        DOWN.add("ship")
+        run = await client.start(Order.run, "plain", id="order")
+        await trio.sleep(0.5)
+        with pytest.raises(fa.AlreadyExists, match="has an open run"):
+            await run.fork()
+        DOWN.clear()
+        await (await run.fork()).result()
+        assert_everything_once()
+
+
 async def test_a_cancelled_saga_starts_before_its_first_step(node, autojump_clock):
     """The cancellation has made it compensate."""
     async with node() as client:
