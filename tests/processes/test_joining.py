@@ -29,5 +29,11 @@ async def test_killed_while_it_joins(growing_cluster):
             joiner.kill()
             joiner.start()
             assert cluster.node_id(2) == number
+            # A restart can take so long that the node is suspected, and then it would not leave
+            # gracefully.
+            while any(
+                n.liveness != "alive" for n in (await client.status()).nodes if n.node == number
+            ):
+                await moment()
             assert await client.cluster.remove(number)
             assert joiner.wait_end(30) == 0

@@ -26,9 +26,9 @@ def misbehave(how: str) -> None:
         pass
     while how == "spins" and not RELEASED.is_set():
         pass
-    while how == "resists":
+    while how == "resists" and not RELEASED.is_set():
         with suppress(BaseException):
-            misbehave("loops")
+            misbehave("spins")
     if how == "exits":
         sys.exit(7)
     if how == "interrupts":

@@ -64,10 +64,12 @@ async def test_blocking_workflows_hold_up_nobody(node_of, events):
 
 @pytest.mark.long
 @pytest.mark.parametrize("how", [pytest.param("loops", marks=LONG), "resists"])
-async def test_endless_workflow_is_parked(node_of, events, how):
-    """A loop without any await is interrupted, even if it catches that. The run is tried again from
-    its history, and then parked with the line. Once terminated, nothing is left of it.
+async def test_endless_workflow_is_parked(node_of, events, how, request):
+    """A loop without any await is given up, even if it catches the interruption. The run is tried
+    again from its history, and then parked with the line. It can be terminated.
     """
+    careless.RELEASED.clear()
+    request.addfinalizer(careless.RELEASED.set)  # otherwise its threads slow down all later tests
     async with node_of(app, embedded=False, **LIMITS) as node:
         run = await node.client.start(Careless.run, "")
         await run.signal(Careless.go_on, how)
