@@ -54,16 +54,17 @@ def timed_blocking(call: Callable[[], object], seconds: float) -> Latencies:
 def doors(node: fa.sync.Node) -> dict[str, Callable[[float], Latencies]]:
     """Each measures for some seconds."""
     client = node._node.client  # noqa: SLF001  # the async client of the same node
+    read = client.variable("probe", int).read  # one request that costs the node very little
 
     async def inside(_: RequestSender, seconds: float) -> Latencies:
-        return await timed(client.status, seconds)
+        return await timed(read, seconds)
 
     run_inside = client._sender.run_blocking  # noqa: SLF001  # users need no such thing
     return {
         "in the loop of the node": partial(run_inside, inside),
-        "Trio": partial(trio.run, timed, client.status),
-        "asyncio": lambda seconds: asyncio.run(timed(client.status, seconds)),
-        "no event loop": partial(timed_blocking, node.client.status),
+        "Trio": partial(trio.run, timed, read),
+        "asyncio": lambda seconds: asyncio.run(timed(read, seconds)),
+        "no event loop": partial(timed_blocking, node.client.variable("probe", int).read),
     }
 
 
