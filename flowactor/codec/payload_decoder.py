@@ -32,7 +32,6 @@ from flowactor.codec.payload_fields import (
     field_hints,
     layout_of,
     rebuild,
-    required_keys,
     text_hints,
 )
 from flowactor.codec.payload_forms import (
@@ -411,7 +410,7 @@ class Reader:
         return decode
 
     def typed_dict(self, hint: Any) -> Decode:
-        name, required = type_name(origin_of(hint)), required_keys(origin_of(hint))
+        name, required = type_name(origin_of(hint))(origin_of(hint))
         hints = field_hints(hint)
 
         def decode(value: Any, _: Any) -> Any:

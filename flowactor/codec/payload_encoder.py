@@ -35,7 +35,6 @@ from flowactor.codec.payload_fields import (
     has_own_state,
     layout_of,
     rebuild,
-    required_keys,
     text_hints,
 )
 from flowactor.codec.payload_forms import (
@@ -85,6 +84,7 @@ from flowactor.codec.payload_types import (
     type_name,
 )
 from flowactor.codec.truncation import shown
+from flowactor.lazy_annotations import required_keys
 
 Encode = Callable[[Any], Any]
 

@@ -193,23 +193,6 @@ def field_hints(hint: Any) -> dict[str, Any]:
     return hints
 
 
-@functools.cache
-def required_keys(cls: Any) -> frozenset[str]:
-    """The keys that a ``TypedDict`` must have. Python itself overlooks ``NotRequired`` in
-    annotations that are strings, as they are under ``from __future__ import annotations``.
-    """
-    optional = {name for name, hint in field_hints(cls).items() if _is_not_required(hint)}
-    return frozenset(cls.__required_keys__) - optional
-
-
-def _is_not_required(hint: Any) -> bool:
-    origin = typing.get_origin(hint)
-    name = getattr(origin, "_name", None)  # the same in ``typing`` and ``typing_extensions``
-    if origin is typing.Annotated or name == "ReadOnly":
-        return _is_not_required(typing.get_args(hint)[0])
-    return name == "NotRequired"
-
-
 def text_hints(hint: Any) -> dict[str, Any]:
     """The types of the fields whose declaration contains a type as text, such as
     ``Optional["Node"]``. cattrs does not resolve them.

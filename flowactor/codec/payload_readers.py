@@ -27,7 +27,7 @@ from flowactor.codec.payload_code import (
     tree_test,
 )
 from flowactor.codec.payload_decoder import decoder_of
-from flowactor.codec.payload_fields import field_hints, layout_of, required_keys
+from flowactor.codec.payload_fields import field_hints, layout_of
 from flowactor.codec.payload_forms import (
     ARRAYS,
     NO_FIRST_FORM,
@@ -53,6 +53,7 @@ from flowactor.codec.payload_types import (
     type_name,
 )
 from flowactor.codec.value_classes import announce
+from flowactor.lazy_annotations import required_keys
 
 _MAPS: Final = (dict, FrozenMap)
 _MODEL_PARTS: Final = 4

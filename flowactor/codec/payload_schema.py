@@ -26,7 +26,7 @@ from flowactor.codec import model_json
 from flowactor.codec.api_json import to_api_json
 from flowactor.codec.declared_classes import classes_in
 from flowactor.codec.payload_converters import converter_of
-from flowactor.codec.payload_fields import field_hints, layout_of, required_keys
+from flowactor.codec.payload_fields import field_hints, layout_of
 from flowactor.codec.payload_kinds import KINDS, base_of
 from flowactor.codec.payload_models import declared_fields
 from flowactor.codec.payload_types import (
@@ -52,6 +52,7 @@ from flowactor.codec.payload_types import (
 )
 from flowactor.codec.payloads import encode_exact
 from flowactor.errors import InvalidInput
+from flowactor.lazy_annotations import required_keys
 
 Schema = dict[str, Any]
 

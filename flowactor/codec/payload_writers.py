@@ -40,7 +40,7 @@ from flowactor.codec.payload_code import (
 )
 from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_encoder import findable, is_undeclared_in_request, to_wire
-from flowactor.codec.payload_fields import field_hints, required_keys
+from flowactor.codec.payload_fields import field_hints
 from flowactor.codec.payload_forms import DEPTH_MAX
 from flowactor.codec.payload_guard import constructor_code
 from flowactor.codec.payload_kinds import zone_of
@@ -55,6 +55,7 @@ from flowactor.codec.payload_types import (
     tag_of,
     type_name,
 )
+from flowactor.lazy_annotations import required_keys
 
 _STRING, _ARRAY, _MAP = 0x60, 0x80, 0xA0
 _TAG: Final = 0xD8
