@@ -28,12 +28,7 @@ from flowactor.codec.payload_converters import (
     has_converter,
     is_converted,
 )
-from flowactor.codec.payload_fields import (
-    field_hints,
-    layout_of,
-    rebuild,
-    text_hints,
-)
+from flowactor.codec.payload_fields import field_hints, layout_of, rebuild, text_hints
 from flowactor.codec.payload_forms import (
     ARRAYS,
     NO_FIRST_FORM,
@@ -106,6 +101,7 @@ from flowactor.codec.payload_types import (
 )
 from flowactor.codec.truncation import shown
 from flowactor.codec.value_classes import announce
+from flowactor.lazy_annotations import required_keys
 
 Decode = Callable[[Any, Any], Any]
 
@@ -410,7 +406,7 @@ class Reader:
         return decode
 
     def typed_dict(self, hint: Any) -> Decode:
-        name, required = type_name(origin_of(hint))(origin_of(hint))
+        name, required = type_name(origin_of(hint)), required_keys(origin_of(hint))
         hints = field_hints(hint)
 
         def decode(value: Any, _: Any) -> Any:
