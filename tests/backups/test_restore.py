@@ -109,6 +109,7 @@ def new_node(network, folder, number, app=APP):
     return fa.Node(app, config, world)
 
 
+@pytest.mark.long
 async def test_a_restored_cluster_continues_and_grows(store, backup, tmp_path, autojump_clock):
     """All runs continue at a new address, and both groups spread to the nodes that join."""
     reports, network = [], MemoryNetwork()

@@ -28,6 +28,7 @@ async def ages(c):
     return [(await scrape(c.node(number))).samples.get(AGE) for number in c.running]
 
 
+@pytest.mark.long
 async def test_the_schedule_takes_and_prunes_backups(tmp_path, autojump_clock):
     """Each run returns the name of its backup, and `keep` applies."""
     store = MemoryStore()

@@ -63,6 +63,7 @@ def test_list_verify_and_restore_print_json(command, names, tmp_path):
     assert "is not empty" in again["message"]
 
 
+@pytest.mark.long
 def test_backups_of_another_cluster_do_not_hide_ours(command, names, tmp_path):
     """Restore asks for a name, and verify checks the newest backup of each cluster."""
     store = open_store("store")

@@ -219,6 +219,7 @@ async def test_deaf_leader_is_replaced(tmp_path, autojump_clock):
         assert await c.client(deaf).get_handle(run.id).result() == 45
 
 
+@pytest.mark.long
 async def test_mute_leader_is_replaced(tmp_path, autojump_clock):
     """A leader that can receive but not send is replaced, and follows the new leader."""
     async with cluster(tmp_path, APP) as c:

@@ -164,6 +164,7 @@ async def test_repeated_signal_to_a_closed_run(tmp_path, autojump_clock):
         assert late.code == "AlreadyClosed"
 
 
+@pytest.mark.long
 async def test_duplicate_entries_are_applied_once(tmp_path, autojump_clock):
     """Each node proposes an operation twice. The log has it six times."""
     async with cluster(tmp_path, APP) as c:

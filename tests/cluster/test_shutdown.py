@@ -114,6 +114,7 @@ async def write_for(client, seconds):
     return slowest
 
 
+@pytest.mark.long
 async def test_transfer_to_a_dead_node_is_refused(tmp_path, autojump_clock):
     """It is refused at once, and no write is delayed."""
     async with cluster(tmp_path, APP) as c:

@@ -159,6 +159,7 @@ async def test_rollout_without_a_type_parks_its_runs(tmp_path, autojump_clock):
         assert await again.result() == "rolled"
 
 
+@pytest.mark.long
 async def test_start_finds_a_node_that_has_the_code(tmp_path, autojump_clock):
     """Nodes have different apps. A run that is started at a node without the code is owned by one
     with it.

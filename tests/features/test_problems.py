@@ -64,6 +64,7 @@ async def restart(c, new_app):
     await c.settle()
 
 
+@pytest.mark.long
 async def test_status_shows_problems_with_advice(autojump_clock, tmp_path, capsys):
     """The client, the text and the JSON have the same list, and a healthy node has none."""
     async with cluster(tmp_path, app(), 1) as c:

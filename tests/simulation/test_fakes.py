@@ -89,6 +89,7 @@ def test_a_step_that_needs_the_real_lifespan_is_refused(depth):
     assert "--real-steps" in message
 
 
+@pytest.mark.long
 def test_the_error_of_a_lifespan_is_reported_when_a_step_needs_it():
     """A lifespan may need settings that a test does not have."""
     assert played({lifespan: broken_lifespan, charge: fake_charge}) is None

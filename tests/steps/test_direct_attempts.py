@@ -120,6 +120,7 @@ async def test_a_result_waits_for_what_the_body_has_sent(node_of):
         assert len([value async for value in run.stream(WORDS)]) == 5000
 
 
+@pytest.mark.long
 async def test_a_body_without_a_thread_fails(node_of, monkeypatch):
     """Its slot is free again."""
 

@@ -190,6 +190,7 @@ async def test_an_interrupt_apart_from_the_main_thread_fails_its_step(node_of):
         assert told.startswith("NonRetryableError: step interrupts raised KeyboardInterrupt")
 
 
+@pytest.mark.long
 async def test_an_interrupt_in_the_main_thread_ends_the_program(node_of):
     """It leaves the node as what it is."""
     with pytest.raises(KeyboardInterrupt):

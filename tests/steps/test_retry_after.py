@@ -84,6 +84,7 @@ async def patient() -> tuple[float, Any]:
     raise AssertionError("the step always fails")
 
 
+@pytest.mark.long
 def test_the_delay_replaces_one_backoff():
     """It may exceed the maximum interval, survives a failover, and does not add attempts."""
 

@@ -90,6 +90,7 @@ def test_a_function_keeps_its_name_and_docstring():
     assert Driver(greet, "Ada").run() == Driver(greet.run, "Ada").run() == "Hello, Ada"
 
 
+@pytest.mark.long
 def test_functions_work_on_a_cluster():
     """Clients, children, queues, versions, failover and replay accept a function like a class."""
     app = fa.App([greet, greet_loudly, family, count_down, hello], queues=[LINE])

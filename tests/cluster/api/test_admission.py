@@ -85,6 +85,7 @@ async def test_refused_changes_are_retried(
         assert c.client(1)._sender._channel.admission.refused["bytes" if data else "count"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sent_max", [4, 512], ids=["in the client", "in the node"])
 async def test_overload_is_reported(tmp_path, autojump_clock, slow_commits, monkeypatch, sent_max):
     """What does not fit into the deadline fails with ``Overloaded``, and has had no effect."""
@@ -120,6 +121,7 @@ async def test_waiting_for_a_handler_takes_no_place(tmp_path, autojump_clock, mo
                     nursery.start_soon(handle.update, Admitted.slowly)
 
 
+@pytest.mark.long
 async def test_a_lost_majority_is_not_called_overload(tmp_path, autojump_clock, monkeypatch):
     """Changes that wait in the client or in the node fail with the real reason."""
     monkeypatch.setattr(admission, "CHANGES_ACTIVE_MAX", 1)

@@ -85,6 +85,7 @@ async def test_new_replica_explains_a_timeout(tmp_path, autojump_clock):
         assert "as its replica is new and has received nothing yet" in refused.message
 
 
+@pytest.mark.long
 async def test_hosts_show_wrong_clocks_and_leave_out_silent_nodes(tmp_path, autojump_clock):
     """A node that does not answer delays the others' answers by a second at most."""
     async with cluster(tmp_path, APP) as c:

@@ -96,6 +96,7 @@ async def test_fast_clock_of_the_leader_fires_no_timer_early(tmp_path, autojump_
         assert all(c.seen(ClocksDiffer, number) for number in c.running)
 
 
+@pytest.mark.long
 async def test_slow_clock_delays_no_timer(tmp_path, autojump_clock):
     """This also holds after all nodes were down: log time follows the other clocks."""
     async with cluster(tmp_path, APP, seconds=9000) as c:

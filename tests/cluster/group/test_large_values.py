@@ -101,6 +101,7 @@ def write_values(nursery, client, count):
         nursery.start_soon(client.variable(f"v{number}", bytes).set, value(number))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("through", ["leader", "follower"])
 async def test_slow_commits_cause_no_copies(tmp_path, autojump_clock, through):
     """While disks hang, few results are in the log, and in the end each is there once."""
@@ -119,6 +120,7 @@ async def test_slow_commits_cause_no_copies(tmp_path, autojump_clock, through):
         assert 6 * SIZE < log_bytes(c, leader) < 7 * SIZE
 
 
+@pytest.mark.long
 async def test_a_lost_large_operation_is_sent_again(tmp_path, autojump_clock):
     """Dropping repetitions does not lose an operation whose first copy never arrived."""
     async with cluster(tmp_path, APP) as c:
@@ -132,6 +134,7 @@ async def test_a_lost_large_operation_is_sent_again(tmp_path, autojump_clock):
         assert len(lost[0].operations[0]) > SIZE
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("role", ["leader", "follower"])
 async def test_the_log_waits_for_the_state_file(tmp_path, autojump_clock, role):
     """A node whose state file hangs applies only a few large entries, and causes no election."""
@@ -171,6 +174,7 @@ async def test_steps_wait_while_results_pile_up(tmp_path, autojump_clock, monkey
         assert [await run.result() for run in runs] == [True] * 8
 
 
+@pytest.mark.long
 async def test_arguments_of_queued_runs_stay_on_disk(tmp_path, autojump_clock):
     """They leave memory, a restart does not keep them, and each run still gets its own."""
     async with cluster(tmp_path, APP, 1) as c:
@@ -221,6 +225,7 @@ async def test_proposals_back_off(autojump_clock):
     assert times == [0, 1, 3, 7, 15, 23, 25, 26]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("through", ["leader", "follower"])
 async def test_a_slow_network_causes_no_election(tmp_path, autojump_clock, monkeypatch, through):
     """Each large frame takes two seconds, and heartbeats wait behind it."""
@@ -245,6 +250,7 @@ async def test_a_slow_network_causes_no_election(tmp_path, autojump_clock, monke
         assert {c.node(number).group.status.term for number in c.running} == {term}
 
 
+@pytest.mark.long
 async def test_large_frames_do_not_hide_a_silent_leader(tmp_path, autojump_clock):
     """They may belong to another group, so they delay an election only for a few seconds."""
     async with cluster(tmp_path, APP) as c:

@@ -141,6 +141,7 @@ async def test_refused_write_is_not_applied(tmp_path, autojump_clock):
             assert (await client.variable(f"v{number}", bytes).read()).version == version
 
 
+@pytest.mark.long
 async def test_full_mailbox_accepts_internal_messages(tmp_path, autojump_clock):
     """Ticks, completions and news of a new leader fit into a mailbox that is full of requests."""
     async with cluster(tmp_path, fa.App([])) as c:

@@ -297,6 +297,7 @@ async def test_timer_wakes_a_sleeping_group(tmp_path, autojump_clock):
         assert 30.0 - TICK_SECONDS <= passed <= 30.0 + 2 * TICK_SECONDS
 
 
+@pytest.mark.long
 async def test_unanswered_proposal_keeps_a_group_awake(tmp_path, autojump_clock):
     """A sleeping follower gets a signal but cannot reach the leader. It stays awake and repeats the
     proposal until the connection works.

@@ -111,6 +111,7 @@ async def test_follower_returns_after_a_long_absence(tmp_path, autojump_clock, m
         assert OUTSIDE.count("early after") == OUTSIDE.count("late after") == 1
 
 
+@pytest.mark.long
 async def test_keys_with_a_snapshot_every_ten_entries(tmp_path, autojump_clock):
     """15 variables are set and 2 deleted. A follower that was down has the same 13."""
     async with cluster(tmp_path, APP, compaction=EAGER) as c:

@@ -163,6 +163,7 @@ async def test_standby_with_other_code_is_reported(tmp_path, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_owner_with_other_code_parks_the_run(tmp_path, autojump_clock):
     """A run is reassigned to a node whose code disagrees with the history."""
     async with cluster(tmp_path, {1: ORIGINAL, 2: CHANGED, 3: CHANGED}) as c:

@@ -131,6 +131,7 @@ async def test_graceful_shutdown_with_open_runs(tmp_path, autojump_clock, size):
         assert min(OUTSIDE.attempts("woke")) > 1
 
 
+@pytest.mark.long
 async def test_runs_of_a_stopped_owner_continue(tmp_path, autojump_clock):
     """After a graceful shutdown of their owner, runs end in time on other nodes."""
     async with cluster(tmp_path, APP) as c:

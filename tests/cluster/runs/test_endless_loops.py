@@ -130,6 +130,7 @@ async def test_a_loop_in_an_old_group_is_parked(tmp_path, autojump_clock):
         await c.converge()
 
 
+@pytest.mark.long
 async def test_a_query_waits_for_the_end_of_an_activation(tmp_path, autojump_clock):
     """Code that works hard is interrupted for other work, but not for queries of the run itself."""
     async with cluster(tmp_path, APP, 1) as c:

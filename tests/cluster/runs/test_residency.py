@@ -173,6 +173,7 @@ async def test_unfinished_activation_keeps_its_run_in_memory(tmp_path, autojump_
         assert await run.result() == 3 * ACTIVATION_COMMANDS_MAX - 1
 
 
+@pytest.mark.long
 async def test_clean_up_does_not_run(tmp_path, autojump_clock, caplog):
     """When a run is dropped, Python ends its suspended code. Its ``finally`` block executes no step
     and logs nothing.

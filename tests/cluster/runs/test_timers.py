@@ -142,6 +142,7 @@ async def test_deadline_of_a_block(tmp_path, autojump_clock):
         assert 5 <= trio.current_time() - begun < 9
 
 
+@pytest.mark.long
 async def test_owner_gets_events_at_once(tmp_path, autojump_clock):
     """Timers and signals reach the owner of a run without waiting for the next heartbeat."""
     async with cluster(tmp_path, APP) as c:

@@ -113,6 +113,7 @@ async def test_concurrent_updates_are_not_lost(tmp_path, autojump_clock):
         assert await c.client(2).variable("sum", int).get() == 60
 
 
+@pytest.mark.long
 async def test_watch_sees_the_latest_version(tmp_path, autojump_clock):
     """A watcher sees increasing versions, and always the last one, even if the leader changes."""
     async with cluster(tmp_path, APP) as c:

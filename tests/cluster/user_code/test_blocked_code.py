@@ -170,6 +170,7 @@ async def test_code_that_waits_in_c_slows_down_nobody(node_of):
         await run.terminate("enough")
 
 
+@pytest.mark.long
 async def test_interrupt_in_workflow_code_fails_the_run(node_of):
     """``KeyboardInterrupt`` means the process only if Ctrl-C has raised it."""
     async with node_of(app, embedded=True) as node:

@@ -104,6 +104,7 @@ async def writing(c, number):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_backup_has_all_groups_and_leaves_no_copy(tmp_path, autojump_clock):
     """A backup has everything acknowledged before it, reports progress, and applies ``keep``."""
     async with cluster(tmp_path, APP, 3) as c:
@@ -347,6 +348,7 @@ async def test_old_node_is_not_asked(tmp_path, autojump_clock):
             await c.client(follower(c)).backup(MemoryStore())
 
 
+@pytest.mark.long
 async def test_a_cluster_that_is_founded_again_keeps_the_old_backups(tmp_path, autojump_clock):
     """After the loss of all disks, the same peers found an empty cluster with the same id."""
     store = MemoryStore()

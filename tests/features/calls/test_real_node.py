@@ -64,6 +64,7 @@ def test_a_careless_validator_costs_only_its_update(node, how, text):
     assert run.describe().epoch == 1
 
 
+@pytest.mark.long
 def test_a_validator_that_blocks_after_the_log_holds_up_only_its_run(node):
     """The run can be terminated, which answers the caller."""
     run = node.client.get_handle("late")

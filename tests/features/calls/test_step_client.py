@@ -138,12 +138,14 @@ def assert_explained(messages):
     assert "in_a_process has process=True" in process
 
 
+@pytest.mark.long
 async def test_each_kind_of_step_has_a_client_in_a_simulation(simulated_cluster):
     """The wrong kind of client is refused, and so is a process step, as in production."""
     assert await simulated_cluster.client.execute(AllKinds.run) == RESULTS
     assert_explained(await simulated_cluster.client.execute(Mistakes.run))
 
 
+@pytest.mark.long
 async def test_a_step_can_time_out_while_it_waits_for_the_client(simulated_cluster):
     """An async step can still use the client to clean up."""
     client = simulated_cluster.client
@@ -151,6 +153,7 @@ async def test_a_step_can_time_out_while_it_waits_for_the_client(simulated_clust
     assert await client.variable("cleaned up", bool).get()
 
 
+@pytest.mark.long
 async def test_a_simulation_without_greenlet_says_what_to_install(simulated_cluster, monkeypatch):
     """The plain step still runs, up to its first request."""
     monkeypatch.setattr(inline_calls, "_HAS_GREENLET", False)

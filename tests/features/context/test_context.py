@@ -295,6 +295,7 @@ async def test_a_replay_does_not_compare_contexts(nodes, autojump_clock, monkeyp
     assert_replays(APP, *histories)
 
 
+@pytest.mark.long
 async def test_a_context_needs_an_upgraded_cluster(nodes, autojump_clock):
     """Old and new nodes refuse it until then, and a run that started earlier never sends one."""
 

@@ -44,6 +44,7 @@ async def test_a_leader_delivers_the_outbox_of_a_snapshot(nodes, autojump_clock)
         await assert_all_arrive(c, sender, target, 10)
 
 
+@pytest.mark.long
 async def test_messages_between_groups_wait_for_disk_space(nodes, autojump_clock):
     """The disk fills up while messages have no answer, for longer than a delivery may take."""
     with faulty_vfs() as (device, vfs):

@@ -51,6 +51,7 @@ async def parked(run) -> str:
     return view.reason
 
 
+@pytest.mark.long
 async def test_no_file_has_a_plain_value(nodes, tmp_path, autojump_clock):
     """Values come back unchanged from every place that stores them, across a rotation."""
     async with nodes(app=APP, ring=K1) as c:

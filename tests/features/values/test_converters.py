@@ -22,6 +22,7 @@ def flowactor_app():
     return app
 
 
+@pytest.mark.long
 async def test_objects_survive_a_restart_and_a_replay(simulated_cluster):
     """They pass through steps, signals, variables and the state of an actor."""
     client = simulated_cluster.client
@@ -38,6 +39,7 @@ async def test_objects_survive_a_restart_and_a_replay(simulated_cluster):
     assert_replays(app, await payment.export())
 
 
+@pytest.mark.long
 async def test_a_history_has_decoded_values(simulated_cluster):
     """``value`` has the types of the hints, and ``value_as`` checks a given type."""
     payment = await simulated_cluster.client.start(TippedPayment.run, euros(10), id="p")

@@ -69,6 +69,7 @@ async def finished_run(client):
     return client.get_handle("parcel")
 
 
+@pytest.mark.long
 async def test_arguments_and_results_have_their_types(simulated_cluster):
     """This holds for a handle without types, for a stream, and for the newest events alone."""
     handle = await finished_run(simulated_cluster.client)
@@ -92,6 +93,7 @@ async def test_arguments_and_results_have_their_types(simulated_cluster):
     assert (last, last.value) == (events[-1], PARCEL)
 
 
+@pytest.mark.long
 async def test_the_history_of_an_actor_has_types(simulated_cluster):
     """An actor's handlers give the types."""
     await simulated_cluster.client.get_actor(ParcelShelf, "a").update(ParcelShelf.put, PARCEL)
@@ -99,6 +101,7 @@ async def test_the_history_of_an_actor_has_types(simulated_cluster):
     assert [event.value for event in events if event.kind == "update_completed"] == [PARCEL]
 
 
+@pytest.mark.long
 async def test_values_stay_readable_without_matching_code(simulated_cluster, monkeypatch):
     """The workflow is not imported, has other hints by now, or its name is ambiguous."""
     handle = await finished_run(simulated_cluster.client)

@@ -19,6 +19,7 @@ from tests.features.workers.remote import ENDED, app_of, job, nap, steps_of
 WAITING = [("waiting for a worker", "gpu", "", 1)]
 
 
+@pytest.mark.long
 async def test_every_node_says_what_a_run_waits_for_and_where_it_runs(sites, autojump_clock):
     """A step waits without using up an attempt, and then runs on the worker that has its label."""
     async with sites(3) as site:
@@ -224,6 +225,7 @@ async def test_a_body_has_its_info_context_hooks_and_client(sites, autojump_cloc
         assert await site.client.execute(remote.in_asyncio.run) == 1
 
 
+@pytest.mark.long
 async def test_a_draining_worker_finishes_its_bodies_and_takes_nothing(sites, autojump_clock):
     """The block of a worker ends when the node has the result of its last body."""
     async with sites() as site, trio.open_nursery() as tasks:

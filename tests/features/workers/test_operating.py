@@ -105,6 +105,7 @@ def test_every_surface_shows_the_workers_and_what_waits(tmp_path):
             assert "no connected worker can execute upscale" in command("status").stdout
 
 
+@pytest.mark.long
 async def test_any_node_reports_the_workers_and_steps_of_all(sites, autojump_clock):
     """Runs with different owners wait on different nodes, and each node gives the total."""
     async with sites(3) as site:

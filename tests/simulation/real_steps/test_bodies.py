@@ -254,6 +254,7 @@ def test_a_checkpoint_in_a_real_body_is_committed_before_it_returns(loop):
     assert logs_after_strikes(scenario_of(work)) == {"ab", "aab", "abb"}
 
 
+@pytest.mark.long
 def test_tasks_of_one_body_wait_for_the_cluster_together():
     """One task is held while another waits in real time, and a third gives up its wait."""
 
@@ -416,6 +417,7 @@ def test_each_run_has_one_setup_and_one_lifespan(loop):
     assert len(threads) == 1
 
 
+@pytest.mark.long
 def test_checks_share_the_thread_of_the_setup_function():
     """A connection of sqlite3 works only in the thread that opened it."""
     with closing(sqlite3.connect(":memory:")) as db:
@@ -431,6 +433,7 @@ def test_a_module_that_a_body_imports_gets_the_real_functions():
     assert [time.time] == LOG
 
 
+@pytest.mark.long
 def test_a_step_that_always_fails_ends_the_run():
     """The failure shows the step's error, instead of retrying it for a year."""
     failure = simulate(scenario_of(step_of("plain", lambda: 1 / 0, None))).failure

@@ -152,6 +152,7 @@ class Reminder:
         self.is_paid = True
 
 
+@pytest.mark.long
 def test_a_signal_that_a_fault_delays_raises_no_false_alarm():
     """The workflow rightly takes another path, so the run is marked as not compared."""
     scenario = Scenario(
