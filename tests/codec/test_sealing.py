@@ -53,6 +53,16 @@ def test_salts_differ():
     assert len({own.seal(SMALL) for _ in range(200)}) == 200
 
 
+def test_a_rotation_applies_to_the_next_value():
+    """Ciphers that were set up in advance for the old key are not used with the new one."""
+    own = sealer()
+    before = own.seal(SMALL)
+    own.keys.ring = RING.add("k2", b"2" * 32).use("k2")
+    after = own.seal(SMALL)
+    assert (key_id_of(before), key_id_of(after)) == ("k1", "k2")
+    assert own.open(before) == own.open(after) == SMALL
+
+
 def test_compression_alone():
     """Without keys, only long values that shrink are wrapped, and any sealer opens them."""
     own = sealer(None, compress=True)
