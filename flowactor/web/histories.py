@@ -12,7 +12,6 @@ from flowactor.client.connection.request_sender import expect
 from flowactor.cluster.protocol.requests import EventPage, EventView, GetHistory
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.service.revealing import placeholder
-from flowactor.errors import NotFound
 from flowactor.identity import ACTOR_VERSION
 from flowactor.limits import NANOSECONDS, PAGE_ITEMS_MAX
 from flowactor.machine.sealed_failures import names_a_key
@@ -32,11 +31,16 @@ _PLACEHOLDER: Final = placeholder("")[:-1]
 
 
 class _Reading:
-    """The rows of a history, and the place from which to continue."""
+    """The rows of a history, and the place from which to continue.
+
+    Attributes:
+        places: number of events -> the place after them, for each page that was read.
+    """
 
     def __init__(self) -> None:
         self.rows: Final = HistoryRows()
         self.place = (0, 0)
+        self.places: Final = {0: self.place}
         self.has_placeholders = False
 
 
@@ -50,7 +54,7 @@ class Histories:
         self, account: Account, handle: WorkflowHandle[Any], run: RunView, clock: Clock
     ) -> tuple[HistoryRows, bool]:
         """Return the rows of a run, and whether they cover its whole history."""
-        key = (account, run.run_id, run.started_ns)
+        key = _key(account, run)
         reading = self._readings.get(key) or _Reading()
         deadline_ns = clock.now_ns() + _READ_SECONDS_MAX * NANOSECONDS
         is_whole = bool(reading.rows.closed_ns)
@@ -67,6 +71,7 @@ class Histories:
                 reading.rows.read(event)
             reading.has_placeholders |= any(map(_is_encrypted, page.events))
             reading.place = (page.next_after, page.next_offset)
+            reading.places[reading.rows.count] = reading.place
             is_whole = not page.events or bool(reading.rows.closed_ns)
         is_long = reading.rows.count > _SHORT_EVENTS_MAX or not is_whole
         if is_whole and reading.has_placeholders and account.role is not Role.READER:
@@ -74,6 +79,24 @@ class Histories:
         elif is_long and run.version != ACTOR_VERSION:  # the history of an actor is cut regularly
             self._remember(key, reading)
         return reading.rows, is_whole
+
+    async def events(
+        self, account: Account, handle: WorkflowHandle[Any], run: RunView, skip: int, count: int
+    ) -> list[EventView]:
+        """Up to ``count`` events that follow the first ``skip`` ones."""
+        place = (0, 0)
+        reading = self._readings.get(_key(account, run))
+        if reading and reading.rows.closed_ns:  # an open run may replace its history at any time
+            before = max(number for number in reading.places if number <= skip)
+            skip, place = skip - before, reading.places[before]
+        events: list[EventView] = []
+        while len(events) < count:
+            page = await _page_at(handle, place, min(PAGE_ITEMS_MAX, skip + count - len(events)))
+            if not page.events:
+                break
+            events += page.events[skip:]
+            skip, place = max(0, skip - len(page.events)), (page.next_after, page.next_offset)
+        return events
 
     def _remember(self, key: tuple[Account, str, int], reading: _Reading) -> None:
         readings = self._readings
@@ -85,29 +108,8 @@ class Histories:
             del readings[next(iter(readings))]
 
 
-async def read_event(handle: WorkflowHandle[Any], number: int, stamp_ns: int) -> EventView:
-    """The event that a ``Value`` names.
-
-    Raises:
-        NotFound: the history has no such event.
-    """
-    events = await read_events(handle, number - 1, 1) if number else []
-    if events and events[0].stamp_ns == stamp_ns:
-        return events[0]
-    raise NotFound(f"this value is not in the history of {handle.id} any more")
-
-
-async def read_events(handle: WorkflowHandle[Any], skip: int, count: int) -> list[EventView]:
-    """Up to ``count`` events that follow the first ``skip`` ones."""
-    events: list[EventView] = []
-    place = (0, 0)
-    while len(events) < count:
-        page = await _page_at(handle, place, min(PAGE_ITEMS_MAX, skip + count - len(events)))
-        if not page.events:
-            break
-        events += page.events[skip:]
-        skip, place = max(0, skip - len(page.events)), (page.next_after, page.next_offset)
-    return events
+def _key(account: Account, run: RunView) -> tuple[Account, str, int]:
+    return (account, run.run_id, run.started_ns)
 
 
 async def _page_at(handle: WorkflowHandle[Any], place: tuple[int, int], limit: int) -> EventPage:

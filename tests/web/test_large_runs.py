@@ -71,6 +71,34 @@ def test_counts_cover_the_whole_run(node, visitor, monkeypatch):
     assert "$type" not in page
 
 
+def test_a_late_page_of_a_known_history_is_read_directly(node, visitor, monkeypatch):
+    """The page is the same as before, but the events at the beginning are not read again."""
+    monkeypatch.setattr(histories, "PAGE_ITEMS_MAX", 70)
+    run = node.client.start(Album.run, COVER, id="late-page")
+    run.signal(Album.add, 106)
+    run.signal(Album.add, 0)
+    run.result(timeout=30)
+    addresses = [f"/history?id=late-page&skip={skip}" for skip in (0, 69, 70, 71, 200, 9000)]
+
+    def tables():
+        return [re.findall("<tr.*?</tr>", visitor.get(each).text, re.DOTALL) for each in addresses]
+
+    before = tables()
+    assert all(before[:-1])
+    visitor.get("/run?id=late-page")
+    assert tables() == before
+    page_at, places = histories._page_at, []
+
+    async def noting(handle, place, limit):
+        places.append(place)
+        return await page_at(handle, place, limit)
+
+    monkeypatch.setattr(histories, "_page_at", noting)
+    visitor.get("/history?id=late-page&skip=200")
+    assert places
+    assert (0, 0) not in places
+
+
 def test_pending_steps_and_log_lines_are_folded(node, visitor):
     """Steps that wait for a retry are one row beside the timer, and older lines are hidden."""
     reach(node.client.start(print_photos.run, 25, id="pending"), "attempt_failed", 25)

@@ -5,13 +5,13 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from flowactor.client import WorkflowHandle
+from flowactor.cluster.protocol.requests import EventView
 from flowactor.cluster.protocol.run_views import RunView
-from flowactor.errors import PromiseRejected
+from flowactor.errors import NotFound, PromiseRejected
 from flowactor.machine.requests import DeleteRun
 from flowactor.security import Role
 from flowactor.web.actions import ACTIONS, FORK, SIGNAL, UPDATE, action_named
 from flowactor.web.fork_wording import fork_action
-from flowactor.web.histories import read_event, read_events
 from flowactor.web.pages.calls import handlers_of, kinds_of
 from flowactor.web.panels import PANELS, read_run_page, types_of
 from flowactor.web.visit import Visit
@@ -48,8 +48,7 @@ async def history(visit: Visit) -> Response:
     if visit.asked("event"):
         return await _value(visit)
     run, skip = await _handle(visit).describe(), visit.number("skip")
-    handle = visit.client.get_handle(run.workflow_id, run.run_id)
-    events = await read_events(handle, skip, _EVENTS_MAX + 1)
+    events = await _events(visit, run, skip, _EVENTS_MAX + 1)
     events, has_more = events[:_EVENTS_MAX], len(events) > _EVENTS_MAX
     values = {"events": events, "start_ns": run.started_ns, "hidden": False, "types": types_of(run)}
     return visit.page(
@@ -59,10 +58,16 @@ async def history(visit: Visit) -> Response:
 
 async def _value(visit: Visit) -> Response:
     """One value of a history, which was too large for the page of its run."""
-    run = await _handle(visit).describe()
+    run, number = await _handle(visit).describe(), visit.number("event")
+    events = await _events(visit, run, number - 1, 1) if number else []
+    if not events or events[0].stamp_ns != visit.number("at"):
+        raise NotFound(f"this value is not in the history of {run.workflow_id} any more")
+    return visit.page("value.html", run=run, event=events[0], types=types_of(run))
+
+
+async def _events(visit: Visit, run: RunView, skip: int, count: int) -> list[EventView]:
     handle = visit.client.get_handle(run.workflow_id, run.run_id)
-    event = await read_event(handle, visit.number("event"), visit.number("at"))
-    return visit.page("value.html", run=run, event=event, types=types_of(run))
+    return await visit.site.histories.events(visit.user, handle, run, skip, count)
 
 
 def _handle(visit: Visit) -> WorkflowHandle[Any]:
