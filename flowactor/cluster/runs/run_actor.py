@@ -180,7 +180,7 @@ class RunActor:
                 self.on_mail()
 
     def leave(self) -> None:
-        """End the actor: the run has left this group. If it comes back, it gets a new actor."""
+        """End the actor because the run is closed or idle. Waiting queries are still answered."""
         self._has_left = True
         self.tell(Recheck())
 
@@ -197,8 +197,8 @@ class RunActor:
         return known is not None and known.needs_key and known.mismatch == self.diverged
 
     def retire(self) -> None:
-        """End the actor because the run has moved to another version. Waiting queries fail with
-        ``Unavailable``, so their clients ask again.
+        """End the actor because the run has continued without it, for example in another group or
+        version. Waiting queries fail with ``Unavailable``, so their clients ask again.
         """
         self._discard_code()
         self.leave()
@@ -684,5 +684,5 @@ class RunActor:
             self._code.query(query)
             return
         run = self._group.machine.runs.get(self.run_id)
-        reason = self.diverged or (run.reason if run is not None else "")
+        reason = self.diverged or (run.reason if run is not None else "it is no longer open here")
         query.promise.fail(Unavailable(f"this node cannot answer queries of the run: {reason}"))

@@ -128,7 +128,7 @@ class RunActors:
         """
         runs = self._group.machine.runs
         for run_id in sorted(before.runs.keys() - runs.keys()):
-            self._remove(run_id)
+            self._remove(run_id, is_outdated=True)
         for run_id in sorted(runs.keys() & before.runs.keys()):
             if self._given_up.pop(run_id, ""):
                 self._start_actor(run_id)
@@ -172,7 +172,9 @@ class RunActors:
                     self._variables.slots_left(frozenset(notice.slots))
                 case notices.RunArrived() | notices.ActorWoke():
                     self._start_actor(notice.run_id)
-                case notices.RunLeft() | notices.ActorIdled():
+                case notices.RunLeft():
+                    self._remove(notice.run_id, is_outdated=True)
+                case notices.ActorIdled():
                     self._remove(notice.run_id)
                 case notices.OwnerChanged():
                     self._owner_changed(notice)
@@ -414,12 +416,17 @@ class RunActors:
         elif run is not None:  # otherwise the same log entry closed it
             self._turns.add(self._create_actor(run_id), self._actor_ended)
 
-    def _remove(self, run_id: RunId) -> None:
-        """Stop the actor of a run that is not open here any more, and wake all waiters."""
+    def _remove(self, run_id: RunId, *, is_outdated: bool = False) -> None:
+        """Stop the actor of a run that is not open here any more, and wake all waiters. An outdated
+        actor has not seen the run to its end, so it must not answer the queries that wait.
+        """
         actor = self._actors.pop(run_id, None)
         if actor is not None:
             self._idle.discard(actor)
-            actor.leave()
+            if is_outdated:
+                actor.retire()
+            else:
+                actor.leave()
         self._forget(run_id)
         self._given_up.pop(run_id, None)
         for promise in self._close_waiters.pop(run_id, ()):

@@ -15,12 +15,15 @@ from flowactor.cluster.runs.run_scheduler import RunScheduler
 from flowactor.cluster.runs.steps import StepRunner
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
+from flowactor.identity import slot_of
 from flowactor.limits import RESEND_SECONDS
 from flowactor.machine.notices import RunParked
 from flowactor.machine.operations import DrainNode
 from flowactor.machine.replies import RunStatus
 from flowactor.observability.events import ActorFailed, LeaderChanged, RunDiverged
+from flowactor.placement.operations import MoveSlots
 from tests.cluster.harness import OUTSIDE, cluster
+from tests.cluster.test_moving import topology, two_groups
 from tests.cluster.workflows import gated
 
 
@@ -304,6 +307,32 @@ async def test_query_that_exits_fails(tmp_path, autojump_clock):
             await run.query(Exits.leave)
         assert (await run.describe()).status is RunStatus.RUNNING
         assert c.running == [1, 2, 3]
+
+
+@pytest.mark.long
+async def test_query_is_not_answered_by_a_run_that_has_left(tmp_path, autojump_clock, monkeypatch):
+    """The interpreter that stays behind has not seen the signal before the query."""
+    async with cluster(tmp_path, APP) as c:
+        await two_groups(c)
+        name = next(name for name in "abcdefgh" if topology(c).slots[slot_of(name)] == 1)
+        run = await c.client(1).start(Listens.run, id=name)
+        await c.until(lambda: OUTSIDE.count("first") == 1)
+        counts = []
+
+        async def ask():
+            counts.append(await run.query(Listens.count))
+
+        async with trio.open_nursery() as nursery:
+            with monkeypatch.context() as patch:
+                patch.setattr(RunActor, "_activate", lambda *_: None)
+                await run.signal(Listens.note, "before the query")
+                nursery.start_soon(ask)
+                await trio.sleep(0.5)
+                await c.client(1).manage(MoveSlots((slot_of(name),), 2))
+                await c.until(lambda: topology(c).slots[slot_of(name)] == 2)
+                await trio.sleep(0.5)
+            OUTSIDE.open("first")
+        assert counts == [1]
 
 
 # -- actors that crash ----------------------------------------------------------------------------
