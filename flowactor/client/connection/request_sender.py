@@ -138,6 +138,7 @@ class RequestSender:
         self._session: ClientSession | None = None
         self._management: ClientSession | None = None
         self._opening = trio.Lock()
+        self._opening_error: FlowactorError | None = None
         self._updaters: dict[str, _Updaters] = {}
         self._small, self._large = Window(CLIENT_CHANGES_MAX), Window(CLIENT_CHANGE_BYTES_MAX)
         self._answered_changes = 0
@@ -217,10 +218,7 @@ class RequestSender:
                 deadline = max(started_at, updaters.answered_at) + self.timeout
                 left_ms = (deadline - trio.current_time()) * 1000
                 if left_ms <= 0:
-                    earlier = updaters.error or DeadlineExceeded("no answer in time")
-                    error = by_code(type(earlier).__name__, str(earlier))
-                    error.outcome_unknown = False
-                    raise error
+                    raise _not_sent(updaters.error)
                 attempt_ms = math.ceil(min(self._attempt_ms, left_ms))
                 body = BeginVariableUpdate(name, ticket, attempt_ms)
                 try:
@@ -367,19 +365,28 @@ class RequestSender:
         )
 
     async def _open_session(self, deadline: float) -> ClientSession:
+        """Open one session for all calls. The time that a call waits for the attempts of earlier
+        calls counts towards its deadline.
+        """
+        must_wait = self._opening.locked()
         async with self._opening:
             session = self._session
             if session is None or self._is_stale(session):
                 session = ClientSession(SessionId(self.entropy.token_hex(16)), trio.current_time())
                 body = OpenSession(session.id)
                 request = Request(0, self._attempt_ms, session.id, 0, 0, body)
+                if must_wait:
+                    if (left := deadline - trio.current_time()) <= 0:
+                        raise _not_sent(self._opening_error)
+                    request = _within(request, left)
                 try:
                     opened = await self._send_until_answered(request, deadline)
                 except FlowactorError as error:
                     error.outcome_unknown = False  # the change itself was not sent
+                    self._opening_error = error
                     raise
                 session.opened_ns = expect(opened, SessionOpened).opened_ns
-                self._session = session
+                self._session, self._opening_error = session, None
             return session
 
     def _management_session(self) -> ClientSession:
@@ -427,6 +434,14 @@ class RequestSender:
             await trio.sleep(seconds)
             pause = min(pause * 2, PAUSE_SECONDS_MAX)
             request = _within(request, left)
+
+
+def _not_sent(earlier: FlowactorError | None) -> FlowactorError:
+    """The error of a call whose time ran out while it waited behind another call."""
+    earlier = earlier or DeadlineExceeded("no answer in time")
+    error = by_code(type(earlier).__name__, str(earlier))
+    error.outcome_unknown = False
+    return error
 
 
 def _is_small_write(body: Mutation) -> bool:

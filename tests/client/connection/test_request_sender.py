@@ -5,8 +5,13 @@ end.
 import pytest
 import trio
 
-from flowactor.client.connection.request_sender import SESSION_IDLE_SECONDS_MAX, expect
+from flowactor.client.connection.request_sender import (
+    SESSION_IDLE_SECONDS_MAX,
+    RequestSender,
+    expect,
+)
 from flowactor.client.connection.session import ClientSession
+from flowactor.client.connection.system import SystemEntropy
 from flowactor.cluster.protocol.requests import ReadVariable, VariableView
 from flowactor.errors import (
     AlreadyExists,
@@ -49,6 +54,28 @@ async def test_session_is_opened_once_before_the_first_change(make_sender):
     assert sorted(r.sequence for r in channel.requests[1:]) == [1, 2, 3]
     assert {r.session for r in channel.requests[1:]} == set(channel.opened)
     assert channel.requests[0].session == ""
+
+
+async def test_changes_that_wait_for_the_session_keep_their_deadlines(autojump_clock):
+    """If no session can be opened, each call ends in time, with the reason that the node gave."""
+
+    class Silent:
+        async def request(self, request):
+            await fall_silent(request)
+
+    sender, seconds = RequestSender(Silent(), SystemEntropy(), 30), []
+
+    async def change(at):
+        await trio.sleep(at)
+        with pytest.raises(DeadlineExceeded, match="silence") as caught:
+            await sender.change(CHANGE)
+        assert not caught.value.outcome_unknown
+        seconds.append(trio.current_time() - at)
+
+    async with trio.open_nursery() as nursery:
+        for at in (0, 0, 0, 1, 2, 25):
+            nursery.start_soon(change, at)
+    assert seconds == [pytest.approx(30, abs=1)] * 6
 
 
 async def test_a_change_of_the_cluster_needs_no_session_of_a_group(make_sender):
