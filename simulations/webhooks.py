@@ -10,7 +10,9 @@ from typing import Final
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.limits import SIGNAL_ID_SECONDS
 from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.faults import ClockJump
 from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.simulation.world import World
 from simulations.families import moves_near
@@ -88,15 +90,25 @@ def check_webhooks(world: World) -> None:
         raise CheckFailed("results", f"{NAME} ended with {outcome!r}, not with {expected}")
 
 
+def check_webhooks_after_a_day(world: World) -> None:
+    """If a clock jumps by a day, signal ids expire, so an event may be delivered again."""
+    expected = [list(range(EVENTS)), *[[]] * RELAYS]
+    outcome = world.results.get(NAME, expected)
+    if not isinstance(outcome, list) or [list(dict.fromkeys(outcome[0])), *outcome[1:]] != expected:
+        raise CheckFailed("results", f"{NAME} ended with {outcome!r}, not with {expected}")
+
+
 def with_webhooks(scenario: Scenario, depth: Depth) -> Scenario:
     """Add this workload to a scenario."""
     rng = Random(f"webhooks {scenario.seed}")
     at = round(rng.uniform(0, scenario.seconds / 3), 3)
     start = Start(at, "Webhooks", NAME, (depth is Depth.NODE,))
     moves = moves_near(rng, [start], scenario.seconds) if depth is Depth.NODE else ()
+    jumped = sum(abs(fault.seconds) for fault in scenario.faults if isinstance(fault, ClockJump))
+    check = check_webhooks if jumped < SIGNAL_ID_SECONDS else check_webhooks_after_a_day
     return evolve(
         scenario,
         acts=tuple(sorted((*scenario.acts, start), key=lambda act: act.at)),
-        invariants=(*scenario.invariants, check_webhooks),
+        invariants=(*scenario.invariants, check),
         changes=(*scenario.changes, *moves),
     )

@@ -25,6 +25,7 @@ from flowactor.limits import (
     LEVEL,
     NANOSECONDS,
 )
+from flowactor.machine.level import SEALED_VALUES
 from flowactor.node import Node
 from flowactor.node_config import NodeConfig
 from flowactor.node_config import World as Surroundings
@@ -230,6 +231,7 @@ class NodeCluster(Machines[NodeHost]):
           then, some of its founders may not know of it.
         - All founders with their original disks, before the cluster is founded. Founders that know
           different disks of one another cannot work together.
+        - Every founder, until it has announced its level, if the nodes encrypt or compress values.
         """
         if self._founded_in_vain:
             return False
@@ -237,6 +239,11 @@ class NodeCluster(Machines[NodeHost]):
         if topology is None:
             founders = set(range(1, len(self._founders) + 1))
             return self._is_able(group) and founders <= set(self.sound)
+        if self._checkers.keys.sealing and topology.feature_level < SEALED_VALUES:
+            present = (node for node in topology.nodes.values() if not node.state.is_gone)
+            unannounced = {node.id for node in present if not node.announcements}
+            if not (unannounced <= set(self._sound_nodes()) and self._is_able(MANAGEMENT_GROUP)):
+                return False
         waits = topology.moves_of(group) or group not in topology.reports
         return self._is_able(group) and (not waits or self._is_able(MANAGEMENT_GROUP))
 
