@@ -37,7 +37,13 @@ from flowactor.codec import records
 from flowactor.codec.cbor import has_too_many_collections
 from flowactor.codec.truncation import shortened
 from flowactor.concurrency import single_error
-from flowactor.errors import FlowactorError, MalformedDataError, Refused, Unavailable
+from flowactor.errors import (
+    DeadlineExceeded,
+    FlowactorError,
+    MalformedDataError,
+    Refused,
+    Unavailable,
+)
 from flowactor.identity import NodeId
 from flowactor.limits import (
     CONNECT_TIMEOUT_SECONDS,
@@ -297,13 +303,17 @@ class WorkerPool:
         ``account`` returns its current rights, or None if it has none.
 
         Raises:
-            MalformedDataError: the worker violated the protocol.
+            DeadlineExceeded: the worker did not join in time. Its process may have been paused.
+            MalformedDataError: it violated the protocol.
             Refused: its rights have changed.
             Unavailable: it hung up, or was silent for its lease.
         """
-        messages: list[FromWorker] = []
-        with trio.move_on_after(CONNECT_TIMEOUT_SECONDS):
+        with trio.move_on_after(CONNECT_TIMEOUT_SECONDS) as waiting:
             messages = _messages_in(await connection.receive())
+        if waiting.cancelled_caught:
+            raise DeadlineExceeded(
+                f"a worker must send Join within {CONNECT_TIMEOUT_SECONDS:g} s after the hello"
+            )
         if not messages or not isinstance(join := messages[0], Join):
             raise MalformedDataError("a worker must send Join right after the hello")
         _check_join(join)

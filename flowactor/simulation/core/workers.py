@@ -13,7 +13,7 @@ import trio
 
 from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.user_code import UserCode
-from flowactor.errors import ConfigurationError, Unavailable
+from flowactor.errors import ConfigurationError, DeadlineExceeded, Unavailable
 from flowactor.identity import NodeId
 from flowactor.observability import ignore
 from flowactor.ports import Connection
@@ -66,7 +66,7 @@ class CorePools:
             try:
                 with suppress(ProcessDied):
                     await pool.serve(connection)
-            except* Unavailable:
+            except* (Unavailable, DeadlineExceeded):
                 raise
             except* Exception as errors:  # noqa: BLE001  # the transport would only hang up
                 if not scope.cancel_called:

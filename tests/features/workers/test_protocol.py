@@ -24,7 +24,9 @@ from flowactor.cluster.protocol.workers import (
     Take,
     Unknown,
 )
+from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure, Frame
+from flowactor.transport import Hello, dial_and_greet, with_facts
 from tests.features.workers.remote import JOIN_JSON, Parcel, numbers, ship
 
 PARCEL = Parcel(1.5, date(2030, 1, 2))
@@ -122,6 +124,15 @@ async def test_a_malformed_start_closes_the_connection_with_the_reason(
         with pytest.raises(fa.Unavailable, match=reason):
             await raw.receive()
         assert site.pool().workers() == []
+
+
+async def test_a_worker_that_joins_too_late_is_told_so(sites, autojump_clock):
+    """Its process may have been paused, so this is a timeout and not a malformed message."""
+    async with sites() as site:
+        hello = with_facts(Hello(), level=LEVEL, worker=1)
+        connection, _ = await dial_and_greet(site.nodes.wires.transport("raw"), "memory:1", hello)
+        with pytest.raises(fa.Unavailable, match="must send Join within 5 s"):
+            await connection.receive()
 
 
 @pytest.mark.parametrize(
