@@ -1,10 +1,12 @@
 """Regressions of steps, timers and owners."""
 
 import flowactor as fa
-from flowactor.simulation.faults import Block, Crash, DiskSlow, Pause, Reorder, SlowLink
-from flowactor.simulation.scenario import Cancel, Scenario, Signal, Start
+from flowactor.simulation.changes import Reshape
+from flowactor.simulation.faults import Block, ClockJump, Crash, DiskSlow, Pause, Reorder, SlowLink
+from flowactor.simulation.scenario import Cancel, Read, Scenario, Signal, Start, Write
 from flowactor.simulation.strike import Strike
 from flowactor.simulation.world import current_world
+from simulations.forked import check_forked
 from simulations.regressions import Regression, variable_acts
 from simulations.workflows import app
 from simulations.workloads import check_bookings
@@ -87,4 +89,30 @@ STEP_AFTER_CANCELLATION = Regression(
         invariants=(check_bookings,),
     ),
     strike=Strike(kind="owner-crash", point=2, seconds=3.452),
+)
+
+LEADER_CLOCK_BEHIND_ITS_LOG = Regression(
+    story=(
+        "A node became leader before it had applied its predecessor's entries, and its clock "
+        "stayed behind their stamps. Timers were late, and fa.now() was earlier than the end of a "
+        "start delay. A leader now moves its clock forward to the entries that it applies."
+    ),
+    scenario=Scenario(
+        app=app,
+        seed=6582,
+        acts=(
+            Write(at=0.0, name="x", value=3, client=4),
+            Read(at=0.1, name="y", client=4),
+            Start(
+                at=1.0, workflow="Computation", id="computation/1", arguments=(2, 3, 4), client=4
+            ),
+            Start(at=1.0, workflow="WakeUpCall", id="forked/call", delay=3.0),
+        ),
+        faults=(ClockJump(node=3, seconds=-3.0, at=0.0),),
+        changes=(Reshape(voters=(2, 3), at=2.399, until=2.575),),
+        seconds=5.0,
+        healing_seconds=90.0,
+        invariants=(check_forked,),
+    ),
+    strike=Strike(kind="owner-crash", point=1, seconds=3.533),
 )

@@ -598,7 +598,8 @@ class GroupActor(Generic[M]):
             for sender in self._next.applied(entry.index):
                 share[sender] = None
         self._reads.applied(self.applied)
-        if not self.is_leader:
+        # A new leader may still be applying entries of its predecessor, with later stamps.
+        if not self.is_leader or self.clock.now_ns() < self.machine.clock_ns:
             self.clock.follow(self.machine.clock_ns)
         return tuple(share)
 
