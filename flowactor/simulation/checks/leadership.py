@@ -420,8 +420,9 @@ class LeadershipChecker:
         if not is_quorum({node, *follow}, view.members.current):
             found = ", ".join(map(str, sorted(follow))) or "nobody"
             raise CheckFailed("I38", f"node {node} still leads, answered only by {found}")
-        # The core sees a commit at its next tick, so it may measure one tick more.
-        if view.overdue_ticks > max(ELECTION_TICKS_MIN, 3 * (view.slowest + 1)):
+        # The core may measure two ticks more than this checker: it sees a commit at its next tick,
+        # and a tick may follow the append in the same step, before the write is seen here.
+        if view.overdue_ticks > max(ELECTION_TICKS_MIN, 3 * (view.slowest + 2)):
             raise CheckFailed(
                 "I38",
                 f"node {node} still leads, although its disk has taken {view.overdue_ticks} ticks"

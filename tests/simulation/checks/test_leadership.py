@@ -246,7 +246,7 @@ def a_leader_whose_disk_hangs(story):
     story.lead()
     story.step(1, write=LogWrite(1, None, 0, (entry(1, 1),)))
     story.step(1, commit_index=1)
-    story.ticks(1, ELECTION_TICKS_MIN + 1, answer(2, 1))
+    story.ticks(1, 3 * (1 + 2), answer(2, 1))  # a commit of one tick, and the checker's slack
     return partial(story.ticks, 1, 1, answer(2, 1))
 
 
