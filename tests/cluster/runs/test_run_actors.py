@@ -22,6 +22,7 @@ from flowactor.machine.operations import DrainNode
 from flowactor.machine.replies import RunStatus
 from flowactor.observability.events import ActorFailed, LeaderChanged, RunDiverged
 from flowactor.placement.operations import MoveSlots
+from tests.cluster.group.test_snapshots import EAGER
 from tests.cluster.harness import OUTSIDE, cluster
 from tests.cluster.test_moving import topology, two_groups
 from tests.cluster.workflows import gated
@@ -332,6 +333,40 @@ async def test_query_is_not_answered_by_a_run_that_has_left(tmp_path, autojump_c
                 await c.until(lambda: topology(c).slots[slot_of(name)] == 2)
                 await trio.sleep(0.5)
             OUTSIDE.open("first")
+        assert counts == [1]
+
+
+@pytest.mark.long
+async def test_query_is_not_answered_by_a_run_that_a_snapshot_closed(
+    tmp_path, autojump_clock, monkeypatch
+):
+    """The standby's interpreter never sees the signal before the query."""
+    async with cluster(tmp_path, APP, compaction=EAGER) as c:
+        leader = c.client(c.leader())
+        run = await leader.start(Listens.run, id="w")
+        await c.until(lambda: OUTSIDE.count("first") == 1)
+        behind = next(number for number in c.running if number not in (c.leader(), c.owner(run)))
+        before = c.node(behind).group.machine
+        counts = []
+
+        async def ask():
+            counts.append(await c.client(behind).get_handle("w").query(Listens.count))
+
+        async with trio.open_nursery() as nursery:
+            with monkeypatch.context() as patch:
+                patch.setattr(RunActor, "_activate", lambda *_: None)
+                await run.signal(Listens.note, "before the query")
+                nursery.start_soon(ask)
+                await trio.sleep(0.5)
+                c.isolate(behind, silent=False)
+            OUTSIDE.open("first")
+            OUTSIDE.open("last")
+            await run.result()
+            for number in range(150):
+                await leader.variable("filler", int).set(number)
+            await trio.sleep(2)
+            c.heal()
+        assert c.node(behind).group.machine is not before, "it has a snapshot"
         assert counts == [1]
 
 

@@ -5,6 +5,7 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.observability.events import LeaderChanged
 from flowactor.security.keys import KeyRing, Keys
 from tests.cluster.harness import Cluster, Member
 from tests.features.sealing.vaults import (
@@ -101,6 +102,28 @@ async def test_a_founding_node_needs_the_keys(tmp_path, autojump_clock):
             assert "pass the key file with --keys" in str(c.members[2].failure)
         await restart(c, K1, 2)
         await c.settle()
+        await c.stop()
+
+
+@pytest.mark.long
+async def test_removing_a_lost_founder_unblocks_the_cluster(tmp_path, autojump_clock):
+    """The founder never reported its version, so it might be too old for encrypted values."""
+
+    def lose_founder(_, event):
+        if isinstance(event, LeaderChanged):
+            c.isolate(3)
+
+    async with trio.open_nursery() as nursery:
+        c = Cluster(nursery, tmp_path, APP, 3, ring=K1)
+        c.hooks.append(lose_founder)
+        await c.start()
+        await trio.sleep(10)
+        await c.stop(3)
+        with pytest.raises(fa.FlowactorError, match="check that all nodes are running"):
+            await c.client(1).start(SealedChild.run, SECRET)
+        await c.client(1).cluster.remove(3)
+        assert await c.client(1).execute(SealedChild.run, SECRET) == SECRET
+        assert files_with_secret(tmp_path) == []
         await c.stop()
 
 
