@@ -68,6 +68,16 @@ async def _have_grown(client: fa.Client, groups: int, *, even: bool) -> bool:
     return len(ready) == groups and (is_even or not even)
 
 
+async def halve(node: fa.Node, _: dict[str, Any]) -> dict[str, Any]:
+    """Split the only group with the default settings, and time the move of half its slots."""
+    begun = time.perf_counter()
+    with trio.fail_after(PATIENCE_SECONDS):
+        await node.client.cluster.split(1)
+        while not await _have_grown(node.client, 2, even=True):  # noqa: ASYNC110
+            await trio.sleep(0.05)
+    return {"seconds": time.perf_counter() - begun}
+
+
 def busy(cluster: list[Member], groups: int, seconds: float) -> list[Row]:
     rows = []
     for load in COMMITS_OUTSTANDING:
@@ -111,11 +121,17 @@ def main() -> None:
             cluster[0].ask(order="grow", groups=groups, even=False)
             time.sleep(seconds)
             rows.append(idle(cluster, groups, 5.0 if chosen.quick else 30.0))
+    with members(__file__, NODES) as cluster:
+        leader_of(cluster)
+        answer, cpu = measured_cpu(cluster, lambda: cluster[0].ask(order="halve"))
+        took = answer["seconds"]
+        rows.append(row("half of the slots move to a second group", 1, [took], took, cpu))
     report("bench_groups", "at once", bare + rows, chosen)
 
 
 if __name__ == "__main__":
     if "--member" in sys.argv:
-        member_main(fa.App([Chain]), {"grow": grow, "write": write, "run": run_chains})
+        orders = {"grow": grow, "halve": halve, "write": write, "run": run_chains}
+        member_main(fa.App([Chain]), orders)
     else:
         main()
