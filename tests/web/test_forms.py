@@ -388,7 +388,7 @@ async def test_a_mounted_dashboard_needs_no_app(tmp_path, autojump_clock):
 
 async def test_without_types_the_forms_take_json(tmp_path, autojump_clock):
     """The only node with the code is of an earlier release. The page says why it has no fields."""
-    async with cluster(tmp_path, {1: app, 2: fa.App([])}, 2, level=LEVEL - 1) as group:
+    async with cluster(tmp_path, {1: app, 2: fa.App([])}, 2, level=5) as group:
         await group.stop(2)
         group.members[2].level = LEVEL
         await group.start(2)
