@@ -1,11 +1,13 @@
 """What each kind of process imports, and that names work as if they had been imported at once."""
 
+import gc
 import json
 import re
 import subprocess
 import sys
 from importlib import import_module
 from pathlib import Path
+from unittest import mock
 
 import click
 import pytest
@@ -277,4 +279,23 @@ def test_an_unused_client_is_a_client():
         assert entered is unused[4]
     with pytest.raises(fa.CallerError, match="closed"):
         entered.execute("anything")
-    assert {type(each) for each in unused[1:]} == {fa.sync.Connection}
+    assert all(isinstance(each, fa.sync.Connection) for each in unused)
+
+
+def test_a_client_survives_garbage_collection():
+    """Python 3.13.5 clears a ``__dict__`` that two objects share if one of them is garbage."""
+    client = fa.sync.connect("127.0.0.1:7400")
+    cluster = client.cluster
+    gc.collect()
+    assert client.cluster is cluster
+    assert type(client) is type(fa.sync.connect("127.0.0.1:7400"))
+
+
+def test_a_client_can_be_patched():
+    """Tests of applications replace its methods and attributes, and restore them afterwards."""
+    client = fa.sync.connect("127.0.0.1:7400")
+    for name in ("execute", "cluster"):
+        before = getattr(client, name)
+        with mock.patch.object(client, name, "patched"):
+            assert getattr(client, name) == "patched"
+        assert getattr(client, name) == before

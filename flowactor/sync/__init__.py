@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from flowactor.sync.connecting import Connection
     from flowactor.sync.handle import WorkflowHandle
     from flowactor.sync.in_steps import step_client
+    from flowactor.sync.lazy_connection import connect
     from flowactor.sync.node import Node
     from flowactor.sync.selection import Selection
     from flowactor.sync.streams import StreamReader
-    from flowactor.sync.unused_connection import connect
     from flowactor.sync.worker import Worker
 else:
     import_on_first_use(public=True)
