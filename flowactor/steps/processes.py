@@ -19,7 +19,7 @@ from typing import Final
 
 import trio
 
-from flowactor.concurrency import Promise
+from flowactor.concurrency import Promise, single_error
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import Overloaded, Refused, Unavailable
 from flowactor.fork_safety import hide_from_forks
@@ -106,13 +106,13 @@ class _Worker:
         self._started: Final = trio.Event()
         self._ended: Final = trio.Event()
         self._trouble: Exception | None = None
+        self._is_killed = False
         self._exit_code = -int(signal.SIGKILL)
         self._has_imported = False  # the main module, which happens before the first job
-        self._has_imported = False
         # Of the current attempt:
         self._reporter: Reporter | None = None
         self._ready = trio.Event()
-        self._answer: Promise[tuple[Outcome, bool] | None] = Promise()
+        self._answer: Promise[Outcome | None] = Promise()
 
     @staticmethod
     def _own(ours: ExitStack, our_end: _End, theirs: ExitStack, their_end: _End) -> None:
@@ -123,12 +123,14 @@ class _Worker:
     @property
     def is_usable(self) -> bool:
         """True if the worker can take another job."""
-        return not self._reading.cancel_called
+        return not (self._is_killed or self._reading.cancel_called)
 
     async def perform(
         self, call: StepCall, info: StepInfo, seconds: float | None
     ) -> Outcome | None:
-        """Run one attempt. When this returns or is cancelled, none of its processes is left."""
+        """Run one attempt. If it times out, crashes or is cancelled, its processes have ended by
+        the time this returns.
+        """
         self._reading.deadline = math.inf
         self._reporter, self._ready, self._answer = info.reporter, trio.Event(), Promise()
         answer = None
@@ -141,15 +143,13 @@ class _Worker:
             self._reporter = None
             if answer is None:
                 self._kill()
-            elif answer[1]:  # the body has left processes behind, and its module may refer to them
-                self._reading.cancel()
-            else:
-                self._reading.deadline = trio.current_time() + WORKER_IDLE_SECONDS
-            if answer is None or answer[1]:
+            if answer is None or self._is_killed:
                 with trio.CancelScope(shield=True):
                     await self._ended.wait()
+            else:
+                self._reading.deadline = trio.current_time() + WORKER_IDLE_SECONDS
         if answer is not None:
-            return answer[0]
+            return answer
         if limit.cancelled_caught:
             return None
         if self._trouble is not None:
@@ -174,6 +174,7 @@ class _Worker:
 
     def _kill(self) -> None:
         """Have the guard kill the worker. Its last log records get a moment to arrive."""
+        self._is_killed = True
         _shut(self._lifeline)
         self._reading.deadline = trio.current_time() + STEP_GRACE_SECONDS
 
@@ -184,8 +185,11 @@ class _Worker:
             with self._theirs:
                 guard = await self._start()
             self._started.set()
-            with self._reading:
-                await self._read()
+            with self._reading, single_error():
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._notice_end, guard)
+                    await self._read()
+                    nursery.cancel_scope.cancel()
         except (OSError, RuntimeError) as error:
             self._trouble = error
         finally:
@@ -214,6 +218,11 @@ class _Worker:
             start_new_session=True,
         )
 
+    async def _notice_end(self, guard: trio.Process) -> None:
+        """A fork that outlives the worker keeps the reports open, so their end may never come."""
+        await guard.wait()
+        self._kill()
+
     async def _read(self) -> None:
         """Take reports until the worker has ended. Log handlers may block, so they get a thread."""
         reader, one_thread = ReportReader(), trio.CapacityLimiter(1)
@@ -236,7 +245,6 @@ class _Worker:
         try:
             self._has_imported = True
             if kind is Report.READY:
-                self._has_imported = True
                 self._ready.set()
             elif kind is Report.OUTCOME:
                 self._answer.set(pickle.loads(payload))  # noqa: S301  # from our own worker
@@ -249,7 +257,7 @@ class _Worker:
             self._reporter = None
         except (Overloaded, Refused) as error:
             self._reporter = None
-            self._answer.set((encode_failure(error), True))
+            self._answer.set(encode_failure(error))
             self._kill()
 
     async def _end(self, guard: trio.Process) -> None:

@@ -6,8 +6,8 @@ import multiprocessing
 import os
 import pickle
 import sys
-from collections.abc import Callable
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from importlib import import_module
@@ -118,8 +118,13 @@ def preparation() -> dict[str, Any]:
     return data | {"authkey": bytes(data["authkey"]), "start_method": start_method}
 
 
-def serve(jobs_descriptor: int, reports_descriptor: int, tracker_descriptor: int) -> None:
-    """Run jobs until the node has no more."""
+def serve(
+    tell_guard: Callable[[bool, set[int]], None],
+    jobs_descriptor: int,
+    reports_descriptor: int,
+    tracker_descriptor: int,
+) -> None:
+    """Run jobs until the node has no more. For ``tell_guard``, see ``_Descendants``."""
     for descriptor in (jobs_descriptor, reports_descriptor, tracker_descriptor):
         os.set_inheritable(descriptor, False)
     # As in a spawned process, shared memory and semaphores are cleaned up when the node ends.
@@ -128,14 +133,17 @@ def serve(jobs_descriptor: int, reports_descriptor: int, tracker_descriptor: int
     logs = LogForwarder(partial(reports.write, Report.LOG))
     with open(jobs_descriptor, "rb") as jobs, suppress(EOFError, BrokenPipeError):
         receive = partial(pickle.load, jobs)
-        with logs.importing():
+        descendants = _Descendants(tell_guard)
+        with logs.importing(), descendants.importing():
             _prepare(receive())
         while True:
-            outcome, helpers = _perform(receive(), reports, logs)
+            job = receive()
+            with descendants.attempt():
+                outcome = _perform(job, reports, logs, descendants)
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):  # closed by the body
                     stream.flush()
-            reports.write(Report.OUTCOME, pickle.dumps((outcome, _has_children_beside(helpers))))
+            reports.write(Report.OUTCOME, pickle.dumps(outcome))
 
 
 def _prepare(data: dict[str, Any]) -> None:
@@ -154,41 +162,72 @@ def _prepare(data: dict[str, Any]) -> None:
     del flags["_inheriting"]
 
 
-def _children() -> set[str]:
-    """Return the ids of this process's children, or no ids if the system does not list them."""
-    found: set[str] = set()
-    with suppress(OSError):
-        for thread in Path("/proc/self/task").iterdir():
-            with suppress(OSError):  # the thread has just ended
-                found.update((thread / "children").read_text().split())
-    return found
+class _Descendants:
+    """Tells the guard which processes end with this worker: those of the attempt in progress, of
+    imports and of ``multiprocessing``. The last two kinds may be doing the work of any attempt.
+
+    Args:
+        tell_guard: takes True and the processes to spare, or False and the processes to kill.
+    """
+
+    def __init__(self, tell_guard: Callable[[bool, set[int]], None]) -> None:
+        self._tell_guard: Final = tell_guard
+        self._guard: Final = os.getppid()
+        self._of_imports: set[int] = set()
+
+    @contextmanager
+    def importing(self) -> Iterator[None]:
+        before = self._all()
+        try:
+            yield
+        finally:
+            self._of_imports |= self._all() - before
+
+    @contextmanager
+    def attempt(self) -> Iterator[None]:
+        running = self._all()
+        self._of_imports &= running
+        self._tell_guard(True, running - self._own())
+        yield
+        self._tell_guard(False, self._own())
+
+    def _own(self) -> set[int]:
+        ids = [child.pid for child in multiprocessing.active_children()]
+        if forkserver := sys.modules.get("multiprocessing.forkserver"):
+            ids.append(forkserver._forkserver._forkserver_pid)  # noqa: SLF001
+        return self._of_imports.union(filter(None, ids))
+
+    def _all(self) -> set[int]:
+        """This worker's children and the orphans that the guard has adopted. Empty if the system
+        does not list them.
+        """
+        found: set[int] = set()
+        with suppress(OSError):
+            threads = Path("/proc/self/task").iterdir()
+            for thread in (Path(f"/proc/{self._guard}/task/{self._guard}"), *threads):
+                with suppress(OSError):  # the thread has just ended
+                    found.update(map(int, (thread / "children").read_bytes().split()))
+        return found - {os.getpid()}
 
 
-def _has_children_beside(helpers: set[str]) -> bool:
-    if helpers:
-        return not _children() <= helpers
+def _perform(
+    job: WorkerJob, reports: ReportWriter, logs: LogForwarder, descendants: _Descendants
+) -> Outcome:
     try:
-        os.waitpid(-1, os.WNOHANG)
-    except ChildProcessError:
-        return False
-    return True
-
-
-def _perform(job: WorkerJob, reports: ReportWriter, logs: LogForwarder) -> tuple[Outcome, set[str]]:
-    """Return the outcome, and the child processes that imports had started before the body."""
-    try:
-        with nullcontext() if job.module in sys.modules else logs.importing():
+        with ExitStack() as stack:
+            if job.module not in sys.modules:
+                stack.enter_context(logs.importing())
+                stack.enter_context(descendants.importing())
             function, hooks = job.load()
     except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
-        return encode_failure(error, level=job.info.level), set()
-    helpers = _children()
+        return encode_failure(error, level=job.info.level)
     logs.adopt(job.levels)
     reports.write(Report.READY)
     reporter = PipeReporter(reports, job.last_details or b"")
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
     try:
         with logs.forwarding_run_logs():
-            return copy_context().run(call_body, function, hooks, job, info), helpers
+            return copy_context().run(call_body, function, hooks, job, info)
     finally:
         reporter.is_over = True
 

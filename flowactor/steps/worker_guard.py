@@ -1,8 +1,9 @@
-"""The parent of a worker process. It makes sure that nothing the worker starts outlives the worker.
+"""The parent of a worker process. It kills what an interrupted attempt has started.
 
 The node runs this file as a script, in a new session. The guard forks the worker, and waits until
 the worker exits or the node closes the *lifeline*, a socket that the system also closes when the
-node is killed. Then it kills all of its descendants and sends the worker's exit code to the node.
+node is killed. Then it kills its descendants, except for the programs that finished attempts have
+left running, and sends the worker's exit code to the node.
 
 It runs no user code and imports only the standard library, so it is small and always responsive.
 On Linux it adopts orphans, and so also finds programs that have left its process group.
@@ -12,6 +13,7 @@ Arguments: the descriptors of the lifeline, the jobs, the reports and the resour
 """
 
 import ctypes
+import mmap
 import os
 import select
 import signal
@@ -24,6 +26,25 @@ __all__: list[str] = []
 
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _SIGNALS: Final = (signal.SIGCHLD, signal.SIGTERM)
+_NOTICE_BYTES: Final = 1024 * 1024
+"""Room for over 100,000 process ids. Only the pages that are written use memory."""
+
+
+class _Notice:
+    """Memory that the worker shares with the guard. It says which processes outlive the worker."""
+
+    def __init__(self) -> None:
+        self._memory: Final = mmap.mmap(-1, _NOTICE_BYTES)
+        self.write(True, set())
+
+    def write(self, is_busy: bool, ids: set[int]) -> None:
+        """A busy worker lists the processes to spare, and an idle worker those to kill."""
+        line = " ".join(["busy" if is_busy else "idle", *map(str, ids)]).encode() + b"\n"
+        self._memory[: len(line)] = line
+
+    def read(self) -> tuple[bool, set[int]]:
+        state, *ids = self._memory.readline().split()
+        return state == b"busy", {int(each) for each in ids if each.isdigit()}
 
 
 def _adopt_orphans() -> None:
@@ -31,17 +52,22 @@ def _adopt_orphans() -> None:
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
-def _guard(worker: int, lifeline: int) -> NoReturn:
+def _guard(worker: int, lifeline: int, notice: _Notice) -> NoReturn:
+    kills_group = True
     try:
         status = _wait(worker, lifeline)
         if status is None:
             os.kill(worker, signal.SIGKILL)
             status = os.waitpid(worker, 0)[1]
-        while _kill_children():  # this makes the next generation our children
-            pass
+        is_busy, listed = notice.read()
+        spared = listed if is_busy else _children() - listed
+        kills_group = is_busy and not spared
+        while doomed := _children() - spared:  # each generation becomes our children in turn
+            _kill(doomed)
         os.write(lifeline, str(os.waitstatus_to_exitcode(status)).encode())
     finally:
-        os.killpg(0, signal.SIGKILL)  # without /proc, this is what ends the descendants
+        if kills_group:
+            os.killpg(0, signal.SIGKILL)  # without /proc, this is what ends the descendants
         os._exit(1)
 
 
@@ -63,18 +89,25 @@ def _wait(worker: int, lifeline: int) -> int | None:
             return None
 
 
-def _kill_children() -> bool:
-    """Kill the children of this process and wait for them. Return whether there were any."""
-    killed = []
+def _children() -> set[int]:
+    """The children of this process that it may kill, including those that have just exited."""
+    found = set()
     for entry in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it is not our child, or it belongs to another user
             if os.waitpid(child := int(entry.name), os.WNOHANG)[0] == 0:
+                os.kill(child, 0)
+            found.add(child)
+    return found
+
+
+def _kill(children: set[int]) -> None:
+    for child in children:
+        with suppress(OSError):  # it has exited
+            if os.waitpid(child, os.WNOHANG)[0] == 0:
                 os.kill(child, signal.SIGKILL)
-            killed.append(child)
-    for child in killed:
+    for child in children:
         with suppress(ChildProcessError):
             os.waitpid(child, 0)
-    return bool(killed)
 
 
 def _main() -> None:
@@ -84,16 +117,16 @@ def _main() -> None:
     # The node decides what SIGINT means. Programs would inherit SIG_IGN, but not a handler.
     signal.signal(signal.SIGINT, lambda *_: None)
     _adopt_orphans()
+    notice = _Notice()
     if worker := os.fork():
         for descriptor in of_worker:
             os.close(descriptor)
-        _guard(worker, lifeline)
+        _guard(worker, lifeline, notice)
     os.close(lifeline)
-    _adopt_orphans()  # so that the worker can tell whether a step has left something running
     sys.path[:] = sys.argv[5:]
     from flowactor.steps.worker import serve
 
-    serve(*of_worker)
+    serve(notice.write, *of_worker)
 
 
 if __name__ == "__main__":

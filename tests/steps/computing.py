@@ -52,10 +52,13 @@ SLEEPS = [sys.executable, "-S", "-c", "import time; time.sleep(60)"]
 def starts_programs(path: str, then: str) -> None:
     """Starts a child, a child in a new session, a fork, and a grandchild without a parent."""
     pids = [subprocess.Popen(SLEEPS, start_new_session=apart).pid for apart in (False, True)]
-    forked = multiprocessing.get_context("fork").Process(target=time.sleep, args=(60,))
-    forked.start()
+    if (forked := os.fork()) == 0:
+        time.sleep(60)
+        os._exit(0)
     orphan = subprocess.check_output(["/bin/sh", "-c", "sleep 60 >/dev/null & echo $!"], text=True)
-    Path(path).write_text(" ".join(map(str, [*pids, forked.pid, orphan])))
+    Path(path).write_text(" ".join(map(str, [*pids, forked, orphan])))
+    if then == "raises":
+        raise LookupError
     if then == "crashes":
         os._exit(7)
     if then == "waits":

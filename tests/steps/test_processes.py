@@ -3,6 +3,8 @@
 import logging
 import os
 import select
+import signal
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -18,7 +20,10 @@ pytestmark = pytest.mark.processes
 
 
 def runs(pid: int) -> bool:
-    return Path(f"/proc/{pid}").exists()
+    try:
+        return "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return False
 
 
 @pytest.mark.long
@@ -61,29 +66,58 @@ async def test_a_process_is_killed_when_its_time_is_up(node_of, events, tmp_path
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("then", "error"),
-    [("waits", fa.StepTimedOut), ("crashes", fa.Unavailable), ("returns", type(None))],
+    ("before", "then", "error"),
+    [("returns", "waits", fa.StepTimedOut), ("raises", "crashes", fa.Unavailable)],
 )
-async def test_programs_end_with_the_step_that_started_them(node_of, tmp_path, then, error):
-    """However the attempt ends, its descendants are gone before the run learns the outcome."""
-    path, cause = tmp_path / "pids", None
-    async with node_of(app, embedded=True) as node:
-        try:
-            await node.client.execute(computing.starts_programs.run, str(path), then)
-        except fa.WorkflowFailed as failed:
-            cause = failed.__cause__
-        assert isinstance(cause, error)
-        assert [runs(int(pid)) for pid in path.read_text().split()] == [False] * 4
+async def test_only_the_programs_of_an_interrupted_attempt_end(
+    node_of, tmp_path, before, then, error
+):
+    """They are gone before the run learns the outcome. The programs of finished attempts survive
+    both that and the end of the node.
+    """
+
+    async def attempt(name, ending):
+        with suppress(fa.WorkflowFailed):
+            await node.client.execute(
+                computing.starts_programs.run, str(tmp_path / name), ending, id=name
+            )
+        return [int(pid) for pid in (tmp_path / name).read_text().split()]
+
+    spared = []
+    try:
+        async with node_of(app, embedded=True, processes=1) as node:
+            spared += await attempt("first", before)
+            assert not any(map(runs, await attempt("second", then)))
+            with pytest.raises(fa.WorkflowFailed) as failed:
+                await node.client.get_handle("second").result()
+            assert isinstance(failed.value.__cause__, error)
+            spared += await attempt("third", before)
+        assert [runs(pid) for pid in spared] == [True] * 8
+    finally:
+        for pid in filter(runs, spared):
+            os.kill(pid, signal.SIGKILL)
 
 
 @pytest.mark.long
 async def test_a_program_that_an_import_started_ends_with_the_worker(node_of):
-    """It belongs to no attempt, so the worker is reused until a step leaves a program behind."""
+    """It belongs to no attempt, so all attempts of the worker can use it."""
     async with node_of(with_helper.app, embedded=True) as node:
-        helper = await node.client.execute(with_helper.helper_id.run, False)
+        helper = await node.client.execute(with_helper.helper_id.run)
+        assert await node.client.execute(with_helper.helper_id.run) == helper
         assert runs(helper)
-        assert await node.client.execute(with_helper.helper_id.run, True) == helper
-        assert not runs(helper)
+    assert not runs(helper)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("method", ["fork", "forkserver"])
+async def test_a_pool_that_attempts_share_ends_with_an_interrupted_one(node_of, method):
+    """An earlier attempt has started the pool, but it does the work of the one that crashes."""
+    async with node_of(with_helper.app, embedded=True) as node:
+        member = await node.client.execute(with_helper.uses_kept_pool.run, method, False)
+        assert runs(member)
+        with pytest.raises(fa.WorkflowFailed, match="code 7"):
+            await node.client.execute(with_helper.uses_kept_pool.run, method, True)
+        assert not runs(member)
 
 
 @pytest.mark.long
@@ -99,7 +133,7 @@ async def test_a_worker_that_ends_during_its_imports_gets_advice(node_of, monkey
     monkeypatch.setenv("FAILS_AT_IMPORT", "1")
     async with node_of(with_helper.app, embedded=True) as node:
         with pytest.raises(fa.WorkflowFailed, match=r'code 3 before .*__name__ == "__main__"'):
-            await node.client.execute(with_helper.helper_id.run, False)
+            await node.client.execute(with_helper.helper_id.run)
 
 
 @pytest.mark.long

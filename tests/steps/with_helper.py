@@ -5,6 +5,8 @@ import os
 import signal
 import subprocess
 import time
+from concurrent.futures import ProcessPoolExecutor
+from functools import cache
 
 import flowactor as fa
 
@@ -18,10 +20,21 @@ if multiprocessing.current_process().name == "flowactor worker":
 
 
 @fa.step(process=True, retry=ONCE)
-def helper_id(leaves_a_program: bool) -> int:
-    if leaves_a_program:
-        os.spawnv(os.P_NOWAIT, SLEEPS[0], SLEEPS)
+def helper_id() -> int:
     return helper.pid
+
+
+@cache
+def pool(method: str) -> ProcessPoolExecutor:
+    return ProcessPoolExecutor(1, multiprocessing.get_context(method))
+
+
+@fa.step(process=True, retry=ONCE)
+def uses_kept_pool(method: str, crashes: bool) -> int:
+    member = pool(method).submit(os.getpid).result()
+    if crashes:
+        os._exit(7)
+    return member
 
 
 @fa.step(process=True, retry=ONCE)
@@ -31,4 +44,4 @@ def is_interrupted() -> str:
     return "finished"
 
 
-app = fa.App([helper_id, is_interrupted])
+app = fa.App([helper_id, is_interrupted, uses_kept_pool])
