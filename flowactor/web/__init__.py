@@ -8,7 +8,7 @@ second.
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager, ExitStack, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, overload
 
 from flowactor.client import Client
 from flowactor.client.connection.system import SystemEntropy
@@ -87,18 +87,33 @@ def _check_client(function: str, client: object) -> None:
         )
 
 
+_Dashboard = Callable[["MeasuredNode", Serve, Home], AbstractAsyncContextManager[str | None]]
+
+
+@overload
 def bind_dashboard(
     app: App, config: NodeConfig, observe: Observer, closing: ExitStack
-) -> Callable[["MeasuredNode", Serve, Home], AbstractAsyncContextManager[str | None]]:
+) -> _Dashboard: ...
+@overload
+def bind_dashboard(config: NodeConfig, observe: Observer, closing: ExitStack) -> _Dashboard: ...
+def bind_dashboard(*args: Any, **options: Any) -> _Dashboard:
     """Bind the address of a node's dashboard, and import its libraries before anything is urgent.
 
     Returns a function that serves it during a block, whose value is the address with its port,
     together with the HTTP API, metrics and probes of the node. It takes the node, what answers its
-    requests, and the event loop of that.
+    requests, and the event loop of that. Without ``app``, the HTTP API has no workflows.
 
     Raises:
         ConfigurationError: the address cannot be used.
     """
+    if "app" in options or (args and isinstance(args[0], App)):
+        return _bind_dashboard(*args, **options)
+    return _bind_dashboard(App([]), *args, **options)
+
+
+def _bind_dashboard(
+    app: App, config: NodeConfig, observe: Observer, closing: ExitStack
+) -> _Dashboard:
     if config.web is None:
         return lambda *_: nullcontext()
     from flowactor.metrics.routes import routes
