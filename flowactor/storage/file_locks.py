@@ -18,6 +18,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+_F_OFD_SETLK: Final = 37
+"""The same on all of Linux. ``fcntl`` lacks the name if Python was built with old C headers."""
 _held: Final[set[int]] = set()
 """The descriptors of this process's locks."""
 
@@ -82,7 +84,7 @@ def _lock_range(descriptor: int, kind: int, first: int, size: int) -> None:
     """Lock or unlock bytes for the open file, by ``F_RDLCK``, ``F_WRLCK`` or ``F_UNLCK``."""
     # struct flock: type, whence, start, length, process (0).
     wanted = struct.pack("hhqqi0q", kind, os.SEEK_SET, first, size, 0)
-    fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, wanted)
+    fcntl.fcntl(descriptor, _F_OFD_SETLK, wanted)
 
 
 def _close_inherited() -> None:

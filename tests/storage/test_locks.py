@@ -146,3 +146,10 @@ def test_a_forked_child_does_not_keep_the_lock_of_a_dead_node(tmp_path):
         DirectoryDisk(tmp_path).close()
     finally:
         os.kill(child, signal.SIGKILL)
+
+
+def test_locks_need_no_constant_of_fcntl(tmp_path, monkeypatch):
+    """Some builds of Python lack ``F_OFD_SETLK``, such as 3.12.3 from conda-forge."""
+    monkeypatch.delattr("fcntl.F_OFD_SETLK", raising=False)
+    with closing(file_locks.FileLock(tmp_path / "lock")), pytest.raises(file_locks.Locked):
+        file_locks.FileLock(tmp_path / "lock")
