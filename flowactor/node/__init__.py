@@ -20,6 +20,7 @@ from contextlib import (
     nullcontext,
     suppress,
 )
+from contextvars import Context
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
@@ -48,6 +49,7 @@ from flowactor.concurrency.bridge import (
     refuse_green_sockets,
 )
 from flowactor.concurrency.bridge.event_loops import shielded
+from flowactor.concurrency.bridge.inherited_context import InheritedContext, copying_changes_to
 from flowactor.conversions import to_optional_seconds
 from flowactor.errors import (
     CallerError,
@@ -106,6 +108,7 @@ class Node:
         config.check()
         import_everything()
         self._given: Final = app, config, world
+        self._inherited: Final = InheritedContext()
         self.metrics: Final = NodeMetrics(world.clock if world else SystemClock(), config.data)
         self._embedded: Final = embedded
         self._is_simulated: Final = world is not None
@@ -249,9 +252,11 @@ class Node:
     async def __aenter__(self) -> Self:
         with single_error():
             async with AsyncExitStack() as opening:
+                context = self._inherited.for_block()
                 if self._embedded:
-                    await self.open_resources(opening)
-                await opening.enter_async_context(self._open())
+                    with copying_changes_to(context):
+                        await self.open_resources(opening)
+                await opening.enter_async_context(self._open(context))
                 if self.config.winds_down:
                     opening.push_async_exit(self._on_exit)
                 self._stack = opening.pop_all()
@@ -274,7 +279,7 @@ class Node:
             self._resources.value = await opening.enter_async_context(self.app.lifespan())
             self._has_resources = True
 
-    def _open(self) -> AbstractAsyncContextManager[None]:
+    def _open(self, context: Context) -> AbstractAsyncContextManager[None]:
         """Run the node in its own thread. Virtual time and in-memory connections belong to one
         event loop, so a node that uses either runs in the current loop instead.
         """
@@ -285,7 +290,7 @@ class Node:
         is_on_network = isinstance(self._world.transport, WebSocketTransport)
         if here.kind == "trio" and not (self._embedded and is_on_network):
             return self.serve(host)
-        return in_own_thread(partial(self.serve, host), "flowactor node")
+        return in_own_thread(partial(self.serve, host), "flowactor node", context)
 
     async def __aexit__(
         self,

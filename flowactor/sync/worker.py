@@ -4,6 +4,7 @@ import atexit
 import os
 from collections.abc import Iterable
 from contextlib import suppress
+from contextvars import Context
 from datetime import timedelta
 from os import PathLike
 from threading import RLock
@@ -13,6 +14,7 @@ from weakref import WeakSet
 
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import Home, OwnThread
+from flowactor.concurrency.bridge.inherited_context import InheritedContext
 from flowactor.errors import CallerError
 from flowactor.limits import WORKER_DRAIN_SECONDS, WORKER_LEASE_SECONDS, WORKER_SLOTS
 from flowactor.observability import Observer, ignore
@@ -59,6 +61,7 @@ class Worker:
         )
         self._lock = RLock()  # held while starting or stopping; a signal handler may reenter
         self._thread: OwnThread[Home] | None = None
+        self._inherited: Final = InheritedContext()
         _WORKERS.add(self)
 
     @property
@@ -80,10 +83,13 @@ class Worker:
         """Start the worker and return it. Does nothing if it is running already. A stopped worker
         can be started again.
         """
+        return self._start(self._inherited.for_start())
+
+    def _start(self, context: Context) -> Self:
         with self._lock:
             if self._thread is not None and not self._thread.ended.is_set:
                 return self
-            thread = OwnThread(self._worker.serve, "flowactor worker")
+            thread = OwnThread(self._worker.serve, "flowactor worker", context)
             try:
                 thread.opened.wait_blocking()
             except BaseException:
@@ -114,7 +120,7 @@ class Worker:
             thread.check()
 
     def __enter__(self) -> Self:
-        return self.start()
+        return self._start(self._inherited.for_block())
 
     def __exit__(
         self,

@@ -50,6 +50,7 @@ from flowactor.concurrency.bridge import (
     refuse_green_sockets,
 )
 from flowactor.concurrency.bridge.event_loops import shielded
+from flowactor.concurrency.bridge.inherited_context import InheritedContext, copying_changes_to
 from flowactor.conversions import to_seconds
 from flowactor.errors import CallerError, ConfigurationError
 from flowactor.limits import (
@@ -146,6 +147,7 @@ class Worker:
             addresses, CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, tls, token
         )
         self._on_event: Final = on_event
+        self._inherited: Final = InheritedContext()
         self._transport = transport or WebSocketTransport(tls=self._options.tls)
         self._given: Final = self._options, self._transport
         self._clock: Final = clock or SystemClock()
@@ -177,15 +179,17 @@ class Worker:
         with single_error():
             async with AsyncExitStack() as opening:
                 resources, app = None, self.app
+                context = self._inherited.for_block()
                 if app.lifespan is not None and app.loop == sniffio.current_async_library():
                     resources = Resources()
-                    resources.value = await opening.enter_async_context(app.lifespan())
+                    with copying_changes_to(context):
+                        resources.value = await opening.enter_async_context(app.lifespan())
                 served: AbstractAsyncContextManager[Home]
                 if has_mock_clock():
                     served = self.serve(None, resources)
                 elif isinstance(self._transport, WebSocketTransport):
                     serve = partial(self.serve, current_loop(), resources)
-                    served = in_own_thread(serve, "flowactor worker")
+                    served = in_own_thread(serve, "flowactor worker", context)
                 else:  # in-memory connections belong to one event loop
                     served = self.serve(current_loop(), resources)
                 await opening.enter_async_context(served)

@@ -5,7 +5,7 @@ import atexit
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from threading import Lock, Thread
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
@@ -28,6 +28,9 @@ class OwnThread(Generic[T]):
     manager is then cancelled and gets a few seconds to close its files. All methods are thread-safe
     and none of them blocks. A forked child does not have the thread, so there it counts as ended.
 
+    Args:
+        context: the thread's context variables. The default is a copy of the caller's.
+
     Attributes:
         is_left: ``leave`` or ``cancel`` was called.
         opened: the context manager was entered, or the thread has ended.
@@ -39,7 +42,12 @@ class OwnThread(Generic[T]):
 
     value: T
 
-    def __init__(self, manager: Callable[[], AbstractAsyncContextManager[T]], name: str) -> None:
+    def __init__(
+        self,
+        manager: Callable[[], AbstractAsyncContextManager[T]],
+        name: str,
+        context: Context | None = None,
+    ) -> None:
         refuse_green_threads()
         self._manager: Final = manager
         self._scope: Final = trio.CancelScope()
@@ -50,7 +58,7 @@ class OwnThread(Generic[T]):
         self.is_left = False
         self.opened: Final = Latch()
         self.ended: Final = Latch()
-        run = copy_context().run  # steps see the program's context variables
+        run = (copy_context() if context is None else context).run
         self._thread: Final = Thread(target=run, args=(self._run,), name=name, daemon=True)
         _RUNNING.add(self)
         self._thread.start()
@@ -138,7 +146,7 @@ def _end_all() -> None:
 
 
 def in_own_thread(
-    manager: Callable[[], AbstractAsyncContextManager[T]], name: str
+    manager: Callable[[], AbstractAsyncContextManager[T]], name: str, context: Context | None = None
 ) -> AbstractAsyncContextManager[T]:
     """Enter ``manager()`` in its own thread, and leave it when this Trio or asyncio block ends.
 
@@ -147,7 +155,7 @@ def in_own_thread(
     closed before the block is left.
     """
     around = _from_trio if current_loop().kind == "trio" else _FromAsyncio
-    return around(manager, name)
+    return around(manager, name, context)
 
 
 async def _opened(thread: OwnThread[Any]) -> None:
@@ -181,9 +189,9 @@ async def _end_now(thread: OwnThread[Any]) -> None:
 
 @asynccontextmanager
 async def _from_trio(
-    manager: Callable[[], AbstractAsyncContextManager[T]], name: str
+    manager: Callable[[], AbstractAsyncContextManager[T]], name: str, context: Context | None
 ) -> AsyncIterator[T]:
-    thread = OwnThread(manager, name)
+    thread = OwnThread(manager, name, context)
     await _opened(thread)
     ended = thread.ended.expect()  # before any call of the block can be refused
 
@@ -206,8 +214,13 @@ class _FromAsyncio(AbstractAsyncContextManager[T]):
     cancels the entering task, in the same way as ``asyncio.timeout``.
     """
 
-    def __init__(self, manager: Callable[[], AbstractAsyncContextManager[T]], name: str) -> None:
-        self._thread: Final = OwnThread(manager, name)
+    def __init__(
+        self,
+        manager: Callable[[], AbstractAsyncContextManager[T]],
+        name: str,
+        context: Context | None,
+    ) -> None:
+        self._thread: Final = OwnThread(manager, name, context)
         self._task: asyncio.Task[Any] | None = None
         self._is_interrupted = False
 

@@ -1,0 +1,45 @@
+"""Decides which of the program's context variables the steps of a node or a worker see."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from contextvars import Context, ContextVar, copy_context
+from typing import Final
+
+_MARK: Final[ContextVar[None]] = ContextVar("flowactor creator")
+_UNSET: Final = object()
+
+
+class InheritedContext:
+    """The context variables of the code that creates this object.
+
+    A node is often created at module level and started by the first web request. It then serves
+    all later requests, so it must not inherit the variables of the code that starts it.
+    """
+
+    def __init__(self) -> None:
+        self._created: Final = copy_context()
+        self._token = _MARK.set(None)
+
+    def for_start(self) -> Context:
+        """The variables for a node that outlives the call that starts it."""
+        return self._created.copy()
+
+    def for_block(self) -> Context:
+        """The variables for a ``with`` block. If the creator itself enters it, that includes the
+        variables that the creator has set in the meantime.
+        """
+        with suppress(ValueError):  # the token belongs to another thread's or task's context
+            _MARK.reset(self._token)
+            self._token = _MARK.set(None)
+            return copy_context()
+        return self.for_start()
+
+
+@contextmanager
+def copying_changes_to(context: Context) -> Iterator[None]:
+    """Set the variables that the block sets, such as a lifespan, in ``context`` too."""
+    before = copy_context()
+    yield
+    for variable, value in copy_context().items():
+        if before.get(variable, _UNSET) is not value:
+            context.run(variable.set, value)
