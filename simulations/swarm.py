@@ -62,6 +62,7 @@ from simulations.retention import with_retention
 from simulations.split_membership import NODES, draw_split_membership
 from simulations.tenants import with_tenants
 from simulations.throttled import with_throttled
+from simulations.tills import with_tills
 from simulations.webhooks import with_webhooks
 from simulations.workflows import app
 from simulations.workloads import INVARIANTS, WORKLOADS, registers, updates, workload
@@ -99,6 +100,8 @@ DOCUMENTS_SHARE = 0.15
 """Share of runs that also have the workload of ``simulations.large_values``."""
 WEBHOOKS_SHARE = 0.15
 """Share of runs that also have the workload of ``simulations.webhooks``."""
+TILLS_SHARE = 0.1
+"""Share of runs that also have the workload of ``simulations.tills``."""
 CARELESS_SHARE = 0.07
 """Share of runs that have workloads of ``simulations.careless``, instead of that of ``queued``."""
 FILMS_SHARE = 0.3
@@ -216,6 +219,8 @@ def _draw_workloads(depth: Depth, seed: int) -> Scenario:
         scenario = with_films(scenario, depth)
     if Random(f"has webhooks {seed}").random() < WEBHOOKS_SHARE:
         scenario = with_webhooks(scenario, depth)
+    if Random(f"has tills {seed}").random() < TILLS_SHARE:
+        scenario = with_tills(scenario, depth)
     if Random(f"has documents {seed}").random() < DOCUMENTS_SHARE:
         scenario = with_documents(scenario, depth)
     has_families = Random(f"has families {seed}").random() < FAMILIES_SHARE

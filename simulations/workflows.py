@@ -19,6 +19,7 @@ from simulations import (
     retention,
     tenants,
     throttled,
+    tills,
     webhooks,
 )
 from simulations.families import FAMILIES
@@ -536,6 +537,7 @@ app: Final = fa.App(
         *FAMILIES,
         *retention.WORKFLOWS,
         *webhooks.WORKFLOWS,
+        *tills.WORKFLOWS,
         *large_values.WORKFLOWS,
         GivesUp,
         Month,

@@ -98,7 +98,7 @@ class SetVariable:
 @frozen
 class AnswerUpdate:
     """The outcome of an update: the payload ``result``, or ``failure``. If it is ``refused``, the
-    handler was not called.
+    handler was not called. Only a stored answer has the ``fingerprint`` of its request.
     """
 
     id: str
@@ -107,6 +107,7 @@ class AnswerUpdate:
     refused: bool = False
     name: str = ""
     site: str = field(default="", eq=False)
+    fingerprint: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
 
 
 @record(561)

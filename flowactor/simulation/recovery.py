@@ -34,6 +34,7 @@ from flowactor.simulation.checks.clients import (
     final_reads,
 )
 from flowactor.simulation.checks.deliveries import Accepted, check_deliveries
+from flowactor.simulation.checks.idempotency import check_keys
 from flowactor.simulation.checks.linearizability import Undecided, check_linearizable
 from flowactor.simulation.checks.queues import check_queues
 from flowactor.simulation.checks.retention import check_retention
@@ -363,6 +364,7 @@ class Recovery:
         # Clients do not learn which run of such an id has got their request.
         ids = ((book.info.workflow_id, run_id) for run_id, book in books.runs.items())
         gone = {name for name, run_id in ids if books.workflows.get(name) != run_id}
+        check_keys(self._clients.calls)
         for ours in replicas.values():
             for replica in list(ours.values())[:1]:  # the other replicas have equal states
                 runs = replica.machine.runs.values()

@@ -288,7 +288,7 @@ def test_a_form_that_is_sent_twice_acts_once(node, visitor):
     form = Form(visitor.get("/start?type=Fulfilment"))
     run, again = (started(node, Form(form.send(visitor, FILLED))) for _ in range(2))
     assert run.id == again.id
-    taken = Form(form.send(visitor, {**FILLED, "option.id": run.id}))
+    taken = Form(form.send(visitor, {**FILLED, "option.id": run.id, "arg.sale.email": "b@c"}))
     assert taken.errors.keys() == {"option.id"}
     form = Form(visitor.get(f"/call?id={run.id}&kind=signal"))
     for text in "aab":

@@ -20,6 +20,7 @@ class UpdateRunJson:
     span = "update {0.name}"
     needs = Role.OPERATOR
     level = UPDATES
+    fingerprint = b""
 
     workflow_id: str
     run_id: str

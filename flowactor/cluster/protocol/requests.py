@@ -91,6 +91,7 @@ class SignalJson:
     needs = Role.OPERATOR
     span = "signal {0.name}"
     feature = "a signal with an id"
+    fingerprint = b""
 
     workflow_id: str
     run_id: str

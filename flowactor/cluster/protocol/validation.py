@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import attrs
 
+from flowactor.cluster.protocol.calls import AnswersPage
 from flowactor.cluster.protocol.old_clients import serve_old_client
 from flowactor.cluster.protocol.requests import (
     Answer,
@@ -315,7 +316,8 @@ def checked_signal(body: SignalRun | SignalJson, definition: WorkflowDefinition)
     """
     signature = definition.signal_named(body.name).signature
     payload = checked_payload(body.arguments, signature)
-    return SignalRun(body.workflow_id, body.run_id, body.name, payload, id=body.id)
+    ids = (body.workflow_id, body.run_id)
+    return SignalRun(*ids, body.name, payload, id=body.id, fingerprint=body.fingerprint)
 
 
 def checked_query(body: Query | QueryJson, definition: WorkflowDefinition) -> bytes:
@@ -397,6 +399,9 @@ def _readable_fields(answer: Answer, level: int) -> Answer:
     if isinstance(answer, RunPage | SelectedRuns):
         runs = tuple(without_later_fields(run, level) for run in answer.runs)
         return attrs.evolve(answer, runs=runs)
+    if isinstance(answer, AnswersPage):
+        answers = tuple(without_later_fields(each, level) for each in answer.answers)
+        return attrs.evolve(answer, answers=answers)
     if isinstance(answer, ClusterView):
         groups = tuple(without_later_fields(group, level) for group in answer.groups)
         return attrs.evolve(without_later_fields(answer, level), groups=groups)

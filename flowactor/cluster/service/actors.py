@@ -102,12 +102,14 @@ async def send_message(
     if body.name == DELETE:
         _check_not_built_in(actor_type, body.workflow_id, "delete")
     await _require_actors_level(context)
-    ids = (body.workflow_id, body.run_id)
+    ids, sent = (body.workflow_id, body.run_id), body.fingerprint
     if isinstance(body, SignalRun | SignalJson):
         arguments = await _arguments(context, body, definition.signal_named(body.name))
-        return await context.change(request, SignalRun(*ids, body.name, arguments, id=body.id))
+        signal = SignalRun(*ids, body.name, arguments, id=body.id, fingerprint=sent)
+        return await context.change(request, signal)
     arguments = await _arguments(context, body, definition.update_named(body.name))
-    return await submit_update(context, request, UpdateRun(*ids, body.id, body.name, arguments))
+    update = UpdateRun(*ids, body.id, body.name, arguments, fingerprint=sent)
+    return await submit_update(context, request, update)
 
 
 def check_control(context: RequestContext, body: RunControl) -> None:

@@ -51,6 +51,7 @@ from flowactor.identity import (
 )
 from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine.entries import ClientOperation
+from flowactor.machine.fingerprints import stored_form
 from flowactor.machine.level import CONTEXTS
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import (
@@ -69,6 +70,7 @@ from flowactor.machine.requests import (
     ImportRun,
     SignalRun,
     StartRun,
+    UpdateRun,
     WriteVariable,
 )
 from flowactor.machine.sealed_records import plain_bytes, sealed, sealed_copy
@@ -140,7 +142,11 @@ class RequestContext:
         Raises:
             WrongGroup: another group serves the id.
         """
-        if isinstance(body, SignalRun) and body.id:
+        if isinstance(body, (StartRun, SignalRun, UpdateRun)) and body.fingerprint:
+            await self.leases.announced()
+            self.check_level(body)
+            body = evolve(body, fingerprint=self.stored_fingerprint(body.fingerprint))
+        elif isinstance(body, SignalRun) and body.id:
             await self.leases.announced()
             self.check_level(body)
         body = at_level(self.spans.with_trace(body, request), self.group.machine.level)
@@ -162,6 +168,10 @@ class RequestContext:
         if start and start.place and not isinstance(reply, Rejected):
             await wait_until_queued(self.group, start.workflow_id)
         return reply
+
+    def stored_fingerprint(self, fingerprint: bytes) -> bytes:
+        """Return the fingerprint of a request in the form in which it enters the log."""
+        return fingerprint and stored_form(fingerprint, self.group.sealer.ring)
 
     async def seal(self, body: ClientRequest) -> ClientRequest:
         """Return a change in the form in which it enters the log."""

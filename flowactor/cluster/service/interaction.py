@@ -171,7 +171,8 @@ async def _update_existing(
     if isinstance(earlier, Done):  # another run may have taken over the workflow id since
         return await _outcome(context, request, body, earlier)
     if known := _find_update(context.group.machine, run, body.id):
-        reply = same_update(run.run_id, body.id, body.name, known)
+        stored = context.stored_fingerprint(body.fingerprint)
+        reply = same_update(run.run_id, body.id, body.name, stored, known)
         return await _outcome(context, request, body, reply)
     start = body.start if isinstance(body, UpdateRun) else None
     if not run.status.is_open and start is None:
@@ -188,7 +189,8 @@ async def _update_existing(
     handler = definition.update_named(body.name)
     arguments = await context.payload(body.arguments, handler.signature)
     run_id = "" if start else run.run_id  # the run may end first
-    update = UpdateRun(run.workflow_id, run_id, body.id, body.name, arguments, start)
+    ids = (run.workflow_id, run_id, body.id)
+    update = UpdateRun(*ids, body.name, arguments, start, fingerprint=body.fingerprint)
     if handler.validators and (refusal := await _call_validators(context, request, run, update)):
         message = f"update {body.name} was refused: {summary(refusal)}"
         return Rejected(UpdateFailed.__name__, message, cause=refusal)
@@ -268,7 +270,8 @@ async def _wait_for_answer(
         run = await context.locate(request, body.workflow_id, body.run_id)
         known = _find_update(context.group.machine, run, body.id)
         if isinstance(known, AnswerUpdate):
-            return UpdateState(run.run_id, known.name, known)
+            answer = evolve(known, fingerprint=b"") if known.fingerprint else known
+            return UpdateState(run.run_id, known.name, answer)
         if known is not None and trio.current_time() < deadline:
             await context.run_actors.waiters.wait(run.run_id, body.id, deadline)
         elif not is_current and (known is None or isinstance(body, GetUpdate)):

@@ -55,7 +55,7 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
     await check_recorded(refusals, body.plan.origin, context.serve, request.timeout_ms)
     await context.code.call(partial(_replay, definition, body))
     start = evolve(body.start, origin=NodeId(0), policy=StartPolicy(place=body.start.place))
-    start = await with_digest(context.group, context.code, start)
+    start = await with_digest(context.group, context.code, evolve(start, fingerprint=b"", key=""))
     return await context.change(request, evolve(body, start=start))
 
 

@@ -3,6 +3,8 @@
 from functools import partial
 from typing import Final
 
+from attrs import evolve
+
 from flowactor.cluster.protocol import validation
 from flowactor.cluster.protocol.requests import (
     Answer,
@@ -21,7 +23,8 @@ from flowactor.cluster.service.actors import check_control
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.interaction import with_start
 from flowactor.cluster.service.repeated_starts import run_with_same_input, with_digest
-from flowactor.cluster.user_code import query_history
+from flowactor.cluster.user_code import has_plain_types, query_history
+from flowactor.codec.context_envelope import split_json
 from flowactor.errors import (
     AlreadyClosed,
     DeterminismViolation,
@@ -31,11 +34,13 @@ from flowactor.errors import (
     UnknownWorkflowType,
     UnsealError,
 )
-from flowactor.identity import ACTOR_VERSION
+from flowactor.identity import ACTOR_VERSION, NodeId
 from flowactor.machine.actors.refusals import NEVER_ENDS
+from flowactor.machine.fingerprints import FINGERPRINTS, fingerprint_of
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Ending, Moved, Rejected, RunStatus
 from flowactor.machine.requests import RunControl, SignalRun, StartRun
+from flowactor.workflow import WorkflowDefinition
 
 
 async def open_session(context: RequestContext, request: Request, body: OpenSession) -> Answer:
@@ -52,9 +57,11 @@ async def start(context: RequestContext, request: Request, body: StartRun | Star
     definition = context.app.find(body.workflow_type, version)
     if definition is None:
         return await context.relay(request, body.workflow_type, version)
-    check = partial(validation.checked_start, body, definition, context.node)
+    check = partial(_checked_start, body, definition, context.node)
     checked = await context.validate(definition.run, check, body.arguments)
     await context.leases.announced()
+    if checked.fingerprint and not checked.key and context.group.machine.level < FINGERPRINTS:
+        checked = evolve(checked, fingerprint=b"")
     context.check_level(checked)
     checked = await with_digest(context.group, context.code, checked)
     answer = await context.change(request, checked)
@@ -62,6 +69,21 @@ async def start(context: RequestContext, request: Request, body: StartRun | Star
         same = await run_with_same_input(context.group, context.code, definition.run, checked)
         return same or answer
     return answer
+
+
+def _checked_start(
+    body: StartRun | StartJson, definition: WorkflowDefinition, node: NodeId
+) -> StartRun:
+    """Plain types have no defaults that conversion could fill in, so only a key needs their
+    fingerprint.
+    """
+    checked, run = validation.checked_start(body, definition, node), definition.run
+    if isinstance(body, StartRun):
+        if body.key or (body.fingerprint and not has_plain_types(run)):
+            return evolve(checked, fingerprint=body.fingerprint, key=body.key)
+    elif not has_plain_types(run):
+        return evolve(checked, fingerprint=fingerprint_of(split_json(body.arguments)[0], run.names))
+    return checked
 
 
 async def signal(context: RequestContext, request: Request, body: SignalRun | SignalJson) -> Answer:

@@ -4,6 +4,8 @@ An id is stored under its workflow id and hash slot, not among the rows of a run
 ``start=`` is therefore recognized even after its run has been replaced or deleted. Ids take no
 memory. They expire after ``SIGNAL_ID_SECONDS``, and later log entries delete their rows, so an idle
 group is not woken for that.
+
+Since level 7, the idempotency keys of starts are stored in the same way.
 """
 
 from hashlib import blake2b
@@ -12,12 +14,15 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.record_layouts import record
+from flowactor.codec.payload_marks import NotPayload
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, Slot, slot_of
 from flowactor.limits import NANOSECONDS, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
 from flowactor.machine.actors.reminders import Reminders
+from flowactor.machine.fingerprints import FINGERPRINTS
 from flowactor.machine.history import Journal
 from flowactor.machine.migration.slots import Slots
+from flowactor.machine.replies import Started
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.schema import SLOT, declare_table
@@ -28,6 +33,8 @@ SIGNAL_IDS: Final = declare_table("signal_ids", (SLOT, ("digest", "BLOB")), (("r
 SIGNAL_ID_EXPIRIES: Final = declare_table(
     "signal_id_expiries", (SLOT, ("due_ns", "INTEGER"), ("workflow_id", "TEXT"), ("digest", "BLOB"))
 )
+_START: Final = "start"
+"""Keeps the key of a start apart from a signal id with the same text."""
 
 
 @record(1020)
@@ -38,6 +45,18 @@ class AcceptedSignal:
     run_id: RunId
     name: str
     expires_ns: int
+    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")  # noqa: RUF009
+
+
+@record(1551)
+@frozen
+class AcceptedStart:
+    """The run that a start with an idempotency key has returned, and when the key expires."""
+
+    run_id: RunId
+    version: int
+    expires_ns: int
+    fingerprint: NotPayload
 
 
 class SignalIds:
@@ -55,19 +74,35 @@ class SignalIds:
 
     def find(self, workflow_id: str, signal_id: str, now_ns: int) -> AcceptedSignal | None:
         """The latest signal with this id, unless the id has expired."""
-        accepted = self._read(_key(workflow_id, signal_id))
-        return accepted if accepted is not None and now_ns < accepted.expires_ns else None
+        found = self._read(_key(workflow_id, signal_id))
+        return found if isinstance(found, AcceptedSignal) and now_ns < found.expires_ns else None
 
-    def add(self, run: RunState, signal_id: str, name: str, now_ns: int) -> None:
+    def find_start(self, workflow_id: str, key: str, now_ns: int) -> AcceptedStart | None:
+        """The start with this idempotency key, unless the key has expired."""
+        found = self._read(_key(workflow_id, key, _START))
+        return found if isinstance(found, AcceptedStart) and now_ns < found.expires_ns else None
+
+    def add(
+        self, run: RunState, signal_id: str, name: str, now_ns: int, fingerprint: bytes = b""
+    ) -> None:
         """Remember that a run has accepted a signal. This replaces an earlier use of the id."""
-        slot, digest = key = _key(run.workflow_id, signal_id)
-        owner = RunId(run.workflow_id)  # this index has workflow ids where others have run ids
+        accepted = AcceptedSignal(run.run_id, name, _expiry(max(now_ns, run.floor_ns)), fingerprint)
+        self._put(run.workflow_id, _key(run.workflow_id, signal_id), accepted)
+
+    def add_start(self, started: Started, key: str, now_ns: int, fingerprint: bytes) -> None:
+        """Remember the reply to a start with an idempotency key."""
+        accepted = AcceptedStart(started.run_id, started.version, _expiry(now_ns), fingerprint)
+        self._put(started.workflow_id, _key(started.workflow_id, key, _START), accepted)
+
+    def _put(
+        self, workflow_id: str, key: tuple[Slot, bytes], accepted: AcceptedSignal | AcceptedStart
+    ) -> None:
+        slot, digest = key
+        owner = RunId(workflow_id)  # this index has workflow ids where others have run ids
         if earlier := self._read(key):
             self._expiries.discard(slot, earlier.expires_ns, owner, digest)
-        expires_ns = min(max(now_ns, run.floor_ns) + SIGNAL_ID_SECONDS * NANOSECONDS, INTEGER_MAX)
-        accepted = AcceptedSignal(run.run_id, name, expires_ns)
         self._rows.put(SIGNAL_IDS.name, key, (records.encode(accepted),))
-        self._expiries.add(slot, expires_ns, owner, digest)
+        self._expiries.add(slot, accepted.expires_ns, owner, digest)
         self._added += 1
 
     def sweep(self, now_ns: int) -> None:
@@ -80,11 +115,15 @@ class SignalIds:
             self._rows.put(SIGNAL_IDS.name, (slot_of(workflow_id), digest), None)
             left -= 1
 
-    def _read(self, key: tuple[Slot, bytes]) -> AcceptedSignal | None:
+    def _read(self, key: tuple[Slot, bytes]) -> AcceptedSignal | AcceptedStart | None:
         values = self._rows.get(SIGNAL_IDS.name, key)
         return None if values is None else records.decode(values[0])
 
 
-def _key(workflow_id: str, signal_id: str) -> tuple[Slot, bytes]:
-    digest = blake2b(records.encode_plain((workflow_id, signal_id)), digest_size=16).digest()
+def _expiry(now_ns: int) -> int:
+    return min(now_ns + SIGNAL_ID_SECONDS * NANOSECONDS, INTEGER_MAX)
+
+
+def _key(workflow_id: str, *names: str) -> tuple[Slot, bytes]:
+    digest = blake2b(records.encode_plain((workflow_id, *names)), digest_size=16).digest()
     return slot_of(workflow_id), digest

@@ -6,10 +6,11 @@ from typing import Final
 from attrs import evolve, frozen
 
 from flowactor.codec.payload_marks import NotPayload
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.failures import Failure
+from flowactor.machine.fingerprints import FINGERPRINTS
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords, StoredTable
 from flowactor.machine.state import RunState
 
@@ -22,6 +23,7 @@ class PendingUpdate:
     name: str
     accepted_ns: int
     callers: tuple[NotPayload, ...] = ()
+    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")  # noqa: RUF009
 
 
 PENDING_UPDATES: Final = ResidentTable[PendingUpdate]("updates", order=25)
@@ -77,7 +79,8 @@ class Updates:
             return
         self._pending.delete(run.run_id, answer.id)
         kept = AnswerUpdate(answer.id, answer.result, answer.failure, answer.refused, update.name)
-        self._answers.put(run.run_id, answer.id, kept)
+        stored = evolve(kept, fingerprint=update.fingerprint) if update.fingerprint else kept
+        self._answers.put(run.run_id, answer.id, stored)
         outcome = "refused" if kept.refused else "failed" if kept.failure else "completed"
         self._tally["updates", run.workflow_type, outcome] += 1
         for caller in update.callers:

@@ -4,10 +4,11 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from flowactor.codec.payload_marks import Payload
+from flowactor.codec.payload_marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.limits import ENDS_REFUSED_MAX, INBOX_ITEMS_MAX
 from flowactor.machine.events import SignalReceived
+from flowactor.machine.fingerprints import FINGERPRINTS, KEY_REUSED, contradict
 from flowactor.machine.interaction.signal_ids import AcceptedSignal
 from flowactor.machine.level import REPEATABLE_SIGNALS, UPDATES
 from flowactor.machine.replies import Done, Ending, Rejected, Reply
@@ -24,7 +25,8 @@ if TYPE_CHECKING:
 class SignalRun:
     """Send a signal to a run. An empty ``run_id`` means the current run of the workflow id, as in
     all requests about runs. ``start`` is applied first, if the workflow id has no open run.
-    A signal with an ``id`` has no effect if it repeats an accepted signal.
+    A signal with an ``id`` has no effect if it repeats an accepted signal. It is refused if the two
+    have different fingerprints (see ``fingerprints``).
     """
 
     needs = Role.OPERATOR
@@ -37,10 +39,13 @@ class SignalRun:
     start: StartRun | None = since(UPDATES, default=None)  # noqa: RUF009  # a field
     trace: str = since(4, default="")
     id: str = since(REPEATABLE_SIGNALS, default="")
+    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")  # noqa: RUF009
 
     @property
     def level(self) -> int:
         """The lowest level of a node that can answer."""
+        if self.fingerprint:
+            return FINGERPRINTS
         return REPEATABLE_SIGNALS if self.id else 1 if self.start is None else UPDATES
 
     @property
@@ -57,7 +62,8 @@ class SignalRun:
                     f"the id {self.id!r} belongs to signal {earlier.name}, not to {self.name}:"
                     " give each signal its own id",
                 )
-            return Done(changed=False)
+            is_other = contradict(earlier.fingerprint, self.fingerprint)
+            return KEY_REUSED if is_other else Done(changed=False)
         if self.start is not None and (rejected := self.start.apply_if_new(state)):
             return rejected
         run = state.receiver(self.workflow_id, self.run_id)
@@ -71,7 +77,9 @@ class SignalRun:
             return Ending(run.run_id)
         state.live.enqueue(run, SignalReceived(self.name, self.arguments, self.trace))
         if self.id:
-            state.live.signal_ids.add(run, self.id, self.name, state.live.clock_ns)
+            state.live.signal_ids.add(
+                run, self.id, self.name, state.live.clock_ns, self.fingerprint
+            )
         return Done()
 
     def _repeated(self, live: "LiveState") -> AcceptedSignal | None:

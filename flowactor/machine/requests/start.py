@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
 
-from flowactor.codec.payload_marks import InputDigest, StartInput
+from flowactor.codec.payload_marks import InputDigest, NotPayload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import (
@@ -15,6 +15,13 @@ from flowactor.identity import (
 )
 from flowactor.machine.actors.refusals import NOT_STARTED
 from flowactor.machine.events import RunStarted
+from flowactor.machine.fingerprints import (
+    FINGERPRINTS,
+    KEY_REUSED,
+    START_FINGERPRINTS,
+    StartFingerprint,
+    contradict,
+)
 from flowactor.machine.forks.plan import ForkStart
 from flowactor.machine.input_digests import input_digest
 from flowactor.machine.level import (
@@ -36,6 +43,7 @@ from flowactor.machine.state import Parking, RunState, RunSummary
 from flowactor.security import Role
 
 if TYPE_CHECKING:
+    from flowactor.machine.live_state import LiveState
     from flowactor.machine.ownership import Ownership
 
 _DEFAULT: Final = StartPolicy()
@@ -49,7 +57,10 @@ class StartRun:
 
     ``version`` 0 means the highest version that any node has registered. ``origin`` is the node
     that received the request; it becomes the owner if it can run the type. A timeout of 0 means
-    none. For ``digest`` see ``input_digests``.
+    none. For ``digest`` see ``input_digests``, and for ``fingerprint`` see ``fingerprints``.
+
+    A start that repeats the idempotency ``key`` of its workflow id returns the same run as before,
+    whatever its policy says, and even if that run has been replaced or deleted.
     """
 
     needs = Role.OPERATOR
@@ -66,10 +77,14 @@ class StartRun:
     filing: Filing | None = since(4, default=None)  # a field
     policy: StartPolicy | None = since(REPAIR, default=None)  # a field
     digest: InputDigest = since(DIGESTS_IN_ADVANCE, default=b"")
+    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")
+    key: str = since(FINGERPRINTS, default="")
 
     @property
     def level(self) -> int:
         """The lowest level of a node that can answer."""
+        if self.fingerprint or self.key:
+            return FINGERPRINTS
         if self.digest:
             return DIGESTS_IN_ADVANCE
         return 1 if self.filing is None and self.policy is None else RETENTION
@@ -78,6 +93,19 @@ class StartRun:
         """Open the run. Without a policy it is idempotent by workflow id: a repeated start with the
         same type and input returns the existing run. For ``scheduled`` see ``RunStarted``.
         """
+        if not self.key:
+            return self._start(state, scheduled)
+        keys, now_ns = state.live.signal_ids, state.live.clock_ns
+        if earlier := keys.find_start(self.workflow_id, self.key, now_ns):
+            if contradict(earlier.fingerprint, self.fingerprint):
+                return KEY_REUSED
+            return Started(self.workflow_id, earlier.run_id, earlier.version, created=False)
+        reply = self._start(state, scheduled)
+        if isinstance(reply, Started):
+            keys.add_start(reply, self.key, now_ns, self.fingerprint)
+        return reply
+
+    def _start(self, state: MachineState, scheduled: str) -> Reply:
         live, policy = state.live, self.policy or _DEFAULT
         existing = None if self._is_malformed else live.find(self.workflow_id, "")
         if existing is not None and (reply := self._instead(state, existing)):
@@ -86,6 +114,9 @@ class StartRun:
         if isinstance(run, Rejected):
             return run
         live.enqueue(run, RunStarted(self.arguments, live.level, scheduled=scheduled))
+        if self.fingerprint:
+            sent = StartFingerprint(self.fingerprint)
+            live.records.table(START_FINGERPRINTS).put(run.run_id, "", sent)
         if policy.delay_ns:
             rules.holds.delay(live, run, min(live.clock_ns + policy.delay_ns, INTEGER_MAX))
         self.join_queue(state, run)
@@ -122,7 +153,7 @@ class StartRun:
         """The reply, unless the existing run is replaced. One of another type never is."""
         choice = (self.policy or _DEFAULT).choice(existing.status)
         if choice is IfTaken.BY_INPUT or existing.workflow_type != self.workflow_type:
-            return _same_or_conflict(existing, self, state.live.level)
+            return _same_or_conflict(existing, self, state.live)
         if choice is IfTaken.ATTACH:
             return Started(existing.workflow_id, existing.run_id, existing.version, created=False)
         if choice is IfTaken.REFUSE:
@@ -220,15 +251,26 @@ class StartRun:
         return run
 
 
-def _same_or_conflict(existing: RunState | RunSummary, operation: StartRun, level: int) -> Reply:
-    digest = input_digest(operation.arguments, level, operation.digest)
-    if (existing.workflow_type, existing.input_digest) == (operation.workflow_type, digest):
+def _has_same_input(existing: RunState | RunSummary, start: StartRun, live: "LiveState") -> bool:
+    if existing.input_digest == input_digest(start.arguments, live.level, start.digest):
+        return True
+    sent = start.fingerprint
+    return bool(sent) and (
+        live.records.table(START_FINGERPRINTS).get(existing.run_id) == StartFingerprint(sent)
+    )
+
+
+def _same_or_conflict(
+    existing: RunState | RunSummary, operation: StartRun, live: "LiveState"
+) -> Reply:
+    is_same_type = existing.workflow_type == operation.workflow_type
+    if is_same_type and _has_same_input(existing, operation, live):
         return Started(existing.workflow_id, existing.run_id, existing.version, created=False)
-    what = "input" if existing.workflow_type == operation.workflow_type else "type"
+    what = "input" if is_same_type else "type"
     return Rejected(
         "AlreadyExists",
         f"workflow id {operation.workflow_id!r} belongs to a run of another {what}"
-        f" ({existing.workflow_type} {version_in_reply(existing.version, level)},"
+        f" ({existing.workflow_type} {version_in_reply(existing.version, live.level)},"
         f" {existing.status.value})",
     )
 

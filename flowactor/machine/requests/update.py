@@ -2,12 +2,13 @@
 
 from attrs import frozen
 
-from flowactor.codec.payload_marks import Payload
+from flowactor.codec.payload_marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.limits import INBOX_ITEMS_MAX, UPDATES_PENDING_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import UpdateReceived
 from flowactor.machine.failures import Failure
+from flowactor.machine.fingerprints import FINGERPRINTS, KEY_REUSED, contradict
 from flowactor.machine.interaction.updates import PendingUpdate
 from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Done, Rejected, Reply
@@ -26,10 +27,10 @@ class UpdateRun:
         start: applied first, if the workflow id has no open run.
         refusal: the validator has refused the update, but an earlier attempt of the client may
             still be on its way. This becomes the answer, so that such an attempt has no effect.
+        fingerprint: see ``fingerprints``. With one, a known id is refused if the JSON differs.
     """
 
     needs = Role.OPERATOR
-    level = UPDATES
     span = "update {0.name}"
 
     workflow_id: str
@@ -40,13 +41,19 @@ class UpdateRun:
     start: StartRun | None = None
     refusal: Failure | None = None
     trace: str = since(4, default="")
+    fingerprint: NotPayload = since(FINGERPRINTS, default=b"")  # noqa: RUF009
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a node that can answer."""
+        return FINGERPRINTS if self.fingerprint else UPDATES
 
     def apply(self, state: MachineState) -> Reply:
         """Add the update to the run's inbox, unless its id is known."""
         live = state.live
         found = live.find(self.workflow_id, self.run_id)
         if found is not None and (known := live.updates.find(found.run_id, self.id)):
-            return same_update(found.run_id, self.id, self.name, known)
+            return same_update(found.run_id, self.id, self.name, self.fingerprint, known)
         if self.start is not None and (rejected := self.start.apply_if_new(state)):
             return rejected
         run = state.receiver(self.workflow_id, self.run_id, self.id)
@@ -59,7 +66,8 @@ class UpdateRun:
                 f"{run.workflow_id!r} has {pending} updates without an answer and"
                 f" {len(run.inbox)} items in its inbox: retry later",
             )
-        live.updates.accept(run.run_id, self.id, PendingUpdate(self.name, live.clock_ns))
+        accepted = PendingUpdate(self.name, live.clock_ns, (), self.fingerprint)
+        live.updates.accept(run.run_id, self.id, accepted)
         if self.refusal is None:
             live.enqueue(run, UpdateReceived(self.id, self.name, self.arguments, self.trace))
         else:
@@ -68,10 +76,12 @@ class UpdateRun:
 
 
 def same_update(
-    run_id: str, update_id: str, name: str, known: PendingUpdate | AnswerUpdate
+    run_id: str, update_id: str, name: str, fingerprint: bytes, known: PendingUpdate | AnswerUpdate
 ) -> Done | Rejected:
     """The reply to an update whose id is known."""
     if known.name == name:
+        if contradict(known.fingerprint, fingerprint):
+            return KEY_REUSED
         return Done(changed=False, run_id=run_id)
     return Rejected(
         "AlreadyExists", f"the id {update_id!r} belongs to update {known.name}, not to {name}"

@@ -25,6 +25,7 @@ from flowactor.machine.history import Arrived, HistoryRecord
 from flowactor.machine.operations import Advance
 from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.machine.rows.history import kept_rows
+from flowactor.simulation.checks.idempotency import ObservedKey
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import AskQuery, Resolve, Update
 from flowactor.simulation.sealing import ClusterKeys
@@ -68,7 +69,7 @@ class ObservedQuery:
     answer: Any
 
 
-Observed = ObservedUpdate | ObservedResolve | ObservedQuery
+Observed = ObservedUpdate | ObservedResolve | ObservedQuery | ObservedKey
 
 
 def heard_of(answer: AnswerUpdate) -> Heard:
@@ -86,7 +87,7 @@ def check_answers(calls: Iterable[Observed], group: ExecutionGroup, keys: Cluste
     """
     by_workflow: dict[str, list[Observed]] = {}
     for call in calls:
-        if not isinstance(call, ObservedQuery):
+        if isinstance(call, ObservedUpdate | ObservedResolve):
             by_workflow.setdefault(call.act.id, []).append(call)
     group.hand_over_rows()
     for workflow_id, own in by_workflow.items():

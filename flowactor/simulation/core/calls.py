@@ -7,6 +7,8 @@ import json
 from collections.abc import Callable
 from typing import Any, Final
 
+from attrs import evolve
+
 from flowactor.cluster.service.actors import actor_query
 from flowactor.cluster.service.views import calls_view
 from flowactor.cluster.user_code import InlineCode
@@ -14,11 +16,13 @@ from flowactor.codec import records
 from flowactor.codec.payloads import payload_to_json
 from flowactor.concurrency import Promise
 from flowactor.errors import AlreadyClosed, FlowactorError, Unavailable
+from flowactor.machine.fingerprints import FINGERPRINTS, stored_form
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Done, Rejected, Reply
-from flowactor.machine.requests import SettlePromise, UpdateRun
+from flowactor.machine.requests import ClientRequest, SettlePromise, SignalRun, StartRun, UpdateRun
 from flowactor.simulation.checks.answers import Heard, heard_of
+from flowactor.simulation.checks.idempotency import Keyed, fingerprint_of_act
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.core.node_process import NodeProcess
 from flowactor.simulation.scenario import AskQuery, Resolve, Update
@@ -37,6 +41,17 @@ def update_of(
         raise Unavailable("the level of the group is too low")
     arguments = definition.update_named(act.name).signature.encode_json(list(act.arguments))
     return UpdateRun(act.id, "", update_id, act.name, arguments)
+
+
+def with_key(life: NodeProcess, act: Keyed, body: ClientRequest) -> ClientRequest:
+    """Add the act's idempotency key. Raises ``Unavailable`` if the group cannot take it yet."""
+    if life.group.machine.level < FINGERPRINTS:
+        raise Unavailable("the level of the group is too low")
+    fingerprint = stored_form(fingerprint_of_act(act), life.group.sealer.ring)
+    if isinstance(body, StartRun):
+        return evolve(body, key=act.idempotency_key, fingerprint=fingerprint)
+    assert isinstance(body, SignalRun | UpdateRun), "no other request takes a key"
+    return evolve(body, id=act.idempotency_key, fingerprint=fingerprint)
 
 
 def await_answer(

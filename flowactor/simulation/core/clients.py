@@ -41,6 +41,7 @@ from flowactor.simulation.checks.answers import (
 )
 from flowactor.simulation.checks.clients import Deleted, Held, Mismatched, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
+from flowactor.simulation.checks.idempotency import Keyed, ObservedKey
 from flowactor.simulation.core import calls, repairs
 from flowactor.simulation.core.cluster import CoreCluster
 from flowactor.simulation.core.heap import Heap
@@ -274,6 +275,8 @@ class CoreClient:
                 calls.check_value(life, request.act, checked, answer)
             case _:
                 body = _sealed_by(life, self._body(life, request))
+                if isinstance(request.act, Keyed) and request.act.idempotency_key:
+                    body = calls.with_key(life, request.act, body)
                 if isinstance(body, UpdateRun):
                     answer = partial(calls.await_answer, self._heap, life, body, answer)
                 request.reached += 1
@@ -465,8 +468,6 @@ class CoreClient:
             self.acknowledged.append((request.session, request.sequence))
         if isinstance(answer, Started) and isinstance(request.act, scenario.Start):
             self.started[request.act.id] = answer.run_id
-        if isinstance(answer, Done) and isinstance(request.act, scenario.Signal | scenario.Cancel):
-            self.accepted.append(request.act)
         self._record(request, answer)
         self._record_call(request, answer)
         if request.done is not None and request.act is not None:
@@ -488,7 +489,13 @@ class CoreClient:
 
     def _record_call(self, request: _Request, answer: Any) -> None:
         act = request.act
-        if isinstance(act, scenario.Update) and not isinstance(answer, Rejected):
+        if isinstance(act, Keyed) and act.idempotency_key:
+            if isinstance(answer, Started | Done | Heard):
+                run_id = answer.run_id if isinstance(answer, Started) else ""
+                self.calls.append(ObservedKey(act, run_id))
+        elif isinstance(act, scenario.Signal | scenario.Cancel) and isinstance(answer, Done):
+            self.accepted.append(act)
+        elif isinstance(act, scenario.Update) and not isinstance(answer, Rejected):
             times = (request.asked_ns, self._heap.now_ns)
             self.calls.append(ObservedUpdate(act, self._update_id(request, act), *times, answer))
         elif isinstance(act, scenario.AskQuery) and isinstance(answer, Heard):

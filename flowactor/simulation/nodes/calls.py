@@ -2,13 +2,17 @@
 
 import json
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from flowactor.client import Client
+from flowactor.client.encoded_calls import EncodedCalls
 from flowactor.errors import AlreadyClosed, NotFound, UpdateFailed, WorldError
+from flowactor.identity import ACTOR_VERSION, actor_of
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.simulation.checks.answers import Heard, ObservedResolve, ObservedUpdate
-from flowactor.simulation.scenario import Resolve, Update
+from flowactor.simulation.checks.idempotency import Keyed, ObservedKey, fingerprint_of_act
+from flowactor.simulation.scenario import Resolve, Signal, Start, Update
+from flowactor.workflow import App, Call
 
 ANSWER_SECONDS: Final = 30.0
 """A handler may wait forever, and its caller must not."""
@@ -30,6 +34,29 @@ async def update(
         if not error.outcome_unknown:
             raise
     return ObservedUpdate(act, update_id, invoked_ns, now_ns(), heard)
+
+
+async def send_with_key(client: Client, app: App, act: Keyed) -> ObservedKey:
+    """Send a request with an idempotency key, as the HTTP API does."""
+    calls, values = EncodedCalls(client), list(act.arguments)
+    key, fingerprint = act.idempotency_key, fingerprint_of_act(act)
+    if isinstance(act, Start):
+        definition = app.get(act.workflow, act.version)
+        call = Call(act.workflow, definition.run.encode_json(values), Any, act.version)
+        names = ("if_running", "if_closed", "delay", "queue", "key", "priority")
+        options = {name: getattr(act, name) for name in names}
+        return ObservedKey(act, (await calls.start(call, act.id, options, key, fingerprint)).run_id)
+    actor_type, actor_key = actor_of(act.id)
+    if not (actor_key and (found := app.find(actor_type, ACTOR_VERSION))):
+        view = await client.get_handle(act.id).describe()
+        found = app.get(view.workflow_type, view.version)
+    if isinstance(act, Signal):
+        arguments = found.signal_named(act.name).signature.encode_json(values)
+        await calls.signal((act.id, ""), act.name, arguments, key, fingerprint)
+    else:
+        arguments = found.update_named(act.name).signature.encode_json(values)
+        await calls.update((act.id, ""), act.name, arguments, key, ANSWER_SECONDS, fingerprint)
+    return ObservedKey(act)
 
 
 async def resolve(client: Client, act: Resolve) -> ObservedResolve:

@@ -23,6 +23,7 @@ from flowactor.simulation.checks.answers import Observed, ObservedQuery
 from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.checks.clients import Held, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
+from flowactor.simulation.checks.idempotency import Keyed
 from flowactor.simulation.network import Network
 from flowactor.simulation.nodes import calls, imports
 from flowactor.simulation.nodes.cluster import transport_of
@@ -126,6 +127,7 @@ class NodeClients:
         self._network: Final = network
         self._addresses: Final = tuple(addresses)
         self._checkers: Final = checkers
+        self.app: Final = checkers.app
         self._serving: Final = serving
         self._sockets: Final = sockets
         self.patience_seconds: Final = patience_seconds
@@ -321,6 +323,10 @@ class _Client:
         deadline = trio.current_time() + self._all.patience_seconds
         while True:
             try:
+                if isinstance(act, Keyed) and act.idempotency_key:
+                    call = await calls.send_with_key(self._client, self._all.app, act)
+                    self._all.calls.append(call)
+                    return "done"
                 return await self._ask_once(number, act)
             except NotFound:
                 if trio.current_time() >= deadline:

@@ -1,6 +1,7 @@
 """The functions that answer requests. Some docstrings are part of the OpenAPI document."""
 
 from collections.abc import Mapping, Sequence
+from hashlib import blake2b
 from http import HTTPStatus
 from typing import Any
 
@@ -35,7 +36,12 @@ async def start(definition: WorkflowDefinition, exchange: Exchange) -> Response:
     for name in ("key", "priority"):
         if options[name] is not None and options["queue"] is None:
             raise ParameterConflict(f"the parameter {name} needs the parameter queue")
-    started = await exchange.calls.start(call, exchange[parameters.NEW_ID], options)
+    workflow_id, key = exchange[parameters.NEW_ID], exchange[parameters.IDEMPOTENCY_KEY]
+    if key and not workflow_id:
+        digest = blake2b(f"{definition.name}\n{key}".encode(), digest_size=16).hexdigest()
+        workflow_id = f"{definition.name:.100}-{digest}"
+    fingerprint = await exchange.fingerprint() if workflow_id else b""
+    started = await exchange.calls.start(call, workflow_id, options, key, fingerprint)
     status = HTTPStatus.CREATED if started.created else HTTPStatus.OK
     return json_response(views.started(started), status)
 
@@ -82,12 +88,13 @@ async def call_handler(
         run, handler = (view.workflow_id, view.run_id), versions.get(view.version, handler)
     arguments, calls = await exchange.arguments(handler.signature), exchange.calls
     key = exchange[parameters.IDEMPOTENCY_KEY]
+    fingerprint = await exchange.fingerprint() if key else b""
     if handler.kind is HandlerKind.SIGNAL:
-        await calls.signal(run, handler.name, arguments, key)
+        await calls.signal(run, handler.name, arguments, key, fingerprint)
         return json_response({"id": run[0]})
     if handler.kind is HandlerKind.UPDATE:
         seconds = exchange[parameters.UPDATE_WAIT]
-        value = await calls.update(run, handler.name, arguments, key, seconds)
+        value = await calls.update(run, handler.name, arguments, key, seconds, fingerprint)
     else:
         value = await calls.query(run, handler.name, arguments)
     try:

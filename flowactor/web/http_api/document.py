@@ -21,7 +21,8 @@ _PROBLEMS: Final[Mapping[int, str]] = {
     409: "The id is taken, the run's state does not allow this, or the parameters conflict.",
     413: "The body is too large.",
     415: "The header Content-Type is not application/json.",
-    422: "The workflow's code refused the call, or failed.",
+    422: "The workflow's code refused the call or failed, or the Idempotency-Key was used for a"
+    " different body.",
     429: "The cluster is overloaded. The call had no effect.",
     503: "The cluster gave no answer in time. See `outcome_unknown`.",
 }

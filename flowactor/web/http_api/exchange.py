@@ -1,6 +1,7 @@
 """``Exchange``: one request, as an operation sees it."""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 import anyio.to_thread
@@ -12,6 +13,7 @@ from flowactor.codec import payloads
 from flowactor.codec.api_json import from_api_json
 from flowactor.errors import InvalidInput
 from flowactor.limits import API_INLINE_BYTES_MAX
+from flowactor.machine.fingerprints import fingerprint_of
 from flowactor.web.http_api.parameters import Parameter
 from flowactor.workflow import attach_context
 from flowactor.workflow.engine.signatures import Signature
@@ -71,5 +73,12 @@ class Exchange:
             values = self.named(signature.hints, signature.defaults, signature.where)
             return payloads.for_request(signature.encode, (), values)
 
+        return attach_context(await self._read_body(encode))
+
+    async def fingerprint(self) -> bytes:
+        """The fingerprint of a body that ``arguments`` has accepted."""
+        return await self._read_body(partial(fingerprint_of, self.body or "{}"))
+
+    async def _read_body(self, read: Callable[[], bytes]) -> bytes:
         is_small = len(self.body) <= API_INLINE_BYTES_MAX
-        return attach_context(encode() if is_small else await anyio.to_thread.run_sync(encode))
+        return read() if is_small else await anyio.to_thread.run_sync(read)

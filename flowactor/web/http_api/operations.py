@@ -102,7 +102,7 @@ def _start_and_result(versions: Sequence[WorkflowDefinition]) -> list[Operation]
         "/start",
         f"Start a run of {name}.\n\n{_text_of(run.function) or _text_of(definition.cls)}",
         partial(answers.start, definition),
-        (p.NEW_ID, *p.START_OPTIONS, p.CONTEXT),
+        (p.NEW_ID, *p.START_OPTIONS, p.IDEMPOTENCY_KEY, p.CONTEXT),
         {
             HTTPStatus.CREATED: ("The run was created.", lambda _: named("Started")),
             **_ok("The run existed already.", "Started"),

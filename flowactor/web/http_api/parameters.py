@@ -106,7 +106,9 @@ ANY_ID: Final = Parameter(
 KEY: Final = Parameter("id", "It is the key of the actor, without its type.", is_required=True)
 RUN: Final = Parameter("run", "The run id. The default is the workflow id's current run.")
 NEW_ID: Final = Parameter(
-    "id", "The workflow id, which makes the start safe to repeat. The default is random."
+    "id",
+    "The workflow id, which makes the start safe to repeat. By default it is derived from the"
+    " header Idempotency-Key, or else random.",
 )
 START_OPTIONS: Final = (
     Parameter("timeout", "Seconds until the run times out.", _range("number", _SECONDS_MAX, 0.001)),
@@ -122,7 +124,10 @@ START_OPTIONS: Final = (
     Parameter("if_closed", "What to do if the id has a closed run.", _choice(IfClosed)),
 )
 IDEMPOTENCY_KEY: Final = Parameter(
-    "Idempotency-Key", "Requests with the same key take effect only once.", place="header"
+    "Idempotency-Key",
+    "Requests with the same key and id take effect only once. A request that repeats a key with a"
+    " different body is refused with the status 422.",
+    place="header",
 )
 CONTEXT: Final = Parameter(
     "Flowactor-Context",

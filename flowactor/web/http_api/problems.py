@@ -9,6 +9,7 @@ from starlette.responses import Response
 
 from flowactor import errors
 from flowactor.codec.api_json import with_finite_numbers
+from flowactor.machine.fingerprints import KEY_REUSED
 
 PROBLEM_TYPE: Final = "application/problem+json"
 JSON_TYPE: Final = "application/json"
@@ -62,6 +63,8 @@ _STATUSES: Final[Mapping[type, HTTPStatus]] = {
 def problem_of(error: errors.FlowactorError) -> dict[str, Any]:
     """The JSON of an error."""
     status = next(_STATUSES[cls] for cls in type(error).__mro__ if cls in _STATUSES)
+    if isinstance(error, errors.AlreadyExists) and str(error) == KEY_REUSED.message:
+        status = HTTPStatus.UNPROCESSABLE_ENTITY  # as the IETF's draft for Idempotency-Key says
     return {
         "type": type(error).__name__,
         "title": status.phrase,

@@ -1,6 +1,7 @@
-"""A start that is repeated after the class of an argument has gained a field with a default."""
+"""A repeated start is recognized although its payload differs, for example in a default."""
 
 import dataclasses
+import datetime as dt
 import uuid
 from typing import Any
 
@@ -10,8 +11,8 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.service.repeated_starts import is_same_input
-from flowactor.workflow import Signature
+from flowactor.workflow import Signature, definition_of
+from flowactor.workflow.starting.same_input import is_same_input
 from tests.cluster.harness import cluster
 
 
@@ -127,7 +128,7 @@ def payments(**added):
 
 
 def test_unions_and_default_factories():
-    """A factory's value counts as the default, unless it was changed or differs at each call."""
+    """A factory's value counts as the default, unless it was changed afterwards."""
     _, old_card, _, old_input = payments()
     recorded = old_input(old_card(number="1"))
     signature, card, bank, given = payments(tags=(list[str], pydantic.Field(default_factory=list)))
@@ -139,4 +140,82 @@ def test_unions_and_default_factories():
     changed.tags.append("urgent")
     assert not is_same_input(signature, recorded, given(changed))
     signature, card, _, given = payments(id=(uuid.UUID, pydantic.Field(default_factory=uuid.uuid4)))
-    assert not is_same_input(signature, recorded, given(card(number="1")))
+    assert is_same_input(signature, recorded, given(card(number="1")))
+    assert not is_same_input(signature, recorded, given(card(number="1", id=uuid.uuid4())))
+
+
+@dataclasses.dataclass
+class Stamp:
+    at: dt.datetime = dataclasses.field(default_factory=dt.datetime.now)
+    count: int = 0
+
+
+@dataclasses.dataclass
+class Letter:
+    text: str
+    id: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4, compare=False)
+
+
+@attrs.define
+class Box:
+    stamp: Stamp
+    id: uuid.UUID = attrs.field(factory=uuid.uuid4, eq=False)
+
+
+class Parcel(pydantic.BaseModel):
+    items: dict[str, Any] = {}
+    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
+    stamp: Stamp = pydantic.Field(default_factory=Stamp)
+    inner: "list[Parcel]" = []
+
+
+@fa.workflow
+async def send(what: Parcel | Letter | Box, seconds: float = 0, note: str = "") -> None: ...
+
+
+def counted():
+    parcel = Parcel()
+    parcel.stamp.count += 1
+    return parcel
+
+
+STAMP, ID = Stamp(), uuid.uuid4()
+SAME = {
+    "defaults that were not sent": ([Parcel(inner=[Parcel()])], [Parcel(inner=[Parcel()])]),
+    "order of a dict": ([Parcel(items={"a": 1, "b": 2})], [Parcel(items={"b": 2, "a": 1})]),
+    "default of a parameter": ([Parcel()], [Parcel(), 0, ""]),
+    "compare=False": ([Letter("a")], [Letter("a")]),
+    "eq=False": ([Box(STAMP)], [Box(STAMP)]),
+    "NaN": ([Parcel(), float("nan")], [Parcel(), float("nan")]),
+}
+DIFFERENT = {
+    "sent values": ([Parcel(id=ID)], [Parcel(id=uuid.uuid4())]),
+    "sent once": ([Parcel(id=ID)], [Parcel()]),
+    "nested": ([Parcel(inner=[Parcel(id=ID)])], [Parcel(inner=[Parcel()])]),
+    "changed default": ([Parcel()], [counted()]),
+    "types": ([Parcel(items={"a": 1})], [Parcel(items={"a": True})]),
+    "order of a list": ([Parcel(items={"a": [1, 2]})], [Parcel(items={"a": [2, 1]})]),
+    "sets": ([Parcel(items={"a": {1}})], [Parcel(items={"a": {2}})]),
+    "parameter": ([Parcel()], [Parcel(), 0, "urgent"]),
+    "other field": ([Letter("a")], [Letter("b")]),
+    "a dataclass counts as sent": ([Box(STAMP)], [Box(Stamp(STAMP.at - dt.timedelta(1)))]),
+}
+
+
+@pytest.mark.parametrize("case", SAME | DIFFERENT)
+def test_only_what_the_caller_sent_counts(case):
+    """The comparison is symmetric, and any value that was sent makes a difference."""
+    signature = definition_of(send).run
+    a, b = (signature.encode(tuple(each), {}) for each in (SAME | DIFFERENT)[case])
+    assert is_same_input(signature, a, b) == is_same_input(signature, b, a) == (case in SAME)
+
+
+async def test_json_is_recognized_although_a_dataclass_fills_in_the_time(autojump_clock, tmp_path):
+    """The run remembers the JSON that started it, so a time that was sent still counts."""
+    async with cluster(tmp_path, fa.App([send]), 1) as c:
+        start = c.client(1).start_json
+        first = await start("send", '{"stamp": {}}', id="a")
+        assert (await start("send", '[{"stamp":{}}]', id="a")).run_id == first.run_id
+        await start("send", '{"stamp": {"at": "2030-01-01T00:00:00"}}', id="b")
+        with pytest.raises(fa.AlreadyExists):
+            await start("send", '{"stamp": {}}', id="b")

@@ -1,0 +1,50 @@
+"""The checker of idempotency keys (I62).
+
+All acknowledged requests with the same key and id had the same arguments, and all such starts got
+the same run.
+"""
+
+import json
+from collections.abc import Iterable
+
+from attrs import frozen
+
+from flowactor.machine.fingerprints import fingerprint_of
+from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.scenario import Signal, Start, Update
+
+Keyed = Start | Signal | Update
+
+
+@frozen
+class ObservedKey:
+    """An acknowledged request with an idempotency key. ``run_id`` is the answer to a start."""
+
+    act: Keyed
+    run_id: str = ""
+
+
+def fingerprint_of_act(act: Keyed) -> bytes:
+    """What the HTTP API would send along with the key."""
+    return fingerprint_of(json.dumps(list(act.arguments)))
+
+
+def check_keys(calls: Iterable[object]) -> None:
+    """Check the requests with keys among the calls of all clients.
+
+    Raises:
+        CheckFailed: I62.
+    """
+    firsts: dict[tuple[type, str, str], ObservedKey] = {}
+    for call in calls:
+        if not isinstance(call, ObservedKey):
+            continue
+        act = call.act
+        first = firsts.setdefault((type(act), act.id, act.idempotency_key), call)
+        where = f"the key {act.idempotency_key!r} of {act.id!r}"
+        if first.act.arguments != act.arguments:
+            raise CheckFailed(
+                "I62", f"{where} was accepted for {first.act.arguments} and for {act.arguments}"
+            )
+        if first.run_id != call.run_id:
+            raise CheckFailed("I62", f"{where} started the runs {first.run_id} and {call.run_id}")

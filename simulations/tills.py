@@ -1,0 +1,72 @@
+"""A workload in which several clients use the same idempotency keys, some with other arguments.
+
+Each start would replace the run if its key were forgotten. At node depth, hash slots migrate
+meanwhile. The checker I62 judges the answers.
+"""
+
+from random import Random
+from typing import Final
+
+from attrs import evolve
+
+import flowactor as fa
+from flowactor.limits import SIGNAL_ID_SECONDS
+from flowactor.simulation.faults import ClockJump
+from flowactor.simulation.scenario import Act, Depth, Scenario, Signal, Start, Update
+from simulations.families import moves_near
+
+NAME: Final = "keyed-till"
+KEYS: Final = 3
+REQUESTS_PER_KEY: Final = 3
+
+
+@fa.workflow
+class KeyedTill:
+    """Adds up what it is paid for a while."""
+
+    def __init__(self) -> None:
+        self.cents = 0
+
+    async def run(self, cents: int, seconds: float) -> int:
+        await fa.sleep(seconds)
+        return self.cents + cents
+
+    @fa.update
+    def pay(self, cents: int) -> int:
+        self.cents += cents
+        return self.cents
+
+    @fa.signal
+    def tip(self, cents: int) -> None:
+        self.cents += cents
+
+
+WORKFLOWS: Final = (KeyedTill,)
+
+
+def with_tills(scenario: Scenario, depth: Depth) -> Scenario:
+    """Add this workload, unless old nodes would ignore the keys or a clock would expire them."""
+    jumped = sum(abs(fault.seconds) for fault in scenario.faults if isinstance(fault, ClockJump))
+    if scenario.old or jumped + scenario.seconds >= SIGNAL_ID_SECONDS / 2:
+        return scenario
+    rng, seconds = Random(f"tills {scenario.seed}"), min(scenario.seconds, 15.0) / 2
+
+    def at() -> float:
+        return round(rng.uniform(0, seconds), 3)
+
+    def cents() -> int:
+        return rng.choice((1, 1, 2))
+
+    acts: list[Act] = []
+    for client in range(1, REQUESTS_PER_KEY + 1):
+        start = Start(at() / 2, "KeyedTill", NAME, (cents(), seconds), client=client)
+        acts.append(evolve(start, if_running="replace", if_closed="replace", idempotency_key="0"))
+        for key in map(str, range(KEYS)):
+            acts.append(Signal(at(), NAME, "tip", (cents(),), client, idempotency_key=key))
+            acts.append(Update(at(), NAME, "pay", (cents(),), "", client, idempotency_key=key))
+    moves = moves_near(rng, acts[:1], scenario.seconds) if depth is Depth.NODE else ()
+    return evolve(
+        scenario,
+        acts=tuple(sorted((*scenario.acts, *acts), key=lambda act: act.at)),
+        changes=(*scenario.changes, *moves),
+    )
