@@ -5,6 +5,7 @@ import hmac
 import logging
 import multiprocessing
 import os
+import re
 import sys
 import traceback
 from collections.abc import Callable, Iterator
@@ -14,28 +15,36 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Literal, TypeVar, TypeVarTuple, Unpack, overload
 
+from attrs import evolve, frozen
+
 from flowactor import sync
 from flowactor.client import Call, call
+from flowactor.client.connection.system import SystemEntropy
 from flowactor.client.results import outcome
 from flowactor.cluster.protocol.requests import Ended
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.codec.context_envelope import without_context
-from flowactor.codec.sealing import missing_key_of
+from flowactor.codec.sealing import Sealer, missing_key_of
 from flowactor.errors import (
+    AlreadyExists,
     DeadlineExceeded,
     DeterminismViolation,
     InvalidInput,
     KeyMissing,
     NotFound,
     StorageRefused,
+    UnsealError,
     WorkflowMisuse,
 )
 from flowactor.machine.replies import RunStatus
 from flowactor.node_config import NodeConfig
-from flowactor.observability.events import LogTimeLeapt
+from flowactor.observability.event_log import event_text
+from flowactor.observability.events import AttemptFailed, LogTimeLeapt
+from flowactor.script_journal import FinishedCall, ScriptJournal, journal_in
 from flowactor.security.key_file import read_ring
+from flowactor.security.keys import Keys
 from flowactor.storage.file_locks import Locked
-from flowactor.workflow import App, RunOptions, definition_of
+from flowactor.workflow import App, RunOptions, Signature, definition_of
 from flowactor.workflow.discovery import collect_app
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.functions import Startable
@@ -48,6 +57,16 @@ _FOLDER: Final = Path(".flowactor")
 _CHECK_SECONDS: Final = 0.5
 """How often a waiting call checks whether its run is parked."""
 _LOGGER: Final = logging.getLogger("flowactor")
+_AWAITED: Final = "flowactor.run/awaited"
+_HASH: Final = "-[0-9a-f]{16}"
+_RETRY_ADVICE: Final = (
+    "The step will be retried, by default until it succeeds. To stop the retries, press Ctrl-C, fix"
+    " the step, and run the script again: it continues with this step. To let the step fail"
+    " instead, use @fa.step(retry=fa.RetryPolicy(maximum_attempts=3)), or raise"
+    " fa.NonRetryableError."
+)
+_Start = Callable[..., sync.WorkflowHandle[Any]]
+"""Starts the workflow of a call. It takes a client, and further options of ``Client.start``."""
 
 _STOPS_AT_RUN: Final = ContextVar("stops at run", default=False)
 
@@ -128,7 +147,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
 
     If the program is killed or interrupted, the next call with the same workflow and arguments
     continues where it stopped. Once a call has returned the result or raised the run's error, the
-    next one starts a new run.
+    next one starts a new run. But if a script is cut short, its next execution gets the outcomes
+    of the calls that had finished, so that it does not repeat them.
 
     The call starts a node, blocks until the run ends, and stops the node. In async code, use
     ``await asyncio.to_thread(fa.run, ...)``. A service should keep a ``Node`` open instead.
@@ -179,32 +199,107 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         keys=keys,
         compress=compress,
     )
-    node = sync.Node(app, config)
-    with ExitStack() as stack:
-        is_shown = partial(_is_shown)  # a new object, because other calls may be in progress
-        _LOGGER.addFilter(is_shown)
-        stack.callback(_LOGGER.removeFilter, is_shown)
-        try:
-            client = stack.enter_context(node).client
-        except StorageRefused as error:
-            if not isinstance(error.__cause__, Locked):
-                raise
-            raise StorageRefused(
-                f"another fa.run call or node is using {directory}: wait until it has finished, or"
-                " give each call its own directory with data=..."
-            ) from None
-        start = partial(client.start, workflow, *args, **options)
-        try:
+    script_call = _ScriptCall(app, config, request, if_running)
+    journal = journal_in(directory)
+    start = partial(_start, workflow, args, options)
+    try:
+        with _noting_interruption(journal):
             if id is None:
-                name = _default_id(client, request, config.keys)
-                ended = _run_or_continue(client, start, name, if_running, directory)
+                ended = script_call.run_or_continue(start, definition.run, journal)
             else:
-                policy = if_running if if_running == "replace" else None
-                ended = _wait(client, start(id=id, if_running=policy), directory)
-        except KeyboardInterrupt as interrupt:
-            interrupt.add_note("The workflow's progress is saved. Run it again to continue.")
-            raise interrupt.with_traceback(None) from None  # where it was waiting does not matter
+                ended = script_call.run_once(start, id)
+    except KeyboardInterrupt as interrupt:
+        interrupt.add_note("The workflow's progress is saved. Run it again to continue.")
+        raise interrupt.with_traceback(None) from None  # where it was waiting does not matter
     return outcome(ended, request.result_type)
+
+
+def _start(
+    workflow: Any, args: tuple[Any, ...], options: RunOptions, client: sync.Client, **more: Any
+) -> sync.WorkflowHandle[Any]:
+    return client.start(workflow, *args, **options, **more)
+
+
+@contextmanager
+def _noting_interruption(journal: ScriptJournal | None) -> Iterator[None]:
+    """A script that catches Ctrl-C during a call, and then exits, has not ended normally."""
+    if journal is None:
+        yield
+        return
+    journal.is_in_call = True
+    try:
+        yield
+    except Exception:
+        journal.is_in_call = False
+        raise
+    journal.is_in_call = False
+
+
+@frozen
+class _ScriptCall:
+    """One call of ``run``."""
+
+    app: App
+    config: NodeConfig
+    request: Call
+    if_running: str
+
+    def run_once(self, start: _Start, workflow_id: str) -> Ended:
+        """Get the outcome of the run with this id, which is started if necessary."""
+        policy = self.if_running if self.if_running == "replace" else None
+        with self._node() as client:
+            return _wait(client, start(client, id=workflow_id, if_running=policy), self.config.data)
+
+    def run_or_continue(
+        self, start: _Start, signature: Signature, journal: ScriptJournal | None
+    ) -> Ended:
+        """Get the outcome from the journal, or else from an interrupted run or a new one."""
+        if journal is None:
+            with self._node() as client:
+                return _deliver(client, self._finish(client, start))
+        keys = None if self.config.keys is None else Keys(read_ring(self.config.keys))
+        sealer = Sealer(keys, compress=self.config.compress, token_hex=SystemEntropy().token_hex)
+        reuses = self.if_running != "replace"
+        finished, runs = journal.begin(self.request, signature, sealer, reuses=reuses)
+        if finished is None or not journal.is_delivered(finished):
+            with self._node() as client:
+                if finished is None:
+                    finished = self._finish(client, start)
+                    journal.finished(finished, runs, sealer)
+                journal.delivered(_deliver(client, finished).run_id)
+        return finished.ended
+
+    def _finish(self, client: sync.Client, start: _Start) -> FinishedCall:
+        """Continue the last run with this input, or start a new one if its outcome was delivered.
+
+        A run can end without its caller: just before a crash, or while the node serves another
+        call. Starting it again would repeat its steps, so a variable records the last delivered
+        run.
+        """
+        name = _claim_id(client, start, _default_id(client, self.request, self.config.keys))
+        handle = start(client, id=name, if_running=self.if_running, if_closed=self.if_running)
+        if handle.run_id == _delivered(client, name).read().value:
+            handle = start(client, id=name, if_closed="replace")
+        ended = _wait(client, handle, self.config.data)
+        return FinishedCall(self.request.name, without_context(self.request.arguments), name, ended)
+
+    @contextmanager
+    def _node(self) -> Iterator[sync.Client]:
+        node = sync.Node(self.app, self.config)
+        with ExitStack() as stack:
+            log_filter = _LogFilter()
+            _LOGGER.addFilter(log_filter)
+            stack.callback(_LOGGER.removeFilter, log_filter)
+            try:
+                client = stack.enter_context(node).client
+            except StorageRefused as error:
+                if not isinstance(error.__cause__, Locked):
+                    raise
+                raise StorageRefused(
+                    f"another fa.run call or node is using {self.config.data}: wait until it has"
+                    " finished, or give each call its own directory with data=..."
+                ) from None
+            yield client
 
 
 def _default_id(client: sync.Client, request: Call, keys: Path | None) -> str:
@@ -220,40 +315,80 @@ def _default_id(client: sync.Client, request: Call, keys: Path | None) -> str:
     return prefix + _digest(hmac.digest(read_ring(keys).hmac_key, arguments, "sha256"))
 
 
-def _run_or_continue(
-    client: sync.Client,
-    start: Callable[..., sync.WorkflowHandle[Any]],
-    name: str,
-    if_running: str,
-    directory: Path,
-) -> Ended:
-    """Continue the last run with these arguments, or start a new one if its outcome was delivered.
+def _claim_id(client: sync.Client, start: _Start, name: str) -> str:
+    """The id of an interrupted call with the same input, or else ``name``.
 
-    A run can end without its caller: just before a crash, or while the node serves another call.
-    Starting it again would repeat its steps, so a variable records the last delivered run.
+    The same input can have other bytes, and so another hash. Only a start can tell.
     """
-    prefix = name.rpartition("-")[0] + "-"
-    delivered = client.variable(f"flowactor.run/{_digest(name.encode())}", str)
-    for other in client.select(status=RunStatus.RUNNING, id_prefix=prefix):
+    awaited = _awaited_ids(client)
+    if name in awaited:
+        return name
+    prefix = name.rpartition("-")[0]
+    others = [x for x in awaited if x.rpartition("-")[0] == prefix and _is_awaited(client, x)]
+    for other in others:
+        with suppress(AlreadyExists, UnsealError):
+            return start(client, id=other).id
+    for other in others:
         # An argument that differs each time, such as a timestamp, would otherwise go unnoticed.
-        if other.workflow_id != name and len(other.workflow_id) == len(name):
+        if client.get_handle(other).describe().status is RunStatus.RUNNING:
             _LOGGER.warning(
                 "run %r was interrupted earlier and has different arguments. It continues in the"
                 " background while %r runs",
-                other.workflow_id,
+                other,
                 name,
             )
-    handle = start(id=name, if_running=if_running, if_closed=if_running)
-    if handle.run_id == delivered.read().value:
-        handle = start(id=name, if_closed="replace")
-    ended = _wait(client, handle, directory)
-    delivered.set(handle.run_id)
-    return ended
+    client.variable(_AWAITED, list[str]).set([*awaited, name])
+    return name
 
 
-def _is_shown(record: logging.LogRecord) -> bool:
-    """Drop the warning that log time has jumped, which it does whenever a script is run again."""
-    return not isinstance(getattr(record, "event", None), LogTimeLeapt)
+def _deliver(client: sync.Client, finished: FinishedCall) -> Ended:
+    """Record that a call has its outcome, so that the next one starts a new run."""
+    name = finished.workflow_id
+    _delivered(client, name).set(finished.ended.run_id)
+    client.variable(_AWAITED, list[str]).set([x for x in _awaited_ids(client) if x != name])
+    return finished.ended
+
+
+def _delivered(client: sync.Client, workflow_id: str) -> sync.ClusterVariable[str]:
+    return client.variable(f"flowactor.run/{_digest(workflow_id.encode())}", str)
+
+
+def _awaited_ids(client: sync.Client) -> list[str]:
+    """The ids of the calls that have no outcome yet. Versions up to 0.3 did not list them."""
+    listed = client.variable(_AWAITED, list[str]).read().value
+    if listed is not None:
+        return listed
+    ids = {run.workflow_id: run.workflow_type for run in client.select(actors=False)}
+    own = (x for x, name in ids.items() if re.fullmatch(re.escape(name[:200]) + _HASH, x))
+    return [workflow_id for workflow_id in own if _is_awaited(client, workflow_id)]
+
+
+def _is_awaited(client: sync.Client, workflow_id: str) -> bool:
+    try:
+        run_id = client.get_handle(workflow_id).describe().run_id
+    except NotFound:
+        return False
+    return run_id != _delivered(client, workflow_id).read().value
+
+
+class _LogFilter(logging.Filter):
+    """Adapts the log of a node to somebody who is watching a script."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._shown: Final[set[tuple[str, ...]]] = set()
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Show the traceback of a step that is retried only once, together with advice. Drop the
+        warning that log time has jumped, which it does whenever a script is run again.
+        """
+        event = getattr(record, "event", None)
+        if isinstance(event, AttemptFailed) and event.retry_seconds is not None:
+            failure = (event.run_id, event.step, event.error.partition(":")[0])
+            shown = "" if failure in self._shown else f"{event.traceback.rstrip()}\n{_RETRY_ADVICE}"
+            record.msg = event_text(evolve(event, traceback=shown))
+            self._shown.add(failure)
+        return not isinstance(event, LogTimeLeapt)
 
 
 def _check_caller() -> None:

@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import uuid
 from pathlib import Path
 
 import pydantic
@@ -160,3 +161,46 @@ def test_a_directory_in_use_is_reported():
         pytest.raises(fa.StorageError, match="its own directory"),
     ):
         fa.run(process, Order(item="a"), data="data")
+
+
+class Stamped(pydantic.BaseModel):
+    items: dict[str, int]
+    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
+
+
+@fa.workflow
+async def checkout(order: Stamped) -> uuid.UUID:
+    await ship(Order(item="charge"))
+    await ship(Order(item="ship"))
+    return order.id
+
+
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_an_interrupted_run_is_found_by_the_same_input(is_listed):
+    """Its arguments have other bytes. Versions up to 0.3 kept no list of such runs."""
+    INTERRUPT.add("ship")
+    first = Stamped(items={"tea": 1, "jam": 2})
+    with pytest.raises(KeyboardInterrupt):
+        fa.run(checkout, first, data="data")
+    if not is_listed:
+        config = fa.NodeConfig(data=Path("data"), listen="127.0.0.1:0", bootstrap=True)
+        with fa.sync.Node(fa.App([checkout]), config) as node:
+            assert node.client.variable("flowactor.run/awaited", list[str]).delete()
+    assert fa.run(checkout, Stamped(items={"tea": 2}), data="data") != first.id
+    assert fa.run(checkout, Stamped(items={"jam": 2, "tea": 1}), data="data") == first.id
+    assert CALLS.count("charge") == 2
+
+
+@fa.step(retry=fa.RetryPolicy(initial_interval=0.01))
+def misspelled() -> None:
+    if fa.step_info().attempt < 4:
+        raise NameError("name 'pritn' is not defined")
+
+
+def test_a_step_that_keeps_failing_shows_its_traceback_once(caplog):
+    """The first warning also says how to stop the retries, and the others take one line each."""
+    fa.run(misspelled.run)
+    first, *others = (x.getMessage() for x in caplog.records if "attempt failed" in x.getMessage())
+    assert "in misspelled" in first
+    assert "press Ctrl-C" in first
+    assert [text.count("\n") for text in others] == [0, 0]

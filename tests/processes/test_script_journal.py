@@ -1,0 +1,130 @@
+"""Scripts with several ``fa.run`` calls, which end in different ways and are run again."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from flowactor.security.key_file import format_ring
+from flowactor.security.keys import KeyRing
+
+pytestmark = pytest.mark.long
+
+PRELUDE = """\
+import os, signal, sys, time, uuid
+import pydantic
+import flowactor as fa
+
+END = os.environ["END"]
+
+class Mail(pydantic.BaseModel):
+    to: str
+    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
+
+@fa.step
+def send(mail: Mail) -> None:
+    if mail.to == "z":
+        exec(END)
+    print(mail.to, end="", flush=True)
+
+@fa.workflow
+async def welcome(mail: Mail) -> None:
+    await send(mail)
+
+"""
+KILL = "os.kill(os.getpid(), 9)"
+FAIL = "raise fa.NonRetryableError('no such address')"
+LOOP = "for to in {!r}: fa.run(welcome, Mail(to=to))\n"
+
+
+class Script:
+    """Each call executes it, and returns the mails that it has sent."""
+
+    def __init__(self, folder: Path, code: str, name: str = "mail.py") -> None:
+        self.path, self.errors = folder / name, ""
+        self.path.write_text(PRELUDE + code)
+
+    def __call__(self, end: str = "") -> str:
+        done = subprocess.run(
+            [sys.executable, self.path.name],
+            cwd=self.path.parent,
+            env=os.environ | {"END": end},
+            text=True,
+            capture_output=True,
+            timeout=50,
+            check=False,
+        )
+        self.errors = done.stderr
+        assert end or done.returncode == 0, done.stderr
+        return done.stdout
+
+
+def test_a_killed_script_does_not_repeat_its_finished_runs(tmp_path):
+    """This holds for duplicates, new defaults and a torn journal. A normal end starts afresh."""
+    script = Script(tmp_path, LOOP.format("abazc"))
+    assert script(KILL) == "aba"
+    (journal,) = tmp_path.glob(".flowactor/scripts/*/*.journal")
+    journal.write_bytes(journal.read_bytes() + b"\0\0\1\0torn")
+    assert script(KILL) == ""
+    assert script.errors.count(f"delete {journal}") == 1
+    assert (script(), script()) == ("zc", "abazc")
+
+
+@pytest.mark.parametrize(
+    ("end", "then"),
+    [(KILL, ""), ("raise KeyboardInterrupt", ""), ("1 / 0", ""), ("sys.exit(1)", "ab")],
+)
+def test_only_a_script_that_was_cut_short_continues(tmp_path, end, then):
+    """The script ends between two calls, when no run is open."""
+    script = Script(tmp_path, LOOP.format("ab") + "exec(END)")
+    assert (script(end), script()) == ("ab", then)
+
+
+def test_a_script_that_catches_ctrl_c_continues(tmp_path):
+    """Click does that, and then calls ``sys.exit``."""
+    script = Script(tmp_path, f"try:\n {LOOP.format('az')}except KeyboardInterrupt: sys.exit(1)")
+    assert (script("os.kill(os.getpid(), signal.SIGINT); time.sleep(2); 1 / 0"), script()) == (
+        "a",
+        "z",
+    )
+
+
+def test_a_failed_run_is_tried_again_without_the_others(tmp_path):
+    """Its error has ended the script."""
+    script = Script(tmp_path, LOOP.format("azb"))
+    assert (script(FAIL), script(FAIL), script()) == ("a", "", "zb")
+
+
+def test_stored_outcomes_cannot_make_a_script_fail_forever(tmp_path):
+    """After an execution that only reused outcomes and failed again, the next one starts afresh."""
+    script = Script(tmp_path, LOOP.format("ab") + "exec(END)")
+    assert [script("1 / 0") for _ in range(3)] == ["ab", "", "ab"]
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        LOOP.format("aa"),
+        "import socket; server = socket.create_server(('127.0.0.1', 0))\n" + LOOP.format("ab"),
+        "sys.ps1 = '>>> '\n" + LOOP.format("ab"),
+        "import pytest\n" + LOOP.format("ab"),
+    ],
+    ids=["polling", "server", "notebook", "pytest"],
+)
+def test_other_programs_always_get_new_runs(tmp_path, code):
+    """They would not make the same calls again, or want new answers to them."""
+    script = Script(tmp_path, code + "exec(END)")
+    assert script(KILL) == script() != ""
+
+
+def test_each_script_has_its_own_encrypted_journal(tmp_path):
+    """Two scripts share a directory, and the arguments appear in none of its files."""
+    (tmp_path / "keys").write_bytes(format_ring(KeyRing(b"1" * 32, {"k": b"2" * 32}, "k")))
+    (tmp_path / "keys").chmod(0o600)
+    code = "fa.run(welcome, Mail(to='secret'), data='data', keys='keys'); exec(END)"
+    one, other = Script(tmp_path, code), Script(tmp_path, code, "other.py")
+    assert (one(KILL), other()) == ("secret", "secret")
+    assert not any(b"secret" in path.read_bytes() for path in tmp_path.glob("data/*.*"))
+    assert one() == ""
