@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from flowactor.client.version_uses import VersionUse
     from flowactor.cluster.protocol.calls import FailedMessage
     from flowactor.cluster.protocol.problems import Problem
+    from flowactor.codec.class_changes import changed
     from flowactor.codec.converters import register_converter
     from flowactor.codec.values import decode_value, encode_value
     from flowactor.errors import (
@@ -265,6 +266,7 @@ __all__ = [
     "WorldError",
     "actor",
     "call",
+    "changed",
     "checkpoint",
     "compute",
     "connect",

@@ -20,6 +20,7 @@ import cbor2
 from cbor2 import CBORTag
 
 from flowactor.codec.cbor import FrozenMap, load_one
+from flowactor.codec.description_envelope import without_description
 from flowactor.codec.payload_forms import (
     ARRAYS,
     DEPTH_MAX,
@@ -89,6 +90,7 @@ def comparable(data: bytes) -> bytes:
     """Bytes that are equal for two payloads that differ only in their form, or in the order of
     their dicts. Bytes that are not a payload stay as they are.
     """
+    data = without_description(data)
     try:
         plain = expanded(load_one(data, depth_max=DEPTH_MAX))
         try:

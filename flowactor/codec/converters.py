@@ -4,7 +4,13 @@ import sys
 from collections.abc import Callable
 from typing import TypeVar
 
-from flowactor.codec import payload_decoder, payload_encoder, payload_readers, payload_writers
+from flowactor.codec import (
+    descriptions,
+    payload_decoder,
+    payload_encoder,
+    payload_readers,
+    payload_writers,
+)
 from flowactor.codec.declared_classes import declare
 from flowactor.codec.payload_converters import Converter, add_converter
 from flowactor.codec.value_classes import announce
@@ -38,7 +44,13 @@ def register_converter(cls: type[T], *, encode: Callable[[T], S], decode: Callab
     """
     converter = Converter(cls, encode, decode)
     add_converter(converter)
-    for module in (payload_encoder, payload_decoder, payload_writers, payload_readers):
+    for module in (
+        descriptions,
+        payload_encoder,
+        payload_decoder,
+        payload_writers,
+        payload_readers,
+    ):
         module.use_new_converters()
     declare(cls)
     if _belongs_to_program(cls, sys._getframe(1).f_globals.get("__name__", "")):  # noqa: SLF001

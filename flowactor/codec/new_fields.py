@@ -6,6 +6,7 @@ from typing import Any, Final
 import cbor2
 
 from flowactor.codec.cbor import load_one
+from flowactor.codec.description_envelope import HEAD, split_description, without_description
 from flowactor.codec.payload_forms import ARRAYS, DEPTH_MAX, NO_FIRST_FORM, annotated, is_annotated
 
 _MODEL_PARTS: Final = 4
@@ -19,8 +20,10 @@ def with_new_fields_unset(data: bytes, other: bytes) -> bytes:
     Raises:
         Exception: a payload is malformed; see ``load_one``.
     """
+    (data, tail), other = split_description(data), without_description(other)
     plain, other_plain = (load_one(x, depth_max=DEPTH_MAX, immutable=True) for x in (data, other))
-    return cbor2.dumps(_unset(plain, other_plain), canonical=True)
+    value = cbor2.dumps(_unset(plain, other_plain), canonical=True)
+    return HEAD + value + tail if tail else value
 
 
 def _unset(plain: Any, other: Any) -> Any:

@@ -18,7 +18,7 @@ from typing import Any, Final
 import attrs
 
 from flowactor.codec.payload_converters import has_converter
-from flowactor.codec.payload_fields import layout_of
+from flowactor.codec.payload_fields import has_cattrs_overrides, layout_of
 from flowactor.codec.payload_forms import DEPTH_MAX
 from flowactor.codec.payload_kinds import base_of
 from flowactor.codec.payload_models import declared_fields
@@ -150,12 +150,8 @@ def object_hints(cls: Any) -> dict[str, Any] | None:
         attrs.fields(cls) if attrs.has(cls) else dataclasses.fields(typing.cast("Any", cls))
     )
     hints = {field.name: resolved.get(field.name, field.type) for field in fields}
-    for hint in hints.values():
-        is_for_cattrs = any(
-            type(item).__module__.startswith("cattrs") for item in getattr(hint, "__metadata__", ())
-        )
-        if is_for_cattrs or hint is None or isinstance(hint, str):
-            return None
+    if has_cattrs_overrides(cls) or any(x is None or isinstance(x, str) for x in hints.values()):
+        return None
     return {name: bare(hint) for name, hint in hints.items()}
 
 

@@ -5,6 +5,7 @@ here, and only for unusual values, so that ordinary ones pay nothing.
 """
 
 import threading
+from contextvars import ContextVar
 from typing import Any, Final
 
 from flowactor.limits import LEVEL
@@ -36,6 +37,12 @@ NUMPY_VALUES: Final = 6
 refuses them in requests and results of steps, because older nodes could not read them.
 """
 
+DESCRIBED_VALUES: Final = 7
+"""Runs and messages that begin at this level or a later one record each value with a description of
+its types (``descriptions``), and are parked if it could have another meaning today. They refuse
+values that would not come back equal, and keep the attributes that a constructor has set.
+"""
+
 
 class _Active(threading.local):
     scheduler: Any = None
@@ -43,6 +50,9 @@ class _Active(threading.local):
 
 ACTIVE: Final = _Active()
 """The scheduler of the run whose code this thread executes. See ``workflow.engine.context``."""
+
+STEP_INFO: Final[ContextVar[Any]] = ContextVar("flowactor_step_info")
+"""The step whose body is executing. See ``workflow.step_calls``."""
 
 
 class _Call(threading.local):
@@ -55,6 +65,9 @@ class _Call(threading.local):
         refusal: why that value must be refused, even if the error was caught on the way, as a union
             does when it tries its next member.
         elements: how many elements the ranges and networks in that value stand for.
+        named: the classes whose names the encoder has written, because no hint names them.
+        doubts: see ``class_changes.collecting_doubts``.
+        in_attributes: the encoder is inside an attribute that is not a field.
     """
 
     level = LEVEL
@@ -62,6 +75,9 @@ class _Call(threading.local):
     source = ""
     refusal = ""
     elements = 0
+    named: frozenset[type] = frozenset()
+    doubts: list[str] | None = None
+    in_attributes = False
 
 
 CALL: Final = _Call()

@@ -253,6 +253,10 @@ class Reader:
     def lazily(self, hint: Any) -> Decode:
         return lambda value, _: self.hook(hint)(value, bare(hint))
 
+    def lazy_hints(self, hint: Any) -> dict[str, Any]:
+        """The fields of a class that are decoded through ``hook`` instead of by cattrs."""
+        return text_hints(hint)
+
     def any(self, value: Any, _: Any = None) -> Any:
         kind = type(value)
         if kind in BUILTIN or kind in TEXTS:
@@ -355,7 +359,7 @@ class Reader:
         # Shown as JSON, an object has the fields that are no parameters, too.
         others = {field.name for field in layout_of(cls).fields if not field.is_parameter}
         others_hints = field_hints(hint) if others else {}
-        texts = text_hints(hint)
+        texts = self.lazy_hints(hint)
         lazy: Any = {name: override(struct_hook=self.lazily(x)) for name, x in texts.items()}
         read = make_dict_structure_fn(
             hint,
@@ -666,19 +670,17 @@ class Reader:
         plain: Any = {} if first is NO_FIRST_FORM else untagged(first, name)
         values = self.fields({**plain, **others}, field_hints(hint))
         cls = origin_of(hint)
-        if (
-            initialize
-            and len(rest) == _WITH_ATTRIBUTES
-            and len(values) == len(layout_of(cls).fields)
-        ):
-            check_rebuild(cls, values)
-            made = rebuild(cls, values, initialize=False)
-            set_attributes(made, self.any(rest[2]))
-            return made
+        attributes = rest[-1] if initialize and len(rest) >= _WITH_ATTRIBUTES else None
+        if attributes is not None and len(rest) == _WITH_ATTRIBUTES:
+            layout = layout_of(cls)
+            initialize = len(values) < len(layout.fields) and not layout.has_other_parameters
         if initialize:
             check_constructor(cls, values)
         check_rebuild(cls, values)
-        return rebuild(cls, values, initialize=initialize)
+        made = rebuild(cls, values, initialize=initialize)
+        if attributes is not None:
+            set_attributes(made, self.any(attributes))
+        return made
 
     def with_own_types(self, made: Any, items: Any, hint: Any) -> Any:
         """Correct a named tuple that was written without a hint. Its items name their own types,
@@ -747,7 +749,9 @@ def _check_content(base: type, content: Any) -> None:
 
 _MODEL_PARTS: Final = 4
 _WITH_ATTRIBUTES: Final = 3
-"""The parts of an object whose sender has added the attributes that its constructor sets."""
+"""The parts of an object that is rebuilt from its attributes, without its constructor. With more
+parts, the constructor runs first. See ``payload_encoder._all_fields``.
+"""
 _BUILT: Final = (set, frozenset, collections.deque)
 _READER: Final = Reader()
 _STRICT_READER: Final = Reader(strict=True)

@@ -24,6 +24,7 @@ from flowactor.codec.declared_classes import is_declared, note_sent
 from flowactor.codec.payload_context import (
     CALL,
     CONVERTER_ADVICE,
+    DESCRIBED_VALUES,
     FAITHFUL_VALUES,
     NUMPY_VALUES,
     level_in_effect,
@@ -32,10 +33,11 @@ from flowactor.codec.payload_converters import CONVERTERS, Converter, converter_
 from flowactor.codec.payload_fields import (
     Layout,
     field_hints,
-    has_own_state,
     layout_of,
+    own_state,
     rebuild,
     text_hints,
+    undefined_type,
 )
 from flowactor.codec.payload_forms import (
     NO_FIRST_FORM,
@@ -145,6 +147,11 @@ def _advice(value: Any) -> str:
 def _is_faithful() -> bool:
     """False for a run that started before subclasses were stored faithfully."""
     return level_in_effect(CALL.level) >= FAITHFUL_VALUES
+
+
+def _is_described() -> bool:
+    """False for a run that started before values were stored with a description."""
+    return level_in_effect(CALL.level) >= DESCRIBED_VALUES
 
 
 def _changed(value: Any, plain: Any) -> TypeMismatch:
@@ -258,6 +265,13 @@ def findable(cls: type) -> str:
             "define it at the top of a module, or name it in a type hint",
             unencodable=True,
         )
+    return _noted(cls)
+
+
+def _noted(cls: type) -> str:
+    """Return the name of a class that a value is about to name."""
+    if cls not in CALL.named:
+        CALL.named |= {cls}
     if CALL.is_request:
         note_sent(cls)
     return type_name(cls)
@@ -384,7 +398,9 @@ def _with_class(value: Any, declared: type | None, first: Any, **rest: Any) -> A
         rest["state"] = {name: _encode_any(item) for name, item in state.items()}
     if (attributes := _other_attributes(value)) and _is_faithful():
         rest["attributes"] = {name: _encode_any(item) for name, item in attributes.items()}
-    if CALL.is_request:
+    if is_named_tuple(kind):
+        _noted(kind)
+    elif CALL.is_request:
         note_sent(kind)
     return annotated(type_name(kind), first, rest or None)
 
@@ -491,9 +507,7 @@ def _mapping_encoder(hint: Any, _: Any) -> Encode:
 
 def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
     cls = origin_of(hint)
-    texts = text_hints(hint)
-    lazy: Any = {name: override(unstruct_hook=_lazily(inner)) for name, inner in texts.items()}
-    write = make_dict_unstructure_fn(hint, converter, **lazy)
+    write = _fields_encoder(hint, converter)
     layout = layout_of(cls)
     has_content = issubclass(cls, _CONTENT)
     is_deque = issubclass(cls, collections.deque)
@@ -524,6 +538,33 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
     return encode
 
 
+def _fields_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
+    """Converts the fields that are parameters of the constructor to a map."""
+    cls = origin_of(hint)
+
+    def made_of(hints: Mapping[str, Any]) -> Encode:
+        lazy: Any = {name: override(unstruct_hook=_lazily(inner)) for name, inner in hints.items()}
+        try:
+            return make_dict_unstructure_fn(hint, converter, **lazy)
+        except NameError as error:
+            if _is_described():
+                raise undefined_type(cls, error) from None
+            raise
+
+    write = made_of(text_hints(hint))
+    hints = field_hints(hint)
+    # cattrs encodes a type variable by the class of the value, without naming that class.
+    open_hints = {name: found for name, found in hints.items() if _has_variable(found)}
+    if not open_hints:
+        return write
+    write_named = made_of(text_hints(hint) | open_hints)
+    return lambda value: (write_named if _is_described() else write)(value)
+
+
+def _has_variable(hint: Any) -> bool:
+    return isinstance(hint, typing.TypeVar) or any(map(_has_variable, typing.get_args(hint)))
+
+
 def is_undeclared_in_request(cls: type) -> bool:
     """True if the node will have to rebuild objects of this class without running its code."""
     return CALL.is_request and not is_declared(cls)
@@ -549,9 +590,14 @@ def _field_encoders(hint: Any, layout: Layout) -> dict[str, Encode]:
 def _all_fields(value: Any, layout: Layout, fields: Mapping[str, Encode], write: Encode) -> Any:
     """An object that its constructor would not rebuild: also with its fields that are no
     parameters.
+
+    The last part of its annotation is ``[other fields, whether it has attributes]``. The attributes
+    follow in third place if the constructor must not run, and otherwise in fifth place, which older
+    versions ignore. Four parts would be a model.
     """
-    initialize = has_own_state(value, layout)
-    attributes = _constructed_attributes(value, layout) if initialize else []
+    initialize = bool(own_state(value, layout))
+    store = _stored_attributes if _is_described() else _constructed_attributes
+    attributes = store(value, layout) if initialize else []
     try:
         first = write(value)
         names = [field.name for field in layout.fields if not field.is_parameter]
@@ -561,8 +607,68 @@ def _all_fields(value: Any, layout: Layout, fields: Mapping[str, Encode], write:
     return annotated(type_name(type(value)), first, [others, initialize, *attributes])
 
 
+def _stored_attributes(value: Any, layout: Layout) -> list[Any]:
+    """The parts of an annotation that hold the attributes which are not fields.
+
+    The constructor could give them other values the next time, so they are stored. It runs all the
+    same if it can, for attributes that cannot be stored, such as a lock, and for newer ones.
+    """
+    cls, state = type(value), own_state(value, layout)
+    stored = _storable(state)
+    left = state.keys() - stored.keys()
+    if not left and is_undeclared_in_request(cls):
+        return [stored]
+    try:
+        made = rebuild(cls, {name: getattr(value, name) for name in layout.names}, initialize=True)
+    except Exception as error:  # runs users' code
+        if not left:
+            return [stored]
+        reason = f"its constructor does not accept its own fields again ({first_mismatch(error)})"
+        raise _lost_attribute(cls, min(left), reason) from error
+    for name in sorted(left) if layout.has_other_parameters else ():
+        if not _may_be_equal(state[name], vars(made).get(name)):
+            raise _lost_attribute(cls, name, "its constructor needs more than the fields to set it")
+    return [None, None, stored]
+
+
+def _storable(attributes: Mapping[str, Any]) -> dict[str, Any]:
+    """The wire forms of the attributes that can be stored."""
+    found, is_nested = {}, CALL.in_attributes
+    CALL.in_attributes = True
+    try:
+        for name, item in attributes.items():
+            try:
+                found[name] = _encode_any(item)
+            except TypeMismatch:
+                continue
+            except RecursionError:  # it refers back to its owner
+                if is_nested:
+                    raise
+    finally:
+        CALL.in_attributes = is_nested
+    return found
+
+
+def _may_be_equal(first: Any, second: Any) -> bool:
+    """False if two values differ by their type, or by their own comparison."""
+    if type(first) is not type(second):
+        return False
+    with suppress(Exception):  # users' code
+        return type(first).__eq__ is object.__eq__ or bool(first == second)
+    return True
+
+
+def _lost_attribute(cls: type, name: str, reason: str) -> TypeMismatch:
+    return TypeMismatch(
+        f"the attribute {name!r} of {type_name(cls)} cannot be stored, and {reason}: compute it in"
+        " a property",
+        unencodable=True,
+    )
+
+
 def _constructed_attributes(value: Any, layout: Layout) -> list[Any]:
-    """Check that an object can be rebuilt whose constructor sets attributes that are not fields.
+    """For older runs: check that an object can be rebuilt whose constructor sets attributes that
+    are not fields.
 
     Returns:
         A list with the wire form of these attributes if the node may not call the constructor, and
@@ -635,6 +741,19 @@ def _enum_encoder(cls: Any, _: Any) -> Encode:
         if type(value) is not cls:
             raise unstorable(value) or expected(type_name(cls), value)
         return _encode_member(value)
+
+    return encode
+
+
+def _literal_encoder(hint: Any, _: Any) -> Encode:
+    allowed = typing.get_args(hint)
+    convert = cattrs.Converter().get_unstructure_hook(hint)
+
+    def encode(value: Any) -> Any:
+        is_allowed = isinstance(value, (*BUILTIN, enum.Enum)) and value in allowed
+        if not is_allowed and _is_described():
+            raise unstorable(value) or expected(describe(hint), value)
+        return convert(value)
 
     return encode
 
@@ -768,6 +887,7 @@ def _make_converter() -> cattrs.Converter:
     register(is_tuple, _tuple_encoder)
     register(is_mapping, _mapping_encoder)
     register(is_enum, _enum_encoder)
+    register(lambda hint: origin_of(hint) is typing.Literal, _literal_encoder)
     register(is_typed_pattern, lambda hint: _kind_encoder(origin_of(hint)))
     register(is_union, _union_encoder)
     register(is_any, lambda _: _encode_any)

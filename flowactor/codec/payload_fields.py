@@ -9,6 +9,9 @@ second time, and ``__post_init__`` would compute again what was changed since.
 import copy
 import dataclasses
 import functools
+import inspect
+import re
+import types
 import typing
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Optional, TypeVar
@@ -16,7 +19,16 @@ from typing import Any, Final, Optional, TypeVar
 import attrs
 from attrs import frozen
 
-from flowactor.codec.payload_types import TypeMismatch, is_fielded, origin_of
+from flowactor.codec.payload_types import (
+    TypeMismatch,
+    is_enum,
+    is_fielded,
+    is_model,
+    is_named_tuple,
+    is_typed_dict,
+    origin_of,
+    type_name,
+)
 from flowactor.codec.value_classes import announce
 from flowactor.lazy_annotations import read_annotations
 
@@ -45,11 +57,13 @@ class Layout:
     Attributes:
         is_plain: see above.
         has_initializer: code of the user runs in the constructor, and may set other attributes.
+        has_other_parameters: the constructor takes more than the fields, such as an ``InitVar``.
     """
 
     fields: tuple[Field, ...]
     is_plain: bool
     has_initializer: bool
+    has_other_parameters: bool
 
     @property
     def names(self) -> frozenset[str]:
@@ -62,10 +76,55 @@ def layout_of(cls: type) -> Layout:
     announce(cls)
     fields = _attrs_fields(cls) if attrs.has(cls) else _dataclass_fields(cls)
     hooks = ("__attrs_pre_init__", "__attrs_post_init__", "__post_init__")
-    has_initializer = any(hasattr(cls, hook) for hook in hooks) or not _is_generated(cls)
+    has_initializer = (
+        any(hasattr(cls, hook) for hook in hooks)
+        or not _is_generated(cls.__init__)  # type: ignore[misc]
+        or _has_own_setattr(cls)
+    )
     converts = attrs.has(cls) and any(field.converter for field in attrs.fields(cls))
     is_plain = not has_initializer and not converts and all(f.is_parameter for f in fields)
-    return Layout(fields, is_plain, has_initializer)
+    code = getattr(cls.__init__, "__code__", None)  # type: ignore[misc]
+    parameters = code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount] if code else ()
+    has_other_parameters = not {field.alias for field in fields}.issuperset(parameters)
+    return Layout(fields, is_plain, has_initializer, has_other_parameters)
+
+
+def field_names(cls: Any) -> list[str] | None:
+    """The names of the fields or members of a class. None if it has none, or may get more."""
+    if is_model(cls):
+        return [*cls.model_fields, *cls.__private_attributes__]
+    if is_enum(cls):
+        return [*cls.__members__]
+    if is_named_tuple(cls):
+        return [*cls._fields]
+    if is_typed_dict(cls):
+        return [*cls.__required_keys__, *cls.__optional_keys__]
+    if "__attrs_attrs__" in vars(cls):
+        return [field.name for field in attrs.fields(cls)]
+    is_dataclass = "__dataclass_fields__" in vars(cls)  # a subclass may not be decorated yet
+    return [field.name for field in dataclasses.fields(cls)] if is_dataclass else None
+
+
+def descriptor_fields(cls: type) -> list[str]:
+    """The fields of a dataclass or an attrs class for which an assignment runs a descriptor."""
+    kinds = (
+        (field.name, type(inspect.getattr_static(cls, field.name, None)))
+        for field in layout_of(cls).fields
+    )
+    return [
+        name
+        for name, kind in kinds
+        if hasattr(kind, "__set__") and kind is not types.MemberDescriptorType
+    ]
+
+
+def has_cattrs_overrides(cls: Any) -> bool:
+    """True if an annotation tells cattrs to rename or omit a field."""
+    return is_fielded(cls) and any(
+        type(item).__module__.startswith("cattrs")
+        for hint in field_hints(cls).values()
+        for item in getattr(hint, "__metadata__", ())
+    )
 
 
 def _attrs_fields(cls: Any) -> tuple[Field, ...]:
@@ -100,23 +159,34 @@ def _dataclass_default(field: dataclasses.Field[Any]) -> Callable[[Any], Any] | 
     return None
 
 
-def _is_generated(cls: type) -> bool:
-    code = getattr(cls.__init__, "__code__", None)  # type: ignore[misc]
+def _is_generated(method: object) -> bool:
+    code = getattr(method, "__code__", None)
     return code is not None and code.co_filename.startswith(_GENERATED)
 
 
-def has_own_state(value: Any, layout: Layout) -> bool:
-    """True if the constructor set attributes that are no fields, such as a cache."""
+def _has_own_setattr(cls: type) -> bool:
+    """True if the author has written ``__setattr__``, which may convert what it is given."""
+    method = cls.__setattr__
+    return (
+        isinstance(method, types.FunctionType)
+        and "__create_fn__" not in method.__code__.co_qualname
+        and not method.__module__.startswith("attr.")
+    )
+
+
+def own_state(value: Any, layout: Layout) -> dict[str, Any]:
+    """The attributes that are not fields, if the constructor may have set them."""
     state = getattr(value, "__dict__", None)
     if not state or not layout.has_initializer:
-        return False
+        return {}
     cls, names = type(value), layout.names
-    return any(
-        name not in names
-        and name != _HASH
+    return {
+        name: item
+        for name, item in state.items()
+        if name not in names
+        and name not in (_HASH, "__orig_class__")
         and not isinstance(getattr(cls, name, None), functools.cached_property)
-        for name in state
-    )
+    }
 
 
 def rebuild(cls: Any, values: Mapping[str, Any], *, initialize: bool) -> Any:
@@ -191,6 +261,19 @@ def field_hints(hint: Any) -> dict[str, Any]:
             if field.allows_none:  # ``count: int = None``
                 hints[field.name] = Optional[hints.get(field.name, Any)]  # noqa: UP045
     return hints
+
+
+def undefined_type(cls: Any, error: NameError) -> TypeMismatch:
+    """The error for a class with a type hint that names something that does not exist."""
+    hints = {k: x for base in reversed(cls.__mro__) for k, x in read_annotations(base).items()}
+    word = re.compile(rf"\b{re.escape(error.name or '')}\b")
+    field = next((name for name, hint in hints.items() if word.search(str(hint))), "?")
+    return TypeMismatch(
+        f"the type of the field {field!r} of {type_name(cls)} names {error.name!r}, which is not"
+        " defined when the program runs: define or import it at the top of that module, outside"
+        " of `if TYPE_CHECKING:`",
+        unencodable=True,
+    )
 
 
 def text_hints(hint: Any) -> dict[str, Any]:

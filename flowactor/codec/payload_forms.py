@@ -17,6 +17,7 @@ import cbor2
 from cbor2 import CBORTag
 
 from flowactor.codec.cbor import FrozenMap, load_one
+from flowactor.codec.description_envelope import without_description
 
 T = TypeVar("T")
 
@@ -39,6 +40,9 @@ UNDECLARED: Final = "typing.Any"
 defaults, and types such as ``PastDate`` exist only for validation.
 """
 
+LEFT_OUT_NAME: Final = "default"
+"""Marks an argument that was left out, although a later one is given."""
+
 ARRAYS: Final = (tuple, list)
 """For ``isinstance``, where ``tuple | list`` would build a union at every call."""
 
@@ -47,6 +51,24 @@ _ANNOTATION: Final = b"\xd8\x1b\x83"
 """Tag 27 of an array of three. Plain objects with a type name have two."""
 _FIRST_NAME: Final = re.compile(rb"[\x81-\x97]{1,9}\xd8\x1b\x83([\x61-\x77]|\x78.)", re.DOTALL)
 """Short arrays that begin with an annotation, and the length of its type name."""
+
+
+@attrs.define(eq=False, repr=False)
+class Stored:
+    """A part of a wire form together with the type that it was written with (``changed_reader``).
+
+    Attributes:
+        reading: the state that all parts of the payload share.
+        keeps_type: the value keeps its type even if the reader's hint does not name it.
+    """
+
+    plain: Any
+    type: Any
+    reading: Any
+    keeps_type: bool
+
+    def __repr__(self) -> str:
+        return repr(self.plain)
 
 
 def annotated(name: str, first: Any, rest: Any = None) -> CBORTag:
@@ -95,8 +117,9 @@ def first_form_of(plain: Any) -> Any:
 
 def first_form(data: bytes) -> bytes:
     """The bytes that the first release writes for this payload. A payload with a value that it
-    could not store, or that is malformed, stays as it is.
+    could not store, or that is malformed, only loses its description.
     """
+    data = without_description(data)
     if not may_be_annotated(data) or _begins_without_first_form(data):
         return data
     try:

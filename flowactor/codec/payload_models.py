@@ -6,11 +6,12 @@ from typing import Any, Final
 
 from cbor2 import CBORTag
 
-from flowactor.codec.payload_context import FAITHFUL_VALUES, level_in_effect
+from flowactor.codec.payload_context import CALL, DESCRIBED_VALUES, FAITHFUL_VALUES, level_in_effect
 from flowactor.codec.payload_forms import (
     ARRAYS,
     NO_FIRST_FORM,
     UNDECLARED,
+    Stored,
     annotated,
     is_annotated,
     reordered,
@@ -66,6 +67,13 @@ def model_fields(model: Any) -> Iterator[tuple[str, Any, Any]]:
 def model_parts(model: Any, to_wire: Hook) -> list[Any]:
     """The fields, the names of those that were given, extra fields, and private attributes."""
     declared, any_to_wire = declared_fields(type(model)), to_wire(Any)
+    missing = [name for name in declared if name not in model.__dict__]
+    if missing and level_in_effect(CALL.level) >= DESCRIBED_VALUES:
+        raise TypeMismatch(
+            f"this {type_name(type(model))} has no value for its field {missing[0]!r}, so it could"
+            " not be read back: pass every required field to model_construct()",
+            unencodable=True,
+        )
 
     def encode(value: Any, annotation: Any) -> Any:
         try:
@@ -110,10 +118,12 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
     extra, private = any_from_wire(extra), any_from_wire(private)
     if not all(part is None or type(part) is dict for part in (extra, private)):
         raise TypeMismatch(f"the attributes of {type_name(cls)} are malformed")
+    if extra is None and cls.model_config.get("extra") == "allow":
+        extra = {}
     check_methods(cls, "__new__", *OBJECT_HOOKS)
     if (
         values.keys() != declared.keys()
-        or (private or {}).keys() < cls.__private_attributes__.keys()
+        or cls.__private_attributes__.keys() - (private or {}).keys()
     ):
         check_validation(cls)
         newest = cls.model_construct(**values)
@@ -127,6 +137,7 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
     object.__setattr__(made, _SET, set(given) & (values.keys() | (extra or {}).keys()))
     if not cls.__pydantic_root_model__:
         object.__setattr__(made, _EXTRA, extra)
+    if private is not None or not cls.__pydantic_root_model__:
         object.__setattr__(made, _PRIVATE, private)
     return made
 
@@ -143,9 +154,11 @@ def with_enum_values(value: Any, plain: Any) -> Any:
     name, the field held a plain value, and decoding has turned that value into a member.
     """
     kind = type(value)
+    if type(plain) is Stored:
+        plain = plain.plain
     if isinstance(value, enum.Enum):
         was_plain = type(plain) in BUILTIN and isinstance(value, type(plain))
-        return plain if was_plain and level_in_effect(LEVEL) >= FAITHFUL_VALUES else value
+        return value.value if was_plain and level_in_effect(LEVEL) >= FAITHFUL_VALUES else value
     if kind in ARRAYS and isinstance(plain, ARRAYS):
         return kind(map(with_enum_values, value, plain))
     if kind in (set, frozenset) and isinstance(plain, ARRAYS):

@@ -6,11 +6,13 @@ and ``dict``. Nobody else has a reference to the latter, so a reader may return 
 
 import typing
 from collections.abc import Callable
+from itertools import product
 from typing import Any, Final
 
 from cbor2 import CBORTag
 
 from flowactor.codec.cbor import FrozenMap
+from flowactor.codec.changed_reader import read_undescribed
 from flowactor.codec.compact_form import MODEL_KEY, expanded
 from flowactor.codec.payload_code import (
     ATOMS,
@@ -103,9 +105,12 @@ class _Readers:
     Args:
         strict: refuse fields that a class does not have.
         short: accept short models.
+        undescribed: the payloads were recorded without a description, so their classes may have
+            changed unnoticed.
     """
 
-    def __init__(self, *, strict: bool, short: bool) -> None:
+    def __init__(self, *, strict: bool, short: bool, undescribed: bool) -> None:
+        self._undescribed: Final = undescribed
         self._strict: Final = strict
         self._short: Final = short
         self._by_hint: Final = Functions(self._make)
@@ -117,6 +122,8 @@ class _Readers:
         return read if is_tree is None else lambda plain: plain if is_tree(plain) else read(plain)
 
     def _by_reference(self, hint: Any) -> Function:
+        if self._undescribed:
+            return lambda x: read_undescribed(expanded(x) if self._short else x, hint)
         return lambda x: decoder_of(hint, self._strict)(expanded(x) if self._short else x)
 
     def _make(self, hint: Any) -> Function:
@@ -262,8 +269,10 @@ class _Readers:
         if self._short:
             lines += ["elif type(plain) in MAPS:", *indented(short)]
         lines.append(f"else: {_OTHER}")
+        if cls.model_config.get("extra") == "allow":
+            lines.append("if extra is None: extra = {}")
         if cls.__private_attributes__:
-            lines.append(f"if (private or {{}}).keys() < {private_names}: {_OTHER}")
+            lines.append(f"if (private or {{}}).keys() != {private_names}: {_OTHER}")
         check = f"if type({{x}}) is CBORTag and {{x}}.value[0] == {UNDECLARED!r}: {_OTHER}"
         values = ", ".join(f"{field!r}: x{index}" for index, field in enumerate(hints))
         lines += self._fields(hints, source, check)
@@ -336,20 +345,23 @@ class _Readers:
         return [*lines, _OTHER]
 
 
-_READERS: Final[dict[tuple[bool, bool], _Readers]] = {}
+_READERS: Final[dict[tuple[bool, bool, bool], _Readers]] = {}
 
 
 def use_new_converters() -> None:
     """Discard the generated code, which may not know a class's new converter."""
-    for strict, short in ((False, False), (False, True), (True, False)):
-        _READERS[strict, short] = _Readers(strict=strict, short=short)
+    for strict, short, undescribed in product((False, True), repeat=3):
+        readers = _Readers(strict=strict, short=short, undescribed=undescribed)
+        _READERS[strict, short, undescribed] = readers
 
 
-def reader_of(hint: Any, strict: bool, short: bool) -> Callable[[Any], Any]:
+def reader_of(
+    hint: Any, strict: bool, short: bool, undescribed: bool = False
+) -> Callable[[Any], Any]:
     """The function that converts a wire form to a value of this type. If it raises any exception,
-    the caller must use the reference. For ``strict`` and ``short`` see ``_Readers``.
+    the caller must use the reference. For the flags see ``_Readers``.
     """
-    return _READERS[strict, short].roots[hint]
+    return _READERS[strict, short, undescribed].roots[hint]
 
 
 use_new_converters()

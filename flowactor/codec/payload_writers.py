@@ -233,8 +233,7 @@ class _Writers:
     def _part(self, hint: Any, source: Source, otherwise: str = "") -> list[str]:
         """Lines that write the variable ``x``."""
         hint = bare(hint)
-        shape = shape_of(hint)
-        atoms = KEYS if shape is Shape.LITERAL else atom_types(hint)
+        shape, atoms = shape_of(hint), atom_types(hint)
         function = "BY_CLASS[type(x)]" if shape is Shape.ANY else otherwise or source.link(hint)
         lines = [
             f"elif type(x) is {cls.__name__}: {line}"
@@ -249,7 +248,14 @@ class _Writers:
     def _atom(self, hint: Any, source: Source) -> list[str]:
         return ["x = value", *self._part(hint, source, "other")]
 
-    _any = _literal = _atom
+    _any = _atom
+
+    def _literal(self, hint: Any, source: Source) -> list[str]:
+        known = source.name({each: dumps(each) for each in typing.get_args(hint)})
+        return [
+            _unless(f"type(value) not in {source.name(KEYS)} or value not in {known}"),
+            f"out += {known}[value]",
+        ]
 
     def _text(self, cls: Any, source: Source) -> list[str]:
         name, write, _ = TEXTS[cls]

@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 import cbor2
@@ -17,23 +18,42 @@ import cbor2
 from flowactor.codec import numpy_values
 from flowactor.codec.blob_ids import BLOB_KEY_PREFIX, without_blob_keys
 from flowactor.codec.cbor import count_opening_bytes, has_too_many_collections, load_one
+from flowactor.codec.changed_reader import (
+    Reading,
+    argument_types,
+    read_changed,
+    read_undescribed,
+    stored_arguments,
+)
 from flowactor.codec.compact_form import expanded, may_have_short_models
-from flowactor.codec.context_envelope import context_of, without_context
+from flowactor.codec.context_envelope import context_of, with_context, without_context
 from flowactor.codec.declared_classes import declare
+from flowactor.codec.description_envelope import (
+    HEAD,
+    only_value,
+    split_description,
+    without_descriptions,
+)
+from flowactor.codec.descriptions import StoredTypes, description_of, is_unchanged, stored_types
 from flowactor.codec.payload_context import (
     ACTIVE,
     CALL,
     COMPACT_VALUES,
+    DESCRIBED_VALUES,
     FAITHFUL_VALUES,
     NUMPY_VALUES,
+    STEP_INFO,
     blob_advice,
+    level_in_effect,
 )
 from flowactor.codec.payload_decoder import from_wire
 from flowactor.codec.payload_encoder import locate, to_wire
 from flowactor.codec.payload_forms import (
     DEPTH_MAX,
     EXACT_VALUES,
+    LEFT_OUT_NAME,
     NO_FIRST_FORM,
+    Stored,
     annotated,
     first_form_of,
     in_first_form,
@@ -43,7 +63,7 @@ from flowactor.codec.payload_forms import (
 from flowactor.codec.payload_guard import from_caller
 from flowactor.codec.payload_json import from_json_form, to_json_form
 from flowactor.codec.payload_readers import reader_of
-from flowactor.codec.payload_types import TypeMismatch
+from flowactor.codec.payload_types import TypeMismatch, bare, is_any
 from flowactor.codec.payload_writers import head, writer_of
 from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, UnencodableValue, WorkflowMisuse
@@ -56,19 +76,25 @@ LEFT_OUT: Final = object()
 """An argument that was left out, although a later one is given."""
 _ARRAY: Final = 0x80
 _TAG: Final = b"\xd8"
-_DEFAULT: Final = "default"
-_LEFT_OUT_BYTES: Final = cbor2.dumps(annotated(_DEFAULT, NO_FIRST_FORM))
+_LEFT_OUT_BYTES: Final = cbor2.dumps(annotated(LEFT_OUT_NAME, NO_FIRST_FORM))
 _TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
 _TOO_MANY: Final = (
     f"it has more than {COLLECTIONS_MAX} lists, maps and objects: pass it as bytes, or store it"
     " with fa.Blobs and pass the reference"
 )
 _JSON_STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+_NO_CLASSES: Final[frozenset[type]] = frozenset()
 _FLAT: Final = frozenset({str, int, bool, bytes, type(None)})
 
 
 def encode_payload(
-    value: Any, hint: Any, where: str, *, level: int = LEVEL, compact: bool = True
+    value: Any,
+    hint: Any,
+    where: str,
+    *,
+    level: int = LEVEL,
+    compact: bool = True,
+    described: bool = True,
 ) -> bytes:
     """Encode ``value`` in the cheapest form that ``level`` allows. Use ``encode_exact`` for
     anything but the arguments and results of steps, and the result of a run.
@@ -80,6 +106,7 @@ def encode_payload(
         level: that at which the run started. Below ``EXACT_VALUES`` the payload has the form of the
             first release.
         compact: use the form of ``compact_form`` if the level allows it. A request never has it.
+        described: add the description of its types if the level allows it.
 
     Raises:
         UnencodableValue: a part of it cannot be stored; names the type and the path.
@@ -90,9 +117,42 @@ def encode_payload(
         return _write(value, where, level)
     if hint is None:
         hint = Any
-    if data := _write_quickly(b"", ((value, hint),), level, compact):
+    outer, CALL.named = CALL.named, _NO_CLASSES
+    try:
+        data = _write_quickly(b"", ((value, hint),), level, compact) or _write(
+            _encode_value(value, hint, "$", where, level), where, level
+        )
+        if level_in_effect(level) < DESCRIBED_VALUES:
+            return data
+        description = description_of(hint, CALL.named)
+    finally:
+        CALL.named = outer
+    if description.risks:
+        _check_comes_back(value, hint, where, description.risks[0])
+    return _with_tail(data, description.tail) if described else data
+
+
+def _with_tail(data: bytes, tail: bytes) -> bytes:
+    """Add a description, unless the payload would no longer fit."""
+    if not tail or len(HEAD) + len(data) + len(tail) > PAYLOAD_BYTES_MAX:
         return data
-    return _write(_encode_value(value, hint, "$", where, level), where, level)
+    return b"".join((HEAD, data, tail))
+
+
+def _check_comes_back(value: Any, hint: Any, where: str, risk: str) -> None:
+    """Refuse a value unless reading and writing it again gives the same bytes."""
+    outer = CALL.named, CALL.is_request
+    CALL.is_request = False
+    try:
+        data = cbor2.dumps(to_wire(hint)(value), canonical=True)
+        copy = from_wire(load_one(data, depth_max=DEPTH_MAX), hint)
+        if cbor2.dumps(to_wire(hint)(copy), canonical=True) == data:
+            return
+    except Exception:  # noqa: BLE001, S110  # runs users' code; the risk explains it better
+        pass
+    finally:
+        CALL.named, CALL.is_request = outer
+    raise UnencodableValue(f"{where}: the value cannot be stored: {risk}")
 
 
 def encode_exact(value: Any, hint: Any, where: str, *, level: int = LEVEL) -> bytes:
@@ -102,9 +162,29 @@ def encode_exact(value: Any, hint: Any, where: str, *, level: int = LEVEL) -> by
     return encode_payload(value, hint, where, level=level, compact=False)
 
 
+def encode_bare(value: Any, hint: Any, where: str) -> bytes:
+    """Like ``encode_exact``, without a description. The bytes depend only on the value, and every
+    version since level 6 can read them.
+    """
+    return encode_payload(value, hint, where, compact=False, described=False)
+
+
 def encode_unlimited(value: Any, where: str) -> bytes:
-    """Like ``encode_exact`` without a hint, for a value of any size that never enters the log."""
-    return _write(_encode_value(value, Any, "$", where, LEVEL), where, is_limited=False)
+    """Like ``encode_exact`` without a hint, for a value of any size that never enters the log. It
+    has no description if the caller is a step of a cluster that may have older nodes.
+    """
+    outer, CALL.named = CALL.named, _NO_CLASSES
+    try:
+        data = _write(_encode_value(value, Any, "$", where, LEVEL), where, is_limited=False)
+        description = description_of(Any, CALL.named)
+    finally:
+        CALL.named = outer
+    if description.risks:
+        _check_comes_back(value, Any, where, description.risks[0])
+    step = STEP_INFO.get(None)
+    if not description.tail or (step is not None and step.level < DESCRIBED_VALUES):
+        return data
+    return b"".join((HEAD, data, description.tail))
 
 
 def for_request(encode: Callable[[*Ts], T], /, *args: *Ts) -> T:
@@ -118,9 +198,14 @@ def for_request(encode: Callable[[*Ts], T], /, *args: *Ts) -> T:
         CALL.is_request = before
 
 
-def decode_payload(data: bytes, hint: Any, where: str, *, is_from_caller: bool = False) -> Any:
-    """Decode ``data`` to a new value that is not shared. ``is_from_caller`` adds the checks of
-    ``payload_guard``.
+def decode_payload(
+    data: bytes, hint: Any, where: str, *, is_from_caller: bool = False, keeps_type: bool = False
+) -> Any:
+    """Decode ``data`` to a new value that is not shared.
+
+    ``is_from_caller`` adds the checks of ``payload_guard``. Set ``keeps_type`` if ``hint`` comes
+    from the declaration that wrote the value: it then keeps its type if that hint was removed.
+    Other readers without a hint get a dataclass as a dict, and a ``Decimal`` as a string.
 
     Raises:
         InvalidInput: the bytes are not a payload, or the value does not match the hint; names the
@@ -128,13 +213,40 @@ def decode_payload(data: bytes, hint: Any, where: str, *, is_from_caller: bool =
     """
     if is_from_caller:
         check_collections(data, where)
+    data, tail = split_description(data)
     plain = _read(data, where)
     kind = type(plain)
-    if kind in _FLAT and (hint is kind or hint is None or hint is Any):
+    if kind in _FLAT and (hint is kind or hint is None or hint is Any) and not tail:
         return plain
-    source = "cbor" if is_from_caller else ""
+    hint, source = Any if hint is None else hint, "cbor" if is_from_caller else ""
     short = not source and _allows_short_models(data)
-    return _decode_value(plain, Any if hint is None else hint, "$", where, source, short=short)
+    if not tail:
+        return _decode_value(plain, hint, "$", where, source, short=short, undescribed=True)
+    try:
+        if types := _changed_types(tail, hint, where):
+            plain = expanded(plain) if short else plain
+            plain = Stored(plain, types.root, Reading(types), keeps_type or is_from_caller)
+        return _decode_value(plain, hint, "$", where, source, short=short)
+    except InvalidInput as error:
+        raise _unreadable(error, source) from error.__cause__
+
+
+def _changed_types(tail: bytes, hint: Any, where: str) -> StoredTypes | None:
+    """The types that a value was written with, or None if they are the current ones."""
+    try:
+        return None if is_unchanged(tail, hint) else stored_types(tail)
+    except TypeMismatch as error:
+        raise InvalidInput(f"{where}: {error.text}") from None
+
+
+def _unreadable(error: InvalidInput, source: str) -> InvalidInput:
+    """Workflow code must not continue without a described value, not even by catching the error.
+    The value could be read when it was recorded, so its classes have changed.
+    """
+    scheduler = ACTIVE.scheduler
+    if scheduler is not None and not source:
+        scheduler.unreadable = scheduler.unreadable or str(error)
+    return error
 
 
 def decode_untyped(data: bytes) -> Any:
@@ -150,7 +262,7 @@ def decode_untyped(data: bytes) -> Any:
 def _untyped(plain: Any) -> Any:
     if type(plain) is list:
         return list(map(_untyped, plain))
-    if is_annotated(plain) and plain.value[0] == _DEFAULT:
+    if is_annotated(plain) and plain.value[0] == LEFT_OUT_NAME:
         return ...
     try:
         return from_wire(plain, Any)
@@ -166,21 +278,27 @@ def decode_fields(data: bytes, where: str) -> dict[str, Any]:
         InvalidInput: the bytes are not a payload of fields.
     """
     plain = _read_expanded(data, where)
+    reading = Reading(None)
     with suppress(TypeMismatch):
-        fields: dict[str, Any] = from_wire(plain, dict[str, Any])
+        if tail := split_description(data)[1]:
+            reading = Reading(stored_types(tail))
+        stored = Stored(plain, None, reading, keeps_type=False)
+        fields: dict[str, Any] = read_changed(stored, dict[str, Any], strict=False)
         return fields
     plain = plain.value[1] if is_annotated(plain) else plain
     if not isinstance(plain, Mapping):
         raise InvalidInput(f"{where}: expected a map, got {shown(plain)}")
     return {
-        name: list(map(_readable, item)) if isinstance(item, list | tuple) else _readable(item)
+        name: [_readable(each, reading.types) for each in item]
+        if isinstance(item, list | tuple)
+        else _readable(item, reading.types)
         for name, item in plain.items()
     }
 
 
-def _readable(plain: Any) -> Any:
+def _readable(plain: Any, types: StoredTypes | None) -> Any:
     try:
-        return from_wire(plain, Any)
+        return read_changed(Stored(plain, None, Reading(types), False), Any, strict=False)
     except TypeMismatch as error:
         return f"<{error.text}>"
 
@@ -197,6 +315,27 @@ def encode_arguments(
     order; there may be fewer values than parameters. For ``level`` and ``compact`` see
     ``encode_payload``.
     """
+    if _are_flat(values, hints):
+        return _write(list(values), where, level)
+    outer, CALL.named = CALL.named, _NO_CLASSES
+    try:
+        data = _arguments_bytes(values, hints, where, level, compact)
+        if level_in_effect(level) < DESCRIBED_VALUES:
+            return data
+        description = description_of((*hints.values(),), CALL.named)
+    finally:
+        CALL.named = outer
+    for value, (name, hint) in (
+        zip(values, hints.items(), strict=False) if description.risks else ()
+    ):
+        if value is not LEFT_OUT:
+            _check_comes_back(value, hint, f"{where}: $.{name}", description.risks[0])
+    return _with_tail(data, description.tail)
+
+
+def _arguments_bytes(
+    values: Sequence[Any], hints: Mapping[str, Any], where: str, level: int, compact: bool
+) -> bytes:
     if not _FLAT.issuperset(map(type, values)):
         before = head(_ARRAY, min(len(values), len(hints)))
         if data := _write_quickly(
@@ -208,7 +347,7 @@ def encode_arguments(
         if type(value) in _FLAT and hint is type(value):
             plain.append(value)
         elif value is LEFT_OUT:
-            plain.append(annotated(_DEFAULT, NO_FIRST_FORM))
+            plain.append(annotated(LEFT_OUT_NAME, NO_FIRST_FORM))
         else:
             plain.append(_encode_value(value, hint, f"$.{name}", where, level))
     return _write(plain, where, level)
@@ -227,14 +366,51 @@ def decode_arguments(
     """
     if strict:
         check_collections(data, where)
+    tail = b""
     if data[:1] == _TAG:
         context_of(data)  # whoever reads the context later can rely on this check
-        data = without_context(data)
+        data, tail = split_description(without_context(data))
     plain = _read(data, where)
-    if type(plain) is list and _are_flat(plain, hints):
+    if not tail and type(plain) is list and _are_flat(plain, hints):
         return tuple(plain)
     short = not strict and _allows_short_models(data)
-    return _arguments(plain, hints, required, where, strict=strict, short=short)
+    if not tail:
+        return _arguments(
+            plain, hints, required, where, strict=strict, short=short, undescribed=True
+        )
+    try:
+        if (types := _changed_types(tail, (*hints.values(),), where)) and type(plain) is list:
+            plain = stored_arguments(expanded(plain) if short else plain, types)
+        return _arguments(plain, hints, required, where, strict=strict, short=short)
+    except InvalidInput as error:
+        raise _unreadable(error, "cbor" * strict) from error.__cause__
+
+
+def with_description(data: bytes, hint: Any) -> bytes:
+    """Add a description to a payload that has none, once it has been read as the type ``hint``. For
+    arguments, pass the tuple of their hints.
+    """
+    value = without_context(data)
+    if value.startswith(HEAD) or not (tail := description_of(hint).tail):
+        return data
+    try:
+        return with_context(_with_tail(value, tail), context_of(data))
+    except InvalidInput:  # it would no longer fit
+        return data
+
+
+def without_extra_hints(data: bytes, hints: Mapping[str, Any]) -> bytes:
+    """Remove the description from a caller's arguments if it has a type for a parameter that has no
+    hint here. That caller has its own copy of the function, and the node may lack its classes.
+    """
+    value, tail = split_description(without_context(data))
+    if not tail or tail == description_of((*hints.values(),)).tail:
+        return data
+    with suppress(TypeMismatch):  # decoding reports it
+        written = zip(argument_types(stored_types(tail)), hints.values(), strict=False)
+        if any(old is not None and is_any(bare(hint)) for old, hint in written):
+            return with_context(value, context_of(data))
+    return data
 
 
 def check_collections(data: bytes, where: str) -> None:
@@ -316,6 +492,9 @@ def at_level(value: T, level: int) -> T:
     Raises:
         UnencodableValue: it contains a value that nodes of that level cannot read.
     """
+    if level >= DESCRIBED_VALUES:
+        return value
+    value = with_payloads(value, without_descriptions)
     if level >= NUMPY_VALUES:
         return value
     try:
@@ -347,6 +526,7 @@ def _arguments(
     from_json: bool = False,
     strict: bool = False,
     short: bool = False,
+    undescribed: bool = False,
 ) -> tuple[Any, ...]:
     if not isinstance(plain, list | tuple):
         raise InvalidInput(f"{where}: expected an array of arguments, got {shown(plain)}")
@@ -361,8 +541,8 @@ def _arguments(
         item
         if type(item) in _FLAT and hint is type(item) and not from_json
         else LEFT_OUT
-        if is_annotated(item) and item.value[0] == _DEFAULT
-        else _decode_value(item, hint, f"$.{name}", where, source, strict=strict, short=short)
+        if is_annotated(item) and item.value[0] == LEFT_OUT_NAME
+        else _decode_value(item, hint, f"$.{name}", where, source, strict, short, undescribed)
         for item, (name, hint) in zip(plain, hints.items(), strict=False)
     )
 
@@ -375,7 +555,7 @@ def _write_quickly(
         return None
     out, depth, outer = bytearray(before), 1 if before else 0, CALL.level
     compact = compact and level >= COMPACT_VALUES and not CALL.is_request
-    if level < FAITHFUL_VALUES:
+    if level < DESCRIBED_VALUES:
         CALL.level = level
     try:
         for value, hint in values:
@@ -393,7 +573,7 @@ def _write_quickly(
 
 
 def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> Any:
-    if level < FAITHFUL_VALUES:
+    if level < DESCRIBED_VALUES:
         before, CALL.level = CALL.level, level
         try:
             return _encode_value(value, hint, root, where, LEVEL)
@@ -422,25 +602,32 @@ def _decode_value(
     root: str,
     where: str,
     source: str,
-    *,
     strict: bool = False,
     short: bool = False,
+    undescribed: bool = False,
 ) -> Any:
     """Decode a wire form. ``source`` is as in ``from_caller``, or empty for a recorded value.
-    ``short`` is true if it may contain short models.
+    ``short`` is true if it may contain short models, and ``undescribed`` if it had no description.
     """
     if source:
         declare(hint)
     try:
-        if not source:
-            return reader_of(hint, False, short)(plain)
-        if source == "cbor":
+        if type(plain) is Stored:
+            pass
+        elif not source:
+            return reader_of(hint, False, short, undescribed)(plain)
+        elif source == "cbor":
             return from_caller(source, reader_of(hint, strict, False), plain)
     except Exception:  # noqa: BLE001, S110  # the reference finds the message and the path
         pass
     try:
+        if type(plain) is Stored:
+            read = partial(read_changed, plain, hint, strict)
+            return from_caller(source, read) if source else read()
         if not source:
-            return from_wire(expanded(plain) if short else plain, hint)
+            return (read_undescribed if undescribed else from_wire)(
+                expanded(plain) if short else plain, hint
+            )
         return from_caller(source, from_wire, plain, hint, source == "json", strict)
     except TypeMismatch as error:
         raise InvalidInput(f"{where}: {root}{error.path}: {error.text}") from error.__cause__
@@ -499,7 +686,7 @@ def _allows_short_models(data: bytes) -> bool:
 
 
 def _read_expanded(data: bytes, where: str) -> Any:
-    data = without_context(data)
+    data = only_value(data)
     plain = _read(data, where)
     return expanded(plain) if _allows_short_models(data) else plain
 

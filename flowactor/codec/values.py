@@ -15,7 +15,7 @@ def encode_value(value: object, type: object = Any) -> bytes:  # noqa: A002  # a
     Raises:
         InvalidInput: the value does not match ``type``, cannot be stored, or exceeds 4 MiB.
     """
-    return payloads.encode_exact(value, type, "value")
+    return payloads.encode_bare(value, type, "value")
 
 
 @overload

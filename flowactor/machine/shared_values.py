@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from flowactor.codec import records
-from flowactor.codec.context_envelope import without_context
+from flowactor.codec.description_envelope import only_value, without_description
 from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.fast_frozen import fast_frozen
@@ -109,7 +109,11 @@ def with_sources(known: Sequence[Source], events: Sequence[RunEvent], row: int) 
     for event in events:
         if type(event) is StepCompleted and len(event.result) >= SHARED_BYTES_MIN:
             inputs = [each for each in known[SOURCES_MAX - 1 :] if each.row == _INPUT_ROW]
-            known = (_source(row, event.result), *known[: SOURCES_MAX - 1], *inputs)
+            known = (
+                _source(row, without_description(event.result)),
+                *known[: SOURCES_MAX - 1],
+                *inputs,
+            )
         elif type(event) is RunStarted:  # after continue-as-new, the earlier rows are obsolete
             is_large = len(event.arguments) > SHARED_BYTES_MIN
             known = (_source(_INPUT_ROW, _items(event.arguments)),) if is_large else ()
@@ -144,7 +148,7 @@ def shortened(
         return None if row is None or start < 0 else (row[0], start)
 
     values, pieces, done, removed = [], [], 0, 0
-    for payload in _large_payloads(advance):
+    for payload in map(without_description, _large_payloads(advance)):
         at = _locate(payload, encoded, cursor)
         if at < 0:
             continue
@@ -218,4 +222,4 @@ def _source(row: int, value: bytes) -> Source:
 
 def _items(arguments: bytes) -> bytes:
     """Encoded arguments without the first byte, which says how many there are."""
-    return without_context(arguments)[1:]
+    return only_value(arguments)[1:]

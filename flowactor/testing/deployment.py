@@ -1,23 +1,30 @@
 """Replays the open runs of a cluster with new code, before that is deployed."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from itertools import islice
 from os import PathLike
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from flowactor.client import Client
 from flowactor.cluster.protocol.run_views import RunView
+from flowactor.codec.class_changes import ADVICE, collecting_doubts
+from flowactor.codec.context_envelope import without_context
+from flowactor.codec.description_envelope import only_value
 from flowactor.codec.escaping import escaped
 from flowactor.codec.sealing import Sealer
-from flowactor.errors import Forbidden, NotFound, UnsealError
+from flowactor.errors import Forbidden, InvalidInput, NotFound, UnknownWorkflowType, UnsealError
 from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, describe_version
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.sealed_records import opened
 from flowactor.testing.replay import Replayed, Verdict, replay_histories, sealer_of
-from flowactor.testing.stored_actors import check_actor
+from flowactor.testing.stored_actors import check_actor, rows_of
+from flowactor.testing.stored_variables import VariableFindings, check_variables
 from flowactor.workflow import App
+from flowactor.workflow.starting.schedules import ScheduleView
 
 _OPEN: Final = tuple(status for status in RunStatus if status.is_open)
 _SHOWN: Final = 3
@@ -37,6 +44,10 @@ class DeploymentReport:
         missing_actors: how many keyed actors exist of each type that the app lacks.
         stopped_schedules: the schedules that would keep requesting code that the app lacks, and the
             code that they need.
+        unreadable: the problem of each variable and schedule whose values the new code cannot read.
+        ambiguous: changes of classes that would affect values from before level 7 without parking
+            their runs. Each names one such run, actor or variable.
+        warnings: what could not be checked, and changes that may be harmless.
     """
 
     checked: int
@@ -45,11 +56,15 @@ class DeploymentReport:
     could_resume: tuple[Replayed, ...]
     missing_actors: Mapping[str, int]
     stopped_schedules: Mapping[str, str]
+    unreadable: Mapping[str, str] = field(factory=dict)
+    ambiguous: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
     @property
     def is_safe(self) -> bool:
         """True if the deployment would not break anything that works now."""
-        return not (self.would_park or self.missing_actors or self.stopped_schedules)
+        values = self.unreadable or self.ambiguous
+        return not (self.would_park or self.missing_actors or self.stopped_schedules or values)
 
     def __str__(self) -> str:
         return "\n".join(self._lines())
@@ -71,6 +86,12 @@ class DeploymentReport:
                 f"schedule {escaped(name)} starts {escaped(code)}, which is not in this app:"
                 " declare it with a higher release, put it anew, or delete it"
             )
+        for name, problem in islice(self.unreadable.items(), _SHOWN):
+            yield escaped(f"{name}: {problem}")
+        if len(self.unreadable) > _SHOWN:
+            yield f"and {len(self.unreadable) - _SHOWN:,} more that this code cannot read"
+        yield from (escaped(f"would lose a stored value: {text}") for text in self.ambiguous)
+        yield from (escaped(f"warning: {text}") for text in self.warnings)
         if self.stay_parked or self.could_resume:
             parked = len(self.stay_parked) + len(self.could_resume)
             yield f"{len(self.could_resume):,} of {parked:,} parked runs agree with this code"
@@ -86,13 +107,13 @@ async def check_deployment(
     progress: Callable[[int, int], object] | None = None,
     keys: str | PathLike[str] | None = None,
 ) -> DeploymentReport:
-    """Check new code by replaying every open run in this process. This executes no steps and
-    changes nothing.
+    """Check new code by replaying every open run in this process, and by reading what actors,
+    schedules and variables have stored. This executes no steps and changes nothing.
 
     Args:
         app: the new code.
         client: a client with at least the reader role.
-        types: the workflow types to check. By default, all are checked.
+        types: the workflow types to check. By default, all are checked, and so are variables.
         strict: also report code that uses its process's clocks, random numbers or files.
         progress: called after each run with the number of runs checked so far and the total.
         keys: the key file, if the nodes encrypt values. Checking encrypted actors also needs the
@@ -110,32 +131,42 @@ async def check_deployment(
         newest = (await client.select(type=name, status=_OPEN).page(1)).runs
         if newest and newest[0].version == ACTOR_VERSION and not app.find(name, ACTOR_VERSION):
             missing[name] = sizes.pop(name)
-    checked, found = 0, []
+    checked, found, doubts = 0, [], dict[str, str]()
     for name in sizes:
         async for run in client.select(type=name, status=_OPEN):
-            if result := await _check(app, client, run, sealer, strict):
+            if result := await _check(app, client, run, sealer, strict, doubts):
                 checked += 1
                 if result.verdict is not Verdict.OK or run.status is RunStatus.PARKED:
                     found.append(evolve(result, status=run.status.value))
             if progress is not None:
                 progress(checked, max(checked, sizes.total()))
     parked = [result for result in found if result.status == RunStatus.PARKED.value]
+    schedules = await _schedules(client, types)
+    variables = VariableFindings() if types else await check_variables(client)
+    unreadable = _unreadable_schedules(app, schedules, doubts)
+    unreadable |= {f"variable {name}": text for name, text in variables.unreadable.items()}
+    suspected = [f"{where}: {text}" for text, where in (variables.doubts | doubts).items()]
     return DeploymentReport(
         checked,
         tuple(result for result in found if result.status != RunStatus.PARKED.value),
         tuple(result for result in parked if result.verdict is not Verdict.OK),
         tuple(result for result in parked if result.verdict is Verdict.OK),
         missing,
-        await _stopped_schedules(app, client, types),
+        _stopped_schedules(app, schedules),
+        unreadable,
+        tuple(text for text in suspected if ADVICE in text),
+        (*(text for text in suspected if ADVICE not in text), *variables.warnings),
     )
 
 
 async def _check(
-    app: App, client: Client, run: RunView, sealer: Sealer, strict: bool
+    app: App, client: Client, run: RunView, sealer: Sealer, strict: bool, doubts: dict[str, str]
 ) -> Replayed | None:
     """None if the run has ended meanwhile."""
     if run.version == ACTOR_VERSION:
-        return await check_actor(app, client, run)
+        rows = await rows_of(client, run)
+        with _noting(doubts, run.workflow_id):
+            return check_actor(app, run, rows)
     try:
         history = await client.get_handle(run.workflow_id, run.run_id).export()
     except NotFound:  # it was deleted, too
@@ -148,21 +179,52 @@ async def _check(
         if run.status is not RunStatus.PARKED:
             raise  # the new code is not at fault
         return Replayed("", Verdict.UNREADABLE, history.info, problem=str(error))
-    return replay_histories(app, [history], strict=strict).results[0]
+    with _noting(doubts, run.workflow_id):
+        return replay_histories(app, [history], strict=strict).results[0]
 
 
-async def _stopped_schedules(app: App, client: Client, types: tuple[str, ...]) -> dict[str, str]:
+@contextmanager
+def _noting(doubts: dict[str, str], where: str) -> Iterator[None]:
+    """Note ``where`` for each new doubt about a value that the block reads."""
+    with collecting_doubts() as found:
+        yield
+    doubts.update({text: where for text in found if text not in doubts})
+
+
+async def _schedules(client: Client, types: tuple[str, ...]) -> list[ScheduleView]:
     try:
         views = await client.schedules.list()
     except Forbidden:  # the account is limited to types
-        return {}
+        return []
+    return [view for view in views if not types or view.schedule.call.name in types]
+
+
+def _staying(app: App, views: Iterable[ScheduleView]) -> Iterator[ScheduleView]:
+    """The schedules that the app would not replace."""
     releases = {each.actor: each.release for each in app.declarations}
+    return (x for x in views if releases.get(f"{SCHEDULE_TYPE}/{x.name}", -1) <= x.release)
+
+
+def _stopped_schedules(app: App, views: Iterable[ScheduleView]) -> dict[str, str]:
     startable = {*app.registered, *((name, 0) for name, _ in app.registered)}
     stopped = {}
-    for view in views:
+    for view in _staying(app, views):
         call = view.schedule.call
-        stays = releases.get(f"{SCHEDULE_TYPE}/{view.name}", -1) <= view.release
-        is_asked = not types or call.name in types
-        if stays and is_asked and not view.paused and (call.name, call.version) not in startable:
+        if not view.paused and (call.name, call.version) not in startable:
             stopped[view.name] = f"{call.name} v{call.version}" if call.version else call.name
     return stopped
+
+
+def _unreadable_schedules(
+    app: App, views: Iterable[ScheduleView], doubts: dict[str, str]
+) -> dict[str, str]:
+    unreadable = {}
+    for view in _staying(app, views):
+        call, name = view.schedule.call, f"schedule {view.name}"
+        try:
+            with _noting(doubts, name), suppress(UnknownWorkflowType):
+                app.get(call.name, call.version).run.decode(call.arguments)
+        except InvalidInput as error:
+            if only_value(call.arguments) != without_context(call.arguments):  # it is not hidden
+                unreadable[name] = str(error)
+    return unreadable

@@ -36,6 +36,8 @@ from flowactor.workflow import (
     decode_failure,
     find_divergence,
 )
+from flowactor.workflow.engine.interpreter import UnhandledSignal, UnreadableValue
+from flowactor.workflow.engine.replay import unread_events
 
 __all__ = [
     "Replayed",
@@ -248,7 +250,8 @@ def _replay(
     info = history.info
     result = Replayed(source, Verdict.OK, info, history.status)
     try:
-        past = evolve(history, rows=opened(history.rows, sealer)).activations()
+        rows = opened(history.rows, sealer)
+        past = evolve(history, rows=rows).activations()
     except (MalformedDataError, UnsealError) as error:
         return evolve(result, verdict=Verdict.UNREADABLE, problem=str(error))
     result = evolve(result, activations=len(past))
@@ -258,8 +261,16 @@ def _replay(
         problem = f"not in this app; it has: {listed}"
         return evolve(result, verdict=Verdict.UNREGISTERED, problem=problem)
     interpreter = Interpreter(definition, info, without_trio, strict=strict)
-    divergence = find_divergence(interpreter, past)
-    interpreter.close()
+    try:
+        divergence = find_divergence(interpreter, past)
+        if divergence is None and history.status == "open" and (unread := unread_events(rows)):
+            # The code has yet to read these events. What it does with them does not matter here.
+            now_ns = past[-1].now_ns if past else info.started_ns
+            interpreter.activate(now_ns, unread)
+    except (UnreadableValue, UnhandledSignal) as error:
+        return evolve(result, verdict=Verdict.MISMATCH, problem=str(error))
+    finally:
+        interpreter.close()
     if divergence is None:
         return result
     verdict, problem = _judge(divergence)

@@ -22,6 +22,9 @@ from flowactor.cluster.protocol.workers import (
     Take,
 )
 from flowactor.codec import records
+from flowactor.codec.description_envelope import without_descriptions
+from flowactor.codec.payload_context import DESCRIBED_VALUES
+from flowactor.codec.payload_forms import with_payloads
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import has_mock_clock
 from flowactor.errors import (
@@ -39,7 +42,7 @@ from flowactor.limits import (
 )
 from flowactor.ports import Connection
 from flowactor.steps import TakenSlots
-from flowactor.transport import Hello, Outbox, pump
+from flowactor.transport import Hello, Outbox, level_of, pump
 from flowactor.transport import message_batches as frames
 from flowactor.transport.backoff import Backoff
 from flowactor.worker.bodies import Bodies, Body
@@ -66,6 +69,7 @@ class Link:
 
     def __init__(self, hello: Hello, join: Join, bodies: Bodies) -> None:
         self.cluster: Final = hello.cluster
+        self._level: Final = level_of(hello)
         self.claims: dict[int, Body] = {}
         self.confirmed_at = trio.current_time()
         self.nodes: tuple[tuple[int, str], ...] = ()
@@ -99,6 +103,8 @@ class Link:
 
     def send(self, message: object) -> None:
         """See ``Claimant``."""
+        if self._level < DESCRIBED_VALUES:
+            message = with_payloads(message, without_descriptions)
         self._outbox.put(records.encode(message))
 
     def beat(self) -> None:

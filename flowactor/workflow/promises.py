@@ -53,7 +53,9 @@ class Promise(Generic[T]):
         assert self._answer is not None, "only the answer wakes the task"
         if self._answer.failure is not None:
             raise decode_failure(self._answer.failure)
-        value: T = payloads.decode_payload(self._answer.value, self.type, "value of the promise")
+        value: T = payloads.decode_payload(
+            self._answer.value, self.type, "value of the promise", keeps_type=True
+        )
         return value
 
     def __await__(self) -> Generator[Any, None, T]:

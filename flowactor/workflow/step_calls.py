@@ -17,7 +17,7 @@ from attrs import evolve, field, frozen
 
 from flowactor.codec import payloads
 from flowactor.codec.context_envelope import NO_CONTEXT, Context
-from flowactor.codec.payload_context import COMPACT_VALUES
+from flowactor.codec.payload_context import COMPACT_VALUES, STEP_INFO
 from flowactor.errors import ConfigurationError, InvalidInput, WorkflowMisuse
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, describe_key
@@ -243,7 +243,7 @@ _IN_THREADS: Final = (
     " contextvars.copy_context()` in the step, and call `context.copy().run(function, *args)` in"
     " the thread"
 )
-_STEP_INFO: Final[contextvars.ContextVar[StepInfo]] = contextvars.ContextVar("flowactor_step_info")
+_STEP_INFO: Final[contextvars.ContextVar[StepInfo]] = STEP_INFO
 
 
 def step_info() -> StepInfo:

@@ -733,5 +733,5 @@ async def _perform(
     if isinstance(outcome, Failure):
         raise decode_failure(outcome)
     return payloads.decode_payload(
-        outcome, signature and signature.returns, f"result of {plan.where}"
+        outcome, signature and signature.returns, f"result of {plan.where}", keeps_type=True
     )

@@ -141,7 +141,7 @@ def _twice(value: Any) -> Any:
 @st.composite
 def objects(draw, inner: st.SearchStrategy[Typed]) -> Typed:
     """An object of a new class with up to three fields."""
-    kind = draw(st.sampled_from([_dataclass, _attrs, _model, _typed_dict, _named_tuple]))
+    kind = draw(st.sampled_from(KINDS))
     fields = draw(st.lists(inner, min_size=1, max_size=3))
     return kind(draw, {f"field_{number}": field for number, field in enumerate(fields)})
 
@@ -217,6 +217,59 @@ def _named_tuple(draw: Any, fields: dict[str, Typed]) -> Typed:
     return _published(cls), cls(*(value for _, value in fields.values()))
 
 
+T = typing.TypeVar("T")
+
+
+def _generic(draw: Any, fields: dict[str, Typed]) -> Typed:
+    """Its first field has a type variable, for which the hint may or may not name a type."""
+    (first, (hint, _)), *others = fields.items()
+    specs = [(first, T), *((name, inner) for name, (inner, _) in others)]
+    cls: Any = _published(dataclasses.make_dataclass("Thing", specs, bases=(typing.Generic[T],)))
+    return draw(st.sampled_from([cls, cls[hint]])), cls(*(value for _, value in fields.values()))
+
+
+def _converting(draw: Any, fields: dict[str, Typed]) -> Typed:
+    """Each assignment converts the value."""
+
+    def assign(self: Any, name: str, value: Any) -> None:
+        object.__setattr__(self, name, _twice(value))
+
+    specs = [(name, list[hint]) for name, (hint, _) in fields.items()]
+    cls = dataclasses.make_dataclass("Thing", specs, namespace={"__setattr__": assign})
+    return _published(cls), cls(*(value for _, value in fields.values()))
+
+
+_SERIALS = itertools.count()
+
+
+def _deriving(draw: Any, fields: dict[str, Typed]) -> Typed:
+    """Its constructor sets attributes that it would not set to the same values again."""
+
+    def initialize(self: Any, seed: int) -> None:
+        self.derived, self.serial = decimal.Decimal(seed), next(_SERIALS)
+
+    default = draw(st.sampled_from([(), (0,)]))
+    specs: list[Any] = [(name, hint) for name, (hint, _) in fields.items()]
+    specs.append(("seed", dataclasses.InitVar[int], *default))
+    cls = dataclasses.make_dataclass("Thing", specs, namespace={"__post_init__": initialize})
+    return _published(cls), cls(*(value for _, value in fields.values()), 7)
+
+
+def _root_model(draw: Any, fields: dict[str, Typed]) -> Typed:
+    """It has a private attribute."""
+    (_, value), *_ = fields.values()
+    namespace = {"_seen": pydantic.PrivateAttr(0), "__module__": __name__}
+    cls: Any = type("Thing", (pydantic.RootModel[Any],), namespace)
+    made = cls(value)
+    made._seen = 7
+    return _published(cls), made
+
+
+KINDS = (
+    *(_dataclass, _attrs, _model, _typed_dict, _named_tuple),
+    *(_generic, _converting, _deriving, _root_model),
+)
+
 typed = st.recursive(leaves(), lambda inner: collections_of(inner) | objects(inner), max_leaves=6)
 """Types with a value, several levels deep."""
 
@@ -244,5 +297,6 @@ def same(left: Any, right: Any) -> bool:
         return all(same(getattr(left, f"__{x}__"), getattr(right, f"__{x}__")) for x in parts)
     if attrs.has(type(left)) or dataclasses.is_dataclass(left):
         fields = attrs.fields(type(left)) if attrs.has(type(left)) else dataclasses.fields(left)
-        return all(same(getattr(left, f.name), getattr(right, f.name)) for f in fields)
+        names = {*(field.name for field in fields), *getattr(left, "__dict__", ())}
+        return all(same(getattr(left, name), getattr(right, name, ...)) for name in names)
     return bool(left == right)

@@ -177,9 +177,14 @@ def test_a_class_may_gain_and_lose_fields():
     """Recorded values get the default of a new field. A lost field is refused only when the value
     is handed over.
     """
-    old, new = changed(name="", cents=0), changed(name="", gift=True)
+    old, new, larger = (
+        changed(name="", cents=0),
+        changed(name=""),
+        changed(name="", cents=0, gift=True),
+    )
     data = encode_arguments([old("lamp", 3)], {"order": old}, WHERE)
-    assert decode_arguments(data, {"order": new}, 1, WHERE) == (new("lamp", gift=True),)
+    assert decode_arguments(data, {"order": larger}, 1, WHERE) == (larger("lamp", 3, gift=True),)
+    assert decode_arguments(data, {"order": new}, 1, WHERE) == (new("lamp"),)
     with pytest.raises(InvalidInput, match=r"\$\.order: .*Changed has no field 'cents'"):
         decode_arguments(data, {"order": new}, 1, WHERE, strict=True)
 

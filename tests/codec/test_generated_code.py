@@ -21,6 +21,7 @@ from typing_extensions import TypedDict
 import flowactor as fa
 from flowactor.codec import payload_readers, payload_writers, payloads
 from flowactor.codec.compact_form import comparable, without_short_models
+from flowactor.codec.description_envelope import without_description
 from flowactor.codec.payloads import (
     decode_arguments,
     decode_payload,
@@ -209,7 +210,7 @@ def check_reading(data: bytes, hint: Any) -> None:
 
 
 def check(value: Any, hint: Any, other_hint: Any) -> None:
-    for level in (5, 6):
+    for level in (5, 6, 7):
         data = by_reference(encode_payload, value, hint, "x", level=level, compact=False)
         assert outcome(encode_payload, value, hint, "x", level=level, compact=False) == data
     call = (payloads.for_request, encode_arguments, [1, value], {"n": int, "a": hint}, "x")
@@ -221,15 +222,20 @@ def check(value: Any, hint: Any, other_hint: Any) -> None:
     for each in (hint, other_hint, Any):
         check_reading(data, each)
         check_reading(compact, each)
+        check_reading(without_description(compact), each)
     expected = by_reference(decode_payload, data, hint, "x")
     if not isinstance(expected, Refused):
         assert same(decode_payload(compact, hint, "x"), expected)
         assert same(
-            by_reference(decode_payload, without_short_models(compact), hint, "x"), expected
+            by_reference(
+                decode_payload, without_short_models(without_description(compact)), hint, "x"
+            ),
+            expected,
         )
     assert same(payload_to_json(compact), payload_to_json(data)) or "nan" in repr(value)
     assert comparable(data) == comparable(compact)
-    assert encode_arguments([value], {"a": hint}, "x", compact=True) == b"\x81" + compact
+    arguments = encode_arguments([value], {"a": hint}, "x", compact=True)
+    assert without_description(arguments) == b"\x81" + without_description(compact)
 
 
 def check_seed(seed: int) -> None:

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flowactor.codec.description_envelope import without_description
 from flowactor.codec.payload_forms import first_form
 from flowactor.codec.payloads import (
     decode_arguments,
@@ -102,7 +103,7 @@ def test_golden_bytes():
         "arguments": (encode_arguments(("a", 1), {"x": str, "y": int}, ""), "82616101"),
     }
     for name, (data, expected) in golden.items():
-        assert data.hex() == expected, name
+        assert without_description(data).hex() == expected, name
 
 
 def test_canonical_bytes():
@@ -112,7 +113,7 @@ def test_canonical_bytes():
     old, new = (encode_exact(one, Order, WHERE, level=level) for level in (2, 3))
     assert old == encode_exact(two, Order, WHERE, level=2) == first_form(new)
     assert new != encode_exact(two, Order, WHERE), "it keeps the order of a dict"
-    assert encode_exact(two, Order, WHERE) == old, "here the order is the canonical one"
+    assert encode_exact(two, Order, WHERE, level=6) == old, "here the order is the canonical one"
     assert encode_exact(3, float, WHERE) == encode_exact(3.0, float, WHERE)
 
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 
@@ -492,6 +493,12 @@ class Sku:
 
 
 fa.register_converter(Sku, encode=lambda sku: sku.code, decode=Sku)
+
+
+@fa.changed(renamed={"cents": "balance"}, removed=["note"])
+@dataclass
+class Wallet:
+    balance: int = 0
 assert fa.decode_value(fa.encode_value(Sku("a1"), Sku), Sku).code == "a1"
 
 

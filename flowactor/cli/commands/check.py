@@ -49,8 +49,9 @@ async def check(
 ) -> Exit:
     """Report which open runs the new code would park.
 
-    Replays the history of each open run with the App MODULE:ATTR. Executes no steps and changes
-    nothing. Exit code 1 if a run, actor or schedule that works now could not continue.
+    Replays the history of each open run with the App MODULE:ATTR, and reads the stored values of
+    actors, schedules and variables with its classes. Executes no steps and changes nothing. Exit
+    code 1 if something that works now could not continue, or would lose a stored value.
     """
     app, is_watched = load_app(app_path), sys.stderr.isatty()
     for name in sorted(set(types) - {name for name, _ in app.registered}):
@@ -75,6 +76,9 @@ async def check(
                 **{name: list(map(document, getattr(report, name))) for name in lists},
                 "missing_actors": report.missing_actors,
                 "stopped_schedules": report.stopped_schedules,
+                "unreadable": report.unreadable,
+                "ambiguous": list(report.ambiguous),
+                "warnings": list(report.warnings),
             }
         )
     else:

@@ -31,6 +31,7 @@ from flowactor.cluster.protocol.requests import Answer, ClusterRequest, Request,
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.statistics import GetStatistics
+from flowactor.cluster.protocol.variable_names import ListVariables
 from flowactor.cluster.protocol.views import ReplicasView
 from flowactor.cluster.service.context import (
     HOPS_MAX,
@@ -212,6 +213,8 @@ class Router:
         topology, name = self._topology(), name_of(request.body)
         if name:
             return topology.slots[slot_of(name)]
+        if isinstance(request.body, ListVariables) and request.body.slot < len(topology.slots):
+            return topology.slots[request.body.slot]
         # Any group can answer. Prefer one with a leader, as another may have lost its majority.
         led = [key for key, service in self._services().items() if service.group.leader]
         return min(led or topology.groups, default=FIRST_GROUP)

@@ -38,6 +38,7 @@ from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.statistics import GetStatistics
 from flowactor.cluster.protocol.validation import Serve
+from flowactor.cluster.protocol.variable_names import ListVariables
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.cluster.protocol.worker_views import DescribeWorkers
 from flowactor.codec import payloads, records
@@ -68,7 +69,9 @@ _BY_TYPE: Final = (SelectRuns, GetStatistics, ListRuns, CheckCall, ReadCallType,
 def check_has_rule(cls: Any) -> None:
     """Assert that it is decided whether an account with ``types`` may send this request."""
     is_about_a_run = hasattr(cls, "workflow_id") and hasattr(cls, "run_id")
-    needs_all_types = cls.needs.includes(Role.ADMIN) or issubclass(cls, VariableRequest)
+    needs_all_types = cls.needs.includes(Role.ADMIN) or issubclass(
+        cls, VariableRequest | ListVariables
+    )
     assert is_about_a_run or needs_all_types or issubclass(cls, _OF_NO_TYPE + _BY_TYPE), (
         f"decide in cluster/api/type_rights.py whether {cls.__name__} is allowed for accounts that"
         " are limited to some workflow types"

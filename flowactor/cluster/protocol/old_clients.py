@@ -10,6 +10,7 @@ from attrs import evolve
 from flowactor.cluster.protocol.requests import Answer, ExportHistory, HistoryPart, Request
 from flowactor.codec import records
 from flowactor.codec.compact_form import without_short_models
+from flowactor.codec.description_envelope import without_descriptions
 from flowactor.codec.payload_forms import with_payloads
 from flowactor.errors import NotFound, Refused
 from flowactor.limits import PAGE_BYTES_MAX
@@ -34,7 +35,11 @@ async def serve_old_client(serve: _Serve, request: Request) -> Answer:
         case ForkRun() as fork:
             return await _fork(serve, request, fork)
         case _:
-            return with_payloads(await serve(request), without_short_models)
+            return with_payloads(await serve(request), _readable)
+
+
+def _readable(data: bytes) -> bytes:
+    return without_short_models(without_descriptions(data))
 
 
 async def _export(serve: _Serve, request: Request, asked: ExportHistory) -> Answer:
@@ -43,7 +48,7 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory) -> Answ
     if not isinstance(part, HistoryPart) or not part.pieces:
         return part
     rows = [_row(records.decode(piece)) for piece in part.pieces]
-    rows = [with_payloads(row, without_short_models) for row in rows]
+    rows = [with_payloads(row, _readable) for row in rows]
     commands = (each for row in rows if isinstance(row, Advance) for each in row.commands)
     # Without these options, the client's forks would run differently from their origin.
     if any(getattr(each, "level", 1) >= FAITHFUL_FORKS for each in commands):

@@ -28,10 +28,14 @@ from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics
+from flowactor.cluster.protocol.variable_names import ListVariables, VariableNames
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
 from flowactor.cluster.protocol.worker_views import WorkersView
 from flowactor.codec import payloads
 from flowactor.codec.context_envelope import without_context
+from flowactor.codec.description_envelope import without_descriptions
+from flowactor.codec.payload_context import DESCRIBED_VALUES
+from flowactor.codec.payload_forms import with_payloads
 from flowactor.codec.payload_marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
@@ -364,6 +368,7 @@ Read = (
     | Inspection
     | GetHistory
     | FollowEvents
+    | ListVariables
     | ReadVariable
     | WatchVariable
     | BeginVariableUpdate
@@ -434,7 +439,8 @@ class Request:
 
     def for_level(self, level: int) -> "Request":
         """The request for a node that knows ``level``: without fields that it could not decode."""
-        request, body = self, self.body
+        request = with_payloads(self, without_descriptions) if level < DESCRIBED_VALUES else self
+        body = request.body
         if level < QUEUE_APART and isinstance(body, SelectRuns | StartBulk) and body.criteria.queue:
             request = evolve(self, body=evolve(body, criteria=body.criteria.by_attribute()))
         if level < UPDATE_TURNS and isinstance(body, BeginVariableUpdate | EndVariableUpdate):
@@ -626,6 +632,7 @@ Answer = (
     | WorkersView
     | EventPage
     | FollowedEvents
+    | VariableNames
     | VariableView
     | ClusterView
     | ReplicasView

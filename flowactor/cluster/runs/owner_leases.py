@@ -9,12 +9,16 @@ and *failure_detected_on_idle_cluster*). A false verdict is safe, as epochs fenc
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from attrs import evolve, frozen
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.crash_tracking import TrackedCalls
+from flowactor.codec.description_envelope import without_descriptions
+from flowactor.codec.payload_context import DESCRIBED_VALUES
+from flowactor.codec.payload_forms import with_payloads
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import GroupId, NodeId
@@ -65,6 +69,9 @@ def common_level(topology: Topology, supported: int, incarnation: str = "") -> C
     return CommonLevel(topology.feature_level, may_rise)
 
 
+_undescribed: Final = partial(with_payloads, convert=without_descriptions)
+
+
 class OwnerLeases:
     """The owner leases of one group. Its ``tick`` is called on every tick of the group.
 
@@ -106,6 +113,7 @@ class OwnerLeases:
         self._keep: Final = keep
         self._declarations: Final = declarations
         self._app: Final = DeclareApp(node, incarnation, release, declarations)
+        self._undescribed_app: Final = _undescribed(self._app)
         self._observer: Final = observer
         self._announcement: Final = AnnounceNode(node, incarnation, workflows, disk)
         self._lease_ticks: Final = lease_seconds / TICK_SECONDS
@@ -143,7 +151,8 @@ class OwnerLeases:
         for ours in self._declarations:
             known = machine.declarations.known.get(ours.actor, ours)
             is_pending = known.release < ours.release  # until this node is a voter
-            if known != ours and not is_pending and machine.elsewhere(ours.actor) is None:
+            is_other = known != ours and _undescribed(known) != _undescribed(ours)
+            if is_other and not is_pending and machine.elsewhere(ours.actor) is None:
                 reason = (
                     f"the cluster has that of release {known.release}; to change it, write"
                     f" fa.App(..., release={known.release + 1})"
@@ -222,8 +231,9 @@ class OwnerLeases:
             return None
         if machine.level >= APP_ROLLBACKS:
             known = machine.declarations.apps.get(self._node)
-            return None if known == (None if self._app.is_empty else self._app) else self._app
-        new = machine.declarations.new_among(self._declarations)
+            app = self._app if machine.level >= DESCRIBED_VALUES else self._undescribed_app
+            return None if known == (None if app.is_empty else app) else app
+        new = machine.declarations.new_among(self._undescribed_app.declarations)
         return Declare(new) if new else None
 
     @property

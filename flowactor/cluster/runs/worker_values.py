@@ -50,7 +50,7 @@ def checked_result(call: StepCall, result: bytes | str, worker: str) -> Outcome:
         if isinstance(result, bytes):
             _check_size(result, PAYLOAD_BYTES_MAX, where)
             payloads.decode_payload(result, hint, where)
-            return result
+            return payloads.with_description(result, hint)
         value = from_api_json(payloads.parse_json(result, where), hint, where, "$.result")
         return payloads.encode_payload(value, hint, where, compact=call.run_level >= COMPACT_VALUES)
     except Exception as error:  # noqa: BLE001  # users' classes may raise anything

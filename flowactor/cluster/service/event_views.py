@@ -16,7 +16,7 @@ from flowactor.identity import (
     describe_version,
 )
 from flowactor.machine import commands, events, history
-from flowactor.machine.actors.rows import subject_of
+from flowactor.machine.actors.rows import LAYOUT, subject_of
 from flowactor.machine.commands import Send
 from flowactor.machine.events import MessageAnswered, ReplyReceived
 from flowactor.machine.failures import Failure
@@ -253,7 +253,7 @@ def _actor_message(command: commands.BeginMessage | commands.EndMessage) -> _Ent
         return "handler_waits", events.handler_name(command.event), b""
     if command.failure is not None:
         return "handler_failed", f"{command.name}: {_failure(command.failure)}", b""
-    keys = (*command.cleared, *(key for key, _ in command.writes))
+    keys = (*command.cleared, *(key for key, _ in command.writes if key != LAYOUT))
     changed = ", ".join(sorted({*map(subject_of, keys)})) or "nothing"
     return "handler_ended", f"{command.name} changed {changed}", b""
 

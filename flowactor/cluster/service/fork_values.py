@@ -21,6 +21,7 @@ from flowactor.codec import records
 from flowactor.codec.cbor import load_one
 from flowactor.codec.compact_form import expanded, may_have_short_models
 from flowactor.codec.declared_classes import is_declared
+from flowactor.codec.description_envelope import without_description
 from flowactor.codec.payload_decoder import from_wire
 from flowactor.codec.payload_forms import DEPTH_MAX
 from flowactor.codec.payload_guard import check_hashing, from_caller
@@ -115,7 +116,7 @@ def _check(data: bytes) -> None:
 def _decoded(data: bytes) -> tuple[Any, ...]:
     """Return the payload's wire form, or nothing if a replay could not decode it either."""
     try:
-        return (expanded(load_one(data, depth_max=DEPTH_MAX)),)
+        return (expanded(load_one(without_description(data), depth_max=DEPTH_MAX)),)
     except Exception:  # noqa: BLE001  # cbor2 raises errors of several types
         return ()
 

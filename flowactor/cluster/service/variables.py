@@ -14,7 +14,13 @@ from flowactor.cluster.protocol.requests import (
     VariableView,
     WatchVariable,
 )
+from flowactor.cluster.protocol.variable_names import ListVariables, VariableNames
 from flowactor.cluster.service.context import RequestContext, check_complete, handler_table
+from flowactor.errors import Unavailable
+from flowactor.identity import Slot
+from flowactor.limits import PAGE_ITEMS_MAX, SLOTS
+from flowactor.machine.cluster_variables import VARIABLES
+from flowactor.machine.migration.slots import SlotState
 from flowactor.machine.replies import Done
 from flowactor.machine.requests import (
     CompareAndSetVariable,
@@ -27,6 +33,8 @@ OWN_TIMEOUT: Final = frozenset({WriteVariable, CompareAndSetVariable})
 
 _WAIT_SHARE: Final = 0.8
 """The share of a request's timeout that an updater may wait for its turn."""
+_ROWS_AT_ONCE: Final = 16
+"""A row comes with its value, which may be large."""
 
 
 async def write(
@@ -75,12 +83,33 @@ async def end_update(context: RequestContext, _request: Request, body: EndVariab
     return Done()
 
 
+async def list_names(context: RequestContext, request: Request, body: ListVariables) -> Answer:
+    """Return the names in the asked slot, and in the following slots that this group serves."""
+    await context.barrier(request)
+    context.group.hand_over_rows()
+
+    def serves(slot: int) -> bool:
+        return (
+            slot < SLOTS and context.group.machine.placement(Slot(slot)).state is SlotState.SERVED
+        )
+
+    names, slot, first = list[str](), body.slot, body.first
+    if not serves(slot):
+        raise Unavailable(f"{context.group.name} does not serve hash slot {slot}: ask again")
+    while serves(slot) and len(names) < PAGE_ITEMS_MAX:
+        rows = context.group.state.page(VARIABLES.name, (slot,), first, _ROWS_AT_ONCE + 1)
+        names += [name for _, name, *_ in rows[:_ROWS_AT_ONCE]]
+        slot, first = (slot, rows[-1][1]) if len(rows) > _ROWS_AT_ONCE else (slot + 1, "")
+    return VariableNames(tuple(names), slot, first)
+
+
 def _view(context: RequestContext, name: str, variable: VariableState) -> VariableView:
     context.check_here(name)  # the variable may have moved while the request was waiting
     return VariableView(name, variable.value, variable.version)
 
 
-HANDLERS: Final = (write, read, watch, begin_update, end_update)
+_BY_NAME: Final = (write, read, watch, begin_update, end_update)
+HANDLERS: Final = (*_BY_NAME, list_names)
 
 # The router finds the group of a variable only for the classes in ``VariableRequest``.
-check_complete(handler_table(*HANDLERS), get_args(VariableRequest), "cluster/service/variables.py")
+check_complete(handler_table(*_BY_NAME), get_args(VariableRequest), "cluster/service/variables.py")

@@ -34,7 +34,7 @@ from flowactor.limits import (
 )
 from flowactor.machine import Machine, RunState, RunSummary
 from flowactor.machine.actors.lifecycle import DELETED, IDLE, KeyedActors
-from flowactor.machine.actors.rows import ENTRY, REMINDER, subject_of
+from flowactor.machine.actors.rows import ENTRY, LAYOUT, REMINDER, subject_of
 from flowactor.machine.events import (
     handler_name,
 )
@@ -279,7 +279,7 @@ def details_of(machine: Machine, run: RunSummary) -> RunDetails | None:
 
 def actor_view(view: RunView, actors: KeyedActors) -> RunView:
     """Add an actor's attributes to the view as variables, and its reminders as timers."""
-    attributes = actors.rows.between(view.run_id, b"", REMINDER)
+    attributes = actors.rows.between(view.run_id, LAYOUT + b"\x00", REMINDER)
     shown, large = fitting_values({subject_of(key): value for key, value in attributes})
     rows = islice(actors.rows.between(view.run_id, REMINDER, ENTRY), ACTOR_PAGE_ROWS)
     reminders = sorted((records.decode(value) for _, value in rows), key=lambda each: each.due_ns)

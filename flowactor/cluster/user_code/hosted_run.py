@@ -53,7 +53,7 @@ from flowactor.workflow import (
     compare,
     replay,
 )
-from flowactor.workflow.engine.interpreter import UnhandledSignal
+from flowactor.workflow.engine.interpreter import UnhandledSignal, UnreadableValue
 from flowactor.workflow.guards.set_order import unordered_code
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
 
@@ -139,6 +139,8 @@ class HostedRun:
             self.close()
             self._diverged = str(error)
             return Diverged.unreadable(error)
+        except UnreadableValue as error:
+            return self._diverge(error, "\nDeploy code that can read it, and the run continues.")
 
     def _answer(self, ticket: Ticket, request: Request) -> Answer | None:
         match request:
@@ -196,6 +198,8 @@ class HostedRun:
     def _replay(self, request: Replay) -> Answer:
         try:
             self.replay(request.rows)
+        except UnreadableValue:
+            raise
         except DeterminismViolation as violation:
             return self._diverge(violation)
         self._continues = self._opened().unfinished

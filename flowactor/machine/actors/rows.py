@@ -27,6 +27,8 @@ from flowactor.ports import RowWrite, merged_page
 
 ATTRIBUTE: Final = b"a"
 """Followed by the name of an attribute."""
+LAYOUT: Final = ATTRIBUTE
+"""The row that lists the attributes. Since level 7."""
 HEAD: Final = b"b"
 """Followed by the name of an attribute that is a collection. The value has its size."""
 REMINDER: Final = b"c"

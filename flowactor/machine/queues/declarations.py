@@ -244,7 +244,9 @@ class Declarations:
         for actor, events in self._events.items():
             for first in range(0, len(events), QUEUE_NEWS_MAX):
                 part = [list(item) for item in events[first : first + QUEUE_NEWS_MAX]]
-                data = payloads.encode_payload([part], Any, "news", level=self._live.level)
+                data = payloads.encode_payload(
+                    [part], Any, "news", level=self._live.level, described=False
+                )
                 self._signal(actor, "hear", data)
         self._events.clear()
 

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar, assert_never
 from attrs import define, evolve
 
 from flowactor.codec import payloads
+from flowactor.codec.class_changes import ADVICE
 from flowactor.codec.context_envelope import context_of
 from flowactor.errors import DeterminismViolation, InvalidInput, NotFound, QueryFailed
 from flowactor.fast_frozen import fast_frozen
@@ -94,6 +95,13 @@ class Activation:
 
 class UnhandledSignal(DeterminismViolation):
     """The run has moved to a version that cannot handle a signal of the previous version."""
+
+
+class UnreadableValue(DeterminismViolation):
+    """A recorded value does not fit its class any more, or could have another meaning."""
+
+    def __init__(self, problem: str) -> None:
+        super().__init__(f"this code cannot read a value that the run has recorded: {problem}")
 
 
 @define
@@ -196,6 +204,7 @@ class Interpreter:
 
         Raises:
             UnhandledSignal: the run is unusable afterwards. A replay never raises this.
+            UnreadableValue: the run is unusable afterwards.
             KeyboardInterrupt: it is meant for the process; the run is unusable afterwards.
         """
         if self.closed:
@@ -227,6 +236,8 @@ class Interpreter:
 
     def _conclude(self, work: "_Work") -> Activation:
         scheduler = self._scheduler
+        if scheduler.unreadable:
+            raise UnreadableValue(scheduler.unreadable)
         self._events = list(work.events)
         self.unfinished = work.stop is _FULL and not self._root.done
         unread_from = None
@@ -323,9 +334,16 @@ class Interpreter:
     def reread(self, command: Command) -> Command:
         """Decode the value of a recorded command with the current types and encode it again. This
         lets a class gain or lose a field with a default while runs are open.
+
+        Raises:
+            UnreadableValue: a class has changed in a way that needs a declaration.
         """
         try:
             return self._reread(command)
+        except InvalidInput as error:
+            if ADVICE in str(error):
+                raise UnreadableValue(str(error)) from None
+            return command
         except Exception:  # noqa: BLE001  # user code may raise anything; the value stays as it is
             return command
 
@@ -507,6 +525,8 @@ class Interpreter:
         except InvalidInput as error:
             # Such requests are rejected at the API. A run must not fail because of one that was
             # recorded.
+            if self._scheduler.unreadable:
+                return  # the run is parked, and keeps the signal
             self._check_may_drop(event, work, str(error))
             logger.warning("signal %r is ignored: %s", event.name, error)
             return
@@ -589,7 +609,7 @@ class Interpreter:
 
 
 def _rewritten(data: bytes, hint: Any, level: int) -> bytes:
-    value = payloads.decode_payload(data, hint, "recorded value")
+    value = payloads.decode_payload(data, hint, "recorded value", keeps_type=True)
     return payloads.encode_exact(value, hint, "recorded value", level=level)
 
 

@@ -16,7 +16,7 @@ from flowactor.machine.operations import Advance, InboxRef
 from flowactor.workflow.definition import WorkflowDefinition
 from flowactor.workflow.engine.command_matching import Mismatch, compare
 from flowactor.workflow.engine.context import CallUserCode, call_directly
-from flowactor.workflow.engine.interpreter import Interpreter
+from flowactor.workflow.engine.interpreter import Interpreter, UnreadableValue
 from flowactor.workflow.engine.scheduler import RunInfo
 
 _ALONE: Final = 256
@@ -91,9 +91,22 @@ def _events(advance: Advance, inbox: dict[int, RunEvent], first: int) -> tuple[R
     return tuple(events)
 
 
+def unread_events(history: Iterable[HistoryRecord]) -> list[RunEvent]:
+    """The events that have arrived, and that no activation has consumed yet."""
+    inbox: dict[int, RunEvent] = {}
+    for record in history:
+        if isinstance(record, Arrived):
+            inbox[record.number] = record.event
+        elif isinstance(record, Advance):
+            for item in record.consumed:
+                if isinstance(item, InboxRef):
+                    inbox.pop(item.number, None)
+    return list(inbox.values())
+
+
 def find_divergence(interpreter: Interpreter, history: Iterable[Activated]) -> Divergence | None:
     """Replay ``history``, oldest first, on a fresh interpreter. Stops at the first difference; the
-    interpreter must then be closed.
+    interpreter must then be closed. Raises like ``Interpreter.activate``.
     """
     numbered = enumerate(history)
     divergence = _follow(interpreter, islice(numbered, _ALONE))
@@ -140,7 +153,11 @@ def replay(
         DeterminismViolation: the code issued other commands; shows both sides with their lines.
     """
     interpreter = Interpreter(definition, info, call_user_code, strict=strict)
-    divergence = find_divergence(interpreter, history)
+    try:
+        divergence = find_divergence(interpreter, history)
+    except UnreadableValue:
+        interpreter.close()
+        raise
     if divergence is not None:
         interpreter.close()
         run = f"{info.workflow_type} v{info.version}, run {info.run_id}"

@@ -167,6 +167,7 @@ class Scheduler:
         "seed",
         "steps",
         "task",
+        "unreadable",
         "values",
         "variables",
     )
@@ -181,6 +182,7 @@ class Scheduler:
         self.values = NO_CONTEXT
         self.scheduled = ""
         self.level = 1
+        self.unreadable = ""  # why a recorded value does not fit its class; set by the codec
         self.era = 0
         self.events = self.event_bytes = 0
         self.continuation: ContinueAsNew | None = None
@@ -229,7 +231,7 @@ class Scheduler:
     def begin(self, now_ns: int, recorded: Sequence[Command] | None = None) -> None:
         """Start an activation with an empty list of commands."""
         self.now_ns = now_ns
-        self.marks, self.recorded = (), recorded
+        self.marks, self.recorded, self.unreadable = (), recorded, ""
         self.issued += len(self.commands)
         self.commands = []
         self._command_bytes = 0

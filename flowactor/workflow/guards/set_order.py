@@ -121,7 +121,7 @@ def _in_order(value: set[Any] | frozenset[Any]) -> list[Any]:
     if len(kinds) < 2 and kinds <= {str, int, bytes}:
         return sorted(value)
     try:
-        return sorted(value, key=lambda item: payloads.encode_exact(item, None, ""))
+        return sorted(value, key=lambda item: payloads.encode_bare(item, None, ""))
     except InvalidInput:
         return list(value)
 

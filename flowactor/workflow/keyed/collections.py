@@ -33,12 +33,13 @@ def read_value(rows: StateRows, key: bytes, hint: Any, where: str) -> Any:
     """Decode a row. If it does not fit its type, the rows count as lost."""
     data = rows.get(key)
     try:
-        return payloads.decode_payload(data, hint, where)
+        return payloads.decode_payload(data, hint, where, keeps_type=True)
     except InvalidInput as error:
-        raise _lose(rows, error) from None
+        raise lose(rows, error) from None
 
 
-def _lose(rows: StateRows, why: object) -> UnreadableState:
+def lose(rows: StateRows, why: object) -> UnreadableState:
+    """Record that the rows cannot be used with this code, and return the error to raise."""
     rows.lost = UnreadableState(f"the stored state does not fit this code: {why}")
     return rows.lost
 
@@ -234,7 +235,7 @@ class Entries:
         """Check every stored key and value. Raises ``UnreadableState``."""
         for packed in self.keys(b""):
             if mismatch := self._key_mismatch(packed):
-                raise _lose(self.rows, f"{self._place(packed)}: {mismatch}")
+                raise lose(self.rows, f"{self._place(packed)}: {mismatch}")
             self.value(packed)
 
     def _key_mismatch(self, packed: bytes) -> str:

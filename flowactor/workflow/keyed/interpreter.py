@@ -19,6 +19,7 @@ from flowactor.machine.level import ACTOR_MESSAGE_LEVELS, KEYED_ACTORS
 from flowactor.machine.operations import Advance, Consumed, InboxRef
 from flowactor.workflow.engine.command_matching import compare
 from flowactor.workflow.engine.context import CallUserCode, call_directly
+from flowactor.workflow.engine.interpreter import UnreadableValue
 from flowactor.workflow.engine.scheduler import RunInfo
 from flowactor.workflow.keyed.collections import UnreadableState
 from flowactor.workflow.keyed.definition import ActorDefinition
@@ -155,7 +156,10 @@ class ActorInterpreter:
         self, message: MessageInterpreter, now_ns: int, events: Sequence[RunEvent]
     ) -> Generator[None, None, tuple[Command, ...]]:
         message.live = self.live
-        activation = yield from message.activate_in_slices(now_ns, events)
+        try:
+            activation = yield from message.activate_in_slices(now_ns, events)
+        except UnreadableValue as error:
+            raise self._rows.lost or UnreadableState(str(error)) from None
         if self._rows.lost is not None:
             raise self._rows.lost
         if message.closed:

@@ -10,31 +10,36 @@ from copy import deepcopy
 from functools import lru_cache
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.codec import payloads
-from flowactor.codec.payload_context import blob_advice
+from flowactor.codec.payload_context import DESCRIBED_VALUES, blob_advice
 from flowactor.errors import InvalidInput
+from flowactor.identity import BUILT_IN_TYPES
 from flowactor.limits import PAYLOAD_BYTES_MAX
-from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD
+from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, LAYOUT
 from flowactor.machine.level import TRACEBACKS
 from flowactor.workflow.engine.failures import encode_failure, error_texts
 from flowactor.workflow.engine.read_only import fields_of
+from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.keyed.collections import (
     Entries,
     Log,
     Map,
     UnreadableState,
     is_unused,
+    lose,
     read_value,
 )
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.key_types import KeyType, key_type_of
+from flowactor.workflow.keyed.layout import Layout, layout_in
 from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.starting.queues import Queue
 
 _IMMUTABLE: Final = frozenset({str, int, float, bool, bytes, type(None), Queue})
 _MISSING: Final = object()
+_NO_LAYOUT: Final = Layout(b"", {}, {})
 
 
 @frozen(kw_only=True)
@@ -64,6 +69,15 @@ class _Attribute:
     def entries(self, rows: StateRows) -> Entries:
         return Entries(rows, self.prefix, self.key_hint, self.entry_hint, self.where, self.key_type)
 
+    def at(self, place: str) -> "_Attribute":
+        """The same attribute, with the rows of the name ``place``."""
+        return evolve(self, **_keys_of(place))
+
+
+def _keys_of(name: str) -> dict[str, Any]:
+    encoded = name.encode()
+    return {"row": ATTRIBUTE + encoded, "head": HEAD + encoded, "prefix": ENTRY + encoded + b"\x00"}
+
 
 def _attribute(definition: ActorDefinition, name: str, initial: object = None) -> _Attribute:
     annotation = definition.hints.get(name)
@@ -82,9 +96,7 @@ def _attribute(definition: ActorDefinition, name: str, initial: object = None) -
         entry_hint=types[-1] if types else Any,
         declared=declared,
         plain=dict if declared is Map else list if declared is Log else None,
-        row=ATTRIBUTE + name.encode(),
-        head=HEAD + name.encode(),
-        prefix=ENTRY + name.encode() + b"\x00",
+        **_keys_of(name),
     )
 
 
@@ -129,9 +141,26 @@ class ActorObject:
             else _attribute(definition, name, initial[name])
             for name in sorted({*initial, *definition.hints})
         }
-        for attribute in self._attributes.values():
+        self._layout = layout = self._find_layout()
+        for name, place in layout.places.items():
+            self._attributes[name] = self._attributes[name].at(place)
+        for name, attribute in self._attributes.items():
             self._doing = attribute.loading
-            self._load(attribute)
+            self._load(attribute.at(layout.moved[name]) if name in layout.moved else attribute)
+        for name in layout.moved:
+            self._as_stored.pop(name, None)  # it must be written under its new name
+
+    def _find_layout(self) -> Layout:
+        if self._definition.name in BUILT_IN_TYPES:
+            return _NO_LAYOUT
+        keys = tuple(
+            (name, Any if each.key_type is None or each.declared is dict else each.key_type.hint)
+            for name, each in self._attributes.items()
+        )
+        try:
+            return layout_in(self._rows, self._definition.cls, keys)
+        except InvalidInput as error:
+            raise lose(self._rows, error) from None
 
     def _load(self, attribute: _Attribute) -> None:
         rows, key, where = self._rows, attribute.row, attribute.where
@@ -189,6 +218,11 @@ class ActorObject:
                 continue
             if self._store(attribute, value, writes) and self._rows.get(attribute.head):
                 cleared.append(attribute.prefix)
+        for place in self._layout.moved.values():
+            writes.setdefault(ATTRIBUTE + place.encode(), b"")
+        row = self._layout.row
+        if row and row != self._rows.get(LAYOUT) and has_level(DESCRIBED_VALUES):
+            writes[LAYOUT] = row
         size = sum(len(key) + len(value) for key, value in writes.items())
         if size > PAYLOAD_BYTES_MAX:
             raise InvalidInput(

@@ -6,6 +6,8 @@ from typing import Any, TypedDict
 from attrs import evolve, frozen
 
 from flowactor.codec import records
+from flowactor.codec.description_envelope import without_descriptions
+from flowactor.codec.payload_context import DESCRIBED_VALUES
 from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES
 from flowactor.limits import REQUEST_NUMBER_MAX
@@ -14,6 +16,7 @@ from flowactor.machine.retention.attributes import Attribute, Filing, check_fili
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.attributes import Retention, encode_start_options
 from flowactor.workflow.contexts import attach_context
+from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.scopes import Span, timeout_ns
 from flowactor.workflow.starting.checks import checked_count
@@ -100,12 +103,22 @@ class Call:
 
     def as_child(self) -> StartChild:
         """Return the message that starts this call as a child run."""
-        start = StartChild(self.name, self.version, self.arguments, self.timeout_ns)
+        arguments = self.arguments
+        if not has_level(DESCRIBED_VALUES):  # the call may have been created outside the run
+            arguments = without_descriptions(arguments)
+        start = StartChild(self.name, self.version, arguments, self.timeout_ns)
         return evolve(start, filing=self.filing, place=self.place)
 
-    def to_bytes(self) -> bytes:
-        """Serialize the call so that it can be sent and stored. The result type is not included."""
-        return records.encode(self.as_child())
+    def to_bytes(self, *, described: bool = False) -> bytes:
+        """Serialize the call so that it can be sent and stored. The result type is not included.
+
+        With ``described``, the arguments keep their meaning if their classes change while the call
+        is stored. Version 0.3.0 cannot start such a call.
+        """
+        start = self.as_child()
+        if not described:
+            start = evolve(start, arguments=without_descriptions(start.arguments))
+        return records.encode(start)
 
     @staticmethod
     def from_bytes(data: bytes) -> "Call":

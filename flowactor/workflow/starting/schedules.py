@@ -8,6 +8,7 @@ from typing import Final, Literal, get_args
 
 from attrs import field, frozen
 
+from flowactor.codec.description_envelope import without_descriptions
 from flowactor.errors import InvalidInput
 from flowactor.machine.level import ONE_CRON
 from flowactor.machine.retention.attributes import decode_attributes
@@ -28,7 +29,7 @@ def _start(start: Call | bytes) -> bytes:
     given: object = start
     if not isinstance(given, Call | bytes):
         raise InvalidInput(f"Schedule: write fa.call(Workflow.run, arguments), not {given!r:.80}")
-    return given.to_bytes() if isinstance(given, Call) else given
+    return given.to_bytes(described=True) if isinstance(given, Call) else given
 
 
 def _cron(cron: str | Sequence[str]) -> tuple[str, ...]:
@@ -88,7 +89,9 @@ class Schedule:
     """
 
     name: str
-    start: bytes = field(converter=_start, repr=lambda data: Call.from_bytes(data).name)
+    start: bytes = field(
+        converter=_start, eq=without_descriptions, repr=lambda data: Call.from_bytes(data).name
+    )
     cron: tuple[str, ...] = field(default=(), kw_only=True, converter=_cron)
     every: float | None = field(default=None, kw_only=True, converter=_every)
     timezone: str = field(default="UTC", kw_only=True)

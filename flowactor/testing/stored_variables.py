@@ -1,0 +1,96 @@
+"""Tells whether new code can read the variables of a cluster.
+
+An app does not declare the types of its variables. But a stored value names the classes that it was
+written with, and these are looked up in this process.
+"""
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+from attrs import define, field
+
+from flowactor.client import Client
+from flowactor.client.connection.request_sender import expect
+from flowactor.cluster.protocol.requests import ReadVariable, VariableView
+from flowactor.cluster.protocol.variable_names import ListVariables, VariableNames
+from flowactor.codec import payloads
+from flowactor.codec.class_changes import ADVICE, collecting_doubts
+from flowactor.codec.description_envelope import split_description
+from flowactor.codec.descriptions import StoredTypes, stored_types
+from flowactor.codec.escaping import escaped
+from flowactor.codec.payload_types import find_imported
+from flowactor.errors import Forbidden, InvalidInput, Refused
+from flowactor.limits import SLOTS
+
+# ruff: noqa: SLF001  # there is no public API for encoded variables
+
+
+@define
+class VariableFindings:
+    """The result of ``check_variables``.
+
+    Attributes:
+        unreadable: the problem of each variable that the code cannot read.
+        doubts: see ``class_changes.doubt``; each with the name of a variable.
+        warnings: what could not be checked, and why.
+    """
+
+    unreadable: dict[str, str] = field(factory=dict)
+    doubts: dict[str, str] = field(factory=dict)
+    warnings: dict[str, None] = field(factory=dict)
+
+
+async def check_variables(client: Client) -> VariableFindings:
+    """Read every variable with the classes that this process has imported."""
+    found = VariableFindings()
+    try:
+        async for name in _names(client):
+            view = expect(await client._sender.read(ReadVariable(name)), VariableView)
+            if view.value is not None:
+                _check(name, view.value, found)
+    except (Forbidden, Refused) as error:
+        found.warnings[f"variables were not checked: {error}"] = None
+    return found
+
+
+async def _names(client: Client) -> AsyncIterator[str]:
+    page = VariableNames((), 0, "")
+    while page.slot < SLOTS:
+        asked = ListVariables(page.slot, page.first)
+        page = expect(await client._sender.read(asked), VariableNames)
+        for name in page.names:
+            yield name
+
+
+def _check(name: str, data: bytes, found: VariableFindings) -> None:
+    hint, unknown = Any, []
+    if tail := split_description(data)[1]:
+        types = stored_types(tail)
+        hint = _hint_for(types.root, types)
+        unknown = [each.name for each in types.classes if find_imported(each.name) is None]
+    try:
+        with collecting_doubts() as doubts:
+            payloads.decode_payload(data, hint, "value", keeps_type=True)
+    except InvalidInput as error:
+        if ADVICE in str(error) or (tail and not unknown):
+            found.unreadable[name] = str(error)
+        else:
+            what = escaped(f"of the class {unknown[0]}" if unknown else f"such as {name!r}")
+            text = f"variables {what} were not checked: the app's module must import their classes"
+            found.warnings[text] = None
+    for text in doubts:
+        found.doubts.setdefault(text, f"variable {name}")
+
+
+def _hint_for(stored: Any, types: StoredTypes) -> Any:
+    """The current form of a stored type. Where it is ``Any``, the reader finds the class by itself,
+    except for a ``TypedDict``.
+    """
+    match stored:
+        case int():
+            return find_imported(types.classes[stored].name) or Any
+        case ["list", item]:
+            return list[_hint_for(item, types)]  # type: ignore[misc]
+        case ["dict", key, item, "dict"]:
+            return dict[_hint_for(key, types), _hint_for(item, types)]  # type: ignore[misc]
+    return Any

@@ -1,0 +1,112 @@
+"""Finds the rows of an actor's attributes after its class has changed.
+
+From level 7 on, an actor has a row that lists the attributes of the code that handled its last
+message. Comparing that list with the current class shows what was renamed, by the rules of
+``codec.class_changes``. The row of an attribute that is gone stays, for a rollback.
+"""
+
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any, Final
+
+from attrs import frozen
+
+from flowactor.codec import payloads
+from flowactor.codec.class_changes import Names, doubt, match_names, names_of
+from flowactor.codec.descriptions import description_of
+from flowactor.codec.key_changes import changed_keys
+from flowactor.errors import InvalidInput
+from flowactor.machine.actors.rows import ATTRIBUTE, HEAD, LAYOUT
+from flowactor.workflow.keyed.rows import StateRows
+
+KeyHints = tuple[tuple[str, Any], ...]
+"""The name of each attribute with the type of its keys, which is ``Any`` unless it is a ``Map``."""
+
+_WHERE: Final = "the list of an actor's attributes"
+
+
+@frozen
+class Layout:
+    """Where the attributes of an actor are stored.
+
+    Attributes:
+        row: the encoded layout, to be written with the changes of the next message.
+        places: the name in the keys of an attribute's rows, if it is not the attribute's own name.
+            A collection stays where it is, because it may be too large to move in one message.
+        moved: the earlier name of each renamed attribute that is a single row.
+    """
+
+    row: bytes
+    places: Mapping[str, str]
+    moved: Mapping[str, str]
+
+
+def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> Layout:
+    """Return the layout for the class ``cls`` of the actor with these rows.
+
+    Raises:
+        InvalidInput: the class has changed in a way that has more than one meaning.
+    """
+    try:
+        usual = _usual_layout(cls, keys)
+    except TypeError:  # a hint with metadata that cannot be hashed
+        usual = _usual_layout.__wrapped__(cls, keys)
+    row = rows.get(LAYOUT)
+    if row == usual.row:
+        return usual
+    stored = payloads.decode_payload(row, dict[str, Any], _WHERE) if row else _from_keys(rows)
+    if not stored["names"]:
+        return usual
+    names = Names(stored["names"], stored["other"], stored["removed"])
+    match = match_names(names, names_of(cls, dict(keys)))
+
+    def has_rows(name: str) -> bool:
+        place = stored["places"].get(name, name).encode()
+        return bool(rows.get(ATTRIBUTE + place) or rows.get(HEAD + place))
+
+    match = match.only(has_rows, lambda name: not has_rows(name))
+    if match.is_ambiguous:
+        if row:
+            raise InvalidInput(match.question(cls.__qualname__, "attribute"))
+        doubt(match.question(cls.__qualname__, "attribute"))
+    earlier = {name: name for name, _ in keys} | {new: old for old, new in match.renamed.items()}
+    places, moved = {}, {}
+    for name, hint in keys:
+        place = stored["places"].get(earlier[name], earlier[name])
+        if not rows.get(HEAD + place.encode()):
+            moved[name] = place
+        elif problem := changed_keys(stored["keys"].get(earlier[name], b""), hint):
+            raise InvalidInput(f"the keys of {cls.__qualname__}.{name} cannot be read: {problem}")
+        else:
+            places[name] = place
+    for name in [name for name in moved if name in places.values()]:
+        # It is new, and a renamed collection still uses its name.
+        places[name] = moved[name] = f"{name}'"
+    places = {name: place for name, place in places.items() if place != name}
+    moved = {name: place for name, place in moved.items() if place != places.get(name, name)}
+    return Layout(_encoded(cls, keys, places), places, moved)
+
+
+@lru_cache(1024)
+def _usual_layout(cls: type, keys: KeyHints) -> Layout:
+    return Layout(_encoded(cls, keys, {}), {}, {})
+
+
+def _encoded(cls: type, keys: KeyHints, places: Mapping[str, str]) -> bytes:
+    if not keys:
+        return b""  # any row would make the actor exist
+    names = names_of(cls, dict(keys))
+    fields = {
+        "keys": {name: tail for name, hint in keys if (tail := description_of(hint).tail)},
+        "names": list(names.current),
+        "other": dict(names.other),
+        "places": dict(places),
+        "removed": list(names.removed),
+    }
+    return payloads.encode_bare(fields, dict[str, Any], _WHERE)
+
+
+def _from_keys(rows: StateRows) -> dict[str, Any]:
+    """The layout of an actor that has no row for it yet."""
+    names = [key[1:].decode() for kind in (ATTRIBUTE, HEAD) for key in rows.keys(kind)]
+    return {"keys": {}, "names": names, "other": {}, "places": {}, "removed": []}
