@@ -15,6 +15,7 @@ import typing
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from decimal import Decimal
 from typing import Any, Final
 
 from cbor2 import CBORTag
@@ -23,6 +24,7 @@ from flowactor.codec import model_json
 from flowactor.codec.cbor import load_one
 from flowactor.codec.compact_form import expanded, may_have_short_models
 from flowactor.codec.declared_classes import classes_in, declare
+from flowactor.codec.json_numbers import JsonNumber, numbers_for_decimals
 from flowactor.codec.merged_keys import merged_keys
 from flowactor.codec.payload_converters import CONVERTERS, has_converter
 from flowactor.codec.payload_decoder import Decode, Reader, from_wire
@@ -245,7 +247,8 @@ class _ApiReader(Reader):
         read = super().builtin(cls)
 
         def decode(value: Any, target: Any) -> Any:
-            is_whole = type(value) is float and value.is_integer() and abs(value) < _EXACT_FLOATS
+            is_small = isinstance(value, float) and abs(value) < _EXACT_FLOATS
+            is_whole = is_small and Decimal(repr(value)) == int(value)
             return read(int(value) if is_whole else value, target)  # in JSON, 2.0 is an integer
 
         return decode if cls is int else read
@@ -267,6 +270,7 @@ class _ApiReader(Reader):
         read = super().enum(cls)
 
         def decode(value: Any, hint: Any) -> Any:
+            value = float(value) if type(value) is JsonNumber else value
             if type(value) in (bool, float) and not any(type(x.value) is type(value) for x in cls):
                 raise expected(type_name(cls), value)  # ``True == 1``
             try:
@@ -343,7 +347,8 @@ class _ApiReader(Reader):
                 value = value.value[1]
             if is_root and not (isinstance(value, dict) and value.keys() == {"root"}):
                 value = {"root": value}
-            return model_from_input(cls, self._with_decoded_fields(cls, value))
+            with numbers_for_decimals(allowed=True):  # as in Pydantic, also inside a union
+                return model_from_input(cls, self._with_decoded_fields(cls, value))
 
         return decode
 
@@ -354,7 +359,8 @@ class _ApiReader(Reader):
             return result
         fields = declared_fields(cls)
         if cls.model_config.get("extra") == "allow":
-            result |= {key: self.any(item) for key, item in plain.items() if key not in fields}
+            extra = (key for key in plain if key not in fields and _has_type(plain[key]))
+            result |= {key: self.any(plain[key]) for key in extra}
         for name, field in fields.items():
             names = (name, field.alias, field.validation_alias)
             for key in sorted({key for key in names if isinstance(key, str) and key in plain}):

@@ -10,6 +10,7 @@ import sys
 import typing
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from decimal import Decimal
 from typing import Any, Final
 
 import cattrs
@@ -18,6 +19,13 @@ from cbor2 import CBORTag
 
 from flowactor.codec import numpy_values
 from flowactor.codec.declared_classes import declare
+from flowactor.codec.json_numbers import (
+    JsonNumber,
+    is_for_decimal,
+    numbers_for_decimals,
+    with_decimals_last,
+    with_plain_floats,
+)
 from flowactor.codec.model_json import is_unknown_to_pydantic
 from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_converters import (
@@ -202,7 +210,7 @@ class Reader:
             if type(value) is not cls:
                 if is_annotated(value):
                     return self.exact(value, cls)
-                if cls is not float or type(value) is not int:
+                if cls is not float or type(value) not in (int, JsonNumber):
                     raise expected(describe(cls), value)
                 value = float(value)
             if target is cls:
@@ -221,6 +229,8 @@ class Reader:
             value = untagged(value, name)
             if type(value) is cls:
                 return value  # written by another language with CBOR's own tag
+            if cls is Decimal and self.json and is_for_decimal(value):
+                value = repr(value)
             if type(value) is str:
                 try:
                     return read_with_zone(value, read) if value[-1:] == "]" else read(value)
@@ -242,7 +252,7 @@ class Reader:
             if self.json and cls is bytearray and type(value) is str:
                 value = _from_base64(value)
             try:
-                return read(value)
+                return read(with_plain_floats(value) if self.json else value)
             except TypeMismatch:
                 raise
             except (ValueError, TypeError, ArithmeticError):
@@ -276,9 +286,11 @@ class Reader:
             if self.json and (converter := converter_named(name, Any)):
                 return self.convert(converter, plain, Any)
             if self.json and name in numpy_values.NAMES:
-                return numpy_values.from_json(value, Any)
+                return numpy_values.from_json(with_plain_floats(value), Any)
             hint = TAGGED.get(name) or kind_named(name) or class_named(name)
             return self.hook(hint)(plain, hint)
+        if kind is JsonNumber:
+            return float(value)
         raise expected("a value of a known kind", value)
 
     def foreign(self, cls: Any) -> Decode:
@@ -296,7 +308,11 @@ class Reader:
         cls = numpy_values.numpy_class(hint)
 
         def decode(value: Any, _: Any) -> Any:
-            found = numpy_values.from_json(value, hint) if self.json else self.any(value)
+            found = (
+                numpy_values.from_json(with_plain_floats(value), hint)
+                if self.json
+                else self.any(value)
+            )
             if isinstance(found := numpy_values.as_scalar(found), cls):
                 return found
             raise expected(type_name(cls), value)
@@ -402,7 +418,8 @@ class Reader:
             if is_annotated(value):
                 return self.exact(value, cls)
             if self.json and (CONVERTERS or "numpy" in sys.modules):
-                value = with_decoded_fields(cls, value, is_unknown_to_pydantic, self.decoder_of)
+                with numbers_for_decimals(allowed=True):
+                    value = with_decoded_fields(cls, value, is_unknown_to_pydantic, self.decoder_of)
                 return model_from_input(cls, value)
             value = without_types(value) if self.json else self.any(untagged(value, type_name(cls)))
             return model_from_input(cls, value)
@@ -587,12 +604,14 @@ class Reader:
                 fits = fits or range(len(members))
             elif not self.json:
                 fits = [i for i in fits if tags[i] is None]  # type: ignore[assignment]
-            return self.first_fit(value, [members[i] for i in fits], hint)
+            choose = functools.partial(self.first_fit, value, [members[i] for i in fits], hint)
+            return with_decimals_last(choose) if self.json else choose()
 
         return decode
 
     def first_fit(self, value: Any, members: list[Any], hint: Any) -> Any:
-        members = sorted(members, key=lambda member: origin_of(member) is not type(value))
+        kind = float if type(value) is JsonNumber else type(value)
+        members = sorted(members, key=lambda member: origin_of(member) is not kind)
         if CONVERTERS:  # a decode function may accept JSON that is meant for another member
             members.sort(key=lambda member: has_converter(member) and not is_annotated(value))
         complaint: TypeMismatch | None = None

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from cbor2 import CBORTag
 
+from flowactor.codec.json_numbers import with_plain_floats
 from flowactor.codec.payload_context import CALL, DESCRIBED_VALUES, FAITHFUL_VALUES, level_in_effect
 from flowactor.codec.payload_forms import (
     ARRAYS,
@@ -211,9 +212,9 @@ def model_from_input(cls: Any, value: Any) -> Any:
     check_model_input(cls, value)
     try:
         try:
-            return cls.model_validate(value, by_alias=True, by_name=True)
+            return with_plain_floats(cls.model_validate(value, by_alias=True, by_name=True))
         except TypeError:  # before Pydantic 2.11
-            return cls.model_validate(value)
+            return with_plain_floats(cls.model_validate(value))
     except Exception as error:
         details: list[Any] = getattr(error, "errors", list)()
         if not details:

@@ -35,6 +35,7 @@ from flowactor.codec.description_envelope import (
     without_descriptions,
 )
 from flowactor.codec.descriptions import StoredTypes, description_of, is_unchanged, stored_types
+from flowactor.codec.json_numbers import parse_number
 from flowactor.codec.payload_context import (
     ACTIVE,
     CALL,
@@ -447,7 +448,7 @@ def payload_from_json(
 
 
 def parse_json(text: str, where: str) -> Any:
-    """Parse JSON from a caller.
+    """Parse JSON from a caller. A number keeps its digits; see ``json_numbers``.
 
     Raises:
         InvalidInput: it is not JSON, is nested too deeply, or has too many collections.
@@ -455,7 +456,7 @@ def parse_json(text: str, where: str) -> Any:
     if _opens_too_many(text) and _opens_too_many(_JSON_STRING.sub("", text)):
         raise InvalidInput(f"{where}: {_TOO_MANY}")
     try:
-        return json.loads(text)
+        return json.loads(text, parse_float=parse_number)
     except ValueError as error:
         raise InvalidInput(f"{where}: not JSON: {error}") from None
     except RecursionError:

@@ -15,6 +15,7 @@ from starlette.responses import Response
 
 from flowactor.client.encoded_calls import EncodedCalls
 from flowactor.cluster.protocol.call_types import CallType
+from flowactor.codec.json_numbers import exact_json
 from flowactor.codec.payload_schema import Schema
 from flowactor.codec.typed_input import TypedInput
 from flowactor.errors import (
@@ -111,7 +112,7 @@ class CallForm:
         if self.mode == _UNTYPED:
             return self.text.strip() or ("null" if isinstance(self.call, PromiseCall) else "[]")
         if self.arguments is not None:
-            self.text = json.dumps(self.arguments.value)
+            self.text = exact_json(self.arguments.value)
         found = await self.load(self.text.strip() or "{}")
         assert found is not None, "the request names a call"
         if self.arguments is not None:
@@ -164,7 +165,7 @@ async def open_form(
     for field in (each for group in form.groups for each in group.walk()):
         field.errors.clear()  # nothing has been submitted yet
     if wants_json and form.arguments is not None:
-        form.text = json.dumps(form.arguments.value, ensure_ascii=False, indent=2)
+        form.text = exact_json(form.arguments.value, indent="  ")
         form.mode, form.arguments = _JSON, None
     return form
 

@@ -127,7 +127,7 @@ def test_json_names_the_class_only_where_no_hint_does():
     ("source", "hint", "message"),
     [
         (["1", "euro"], Money, r"\$.x: the converter of .*Money cannot decode .*not a currency"),
-        ([1.5, "EUR"], Money, r"\$.x\[0\]: expected Decimal"),
+        ([True, "EUR"], Money, r"\$.x\[0\]: expected Decimal"),
         ({"sum": ["1", "euro"]}, Invoice, r"\$.x.sum: the converter of .*Money cannot decode"),
         ({"sum": ["1", "EUR"], "count": 0}, Invoice, r"\$.x.count: Input should be greater"),
         (SHOWN, Box, "expected .*Box, got an object .*Money"),

@@ -321,6 +321,12 @@ def test_an_actor_need_not_exist(node, visitor):
     assert 'href="/actors?type=Purse"' in visitor.get("/", params={"q": "type=Purse"}).text
 
 
+def test_a_number_in_json_keeps_its_digits(visitor):
+    """It does not pass through a float on its way to a ``Decimal``."""
+    sent = {"arguments": '{"amount": 12345678901234567.890}', "option.key": "exact"}
+    assert fill(visitor, "/call?actor=Purse&json=1", sent).result == "12345678901234567.890"
+
+
 def answer_address(page):
     return html.unescape(re.search(r'href="(/answer[^"]+)"', page.text)[1])
 

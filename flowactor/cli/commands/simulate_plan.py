@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 from attrs import evolve, fields_dict, frozen
 
 from flowactor.cli.commands.node import load_app, load_attribute
+from flowactor.codec.json_numbers import parse_number
 from flowactor.errors import ConfigurationError
 from flowactor.identity import BACKUP_TYPE
 from flowactor.simulation.as_python import script_of
@@ -114,7 +115,8 @@ class SimulationPlan:
     def _answered(self, acts: tuple[Act, ...], seed: int) -> tuple[Act, ...]:
         if not self.resolve:
             return acts
-        return draw_answers(Random(f"answers {seed}"), acts, json.loads(self.resolve), self.seconds)
+        value = json.loads(self.resolve, parse_float=parse_number)
+        return draw_answers(Random(f"answers {seed}"), acts, value, self.seconds)
 
     def quiet(self, seed: int) -> Scenario:
         """A scenario with one run and no faults, for an exhaustive search."""
@@ -161,7 +163,7 @@ class SimulationPlan:
         return names[0]
 
     def _arguments(self) -> tuple[Any, ...]:
-        given = json.loads(self.input)
+        given = json.loads(self.input, parse_float=parse_number)
         return tuple(given) if isinstance(given, list) else (given,)
 
     def _checks(self) -> tuple[Invariant, ...]:

@@ -13,6 +13,7 @@ from flowactor.cluster.protocol.workers import Raised
 from flowactor.cluster.user_code.plain_types import has_plain_result
 from flowactor.codec import payloads, records
 from flowactor.codec.api_json import from_api_json, to_api_json
+from flowactor.codec.json_numbers import with_plain_floats
 from flowactor.codec.payload_context import COMPACT_VALUES, blob_advice
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.codec.truncation import shortened
@@ -96,7 +97,7 @@ def reported_payload(value: bytes | str, size_max: int, where: str) -> bytes:
         InvalidInput: the value cannot be decoded, or is too large.
     """
     if isinstance(value, str):
-        parsed: Any = payloads.parse_json(value, where)
+        parsed = with_plain_floats(payloads.parse_json(value, where))
         value = payloads.encode_exact(parsed, None, where)
     elif len(value) < LARGE_BYTES_MIN:  # decoding a larger one would delay the engine
         payloads.payload_to_json(value)

@@ -3,7 +3,6 @@
 Updates enter the log without the first validation, as updates from other runs do.
 """
 
-import json
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -13,6 +12,7 @@ from flowactor.cluster.service.actors import actor_query
 from flowactor.cluster.service.views import calls_view
 from flowactor.cluster.user_code import InlineCode
 from flowactor.codec import records
+from flowactor.codec.json_numbers import exact_json
 from flowactor.codec.payloads import payload_to_json
 from flowactor.concurrency import Promise
 from flowactor.errors import AlreadyClosed, FlowactorError, Unavailable
@@ -100,7 +100,7 @@ def check_value(
         except FlowactorError as error:
             rejected(Rejected(type(error).__name__, str(error)))
 
-    check = records.encode(CheckPromise(key, b"", json.dumps(act.value)))
+    check = records.encode(CheckPromise(key, b"", exact_json(act.value)))
     life.watch(life.query(run.run_id, PRECHECK, check), settled)
 
 

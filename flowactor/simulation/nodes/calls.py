@@ -1,11 +1,11 @@
 """Updates and promises at node depth, through the client library."""
 
-import json
 from collections.abc import Callable
 from typing import Any, Final
 
 from flowactor.client import Client
 from flowactor.client.encoded_calls import EncodedCalls
+from flowactor.codec.json_numbers import exact_json
 from flowactor.errors import AlreadyClosed, NotFound, UpdateFailed, WorldError
 from flowactor.identity import ACTOR_VERSION, actor_of
 from flowactor.machine.interaction.promises import parse_token
@@ -25,7 +25,7 @@ async def update(
     update_id, invoked_ns, heard = act.update_id or new_id, now_ns(), None
     try:
         result = await client.get_handle(act.id).update_json(
-            act.name, json.dumps(list(act.arguments)), id=update_id, timeout=ANSWER_SECONDS
+            act.name, exact_json(act.arguments), id=update_id, timeout=ANSWER_SECONDS
         )
         heard = Heard("completed", result)
     except UpdateFailed as error:
@@ -65,5 +65,5 @@ async def resolve(client: Client, act: Resolve) -> ObservedResolve:
     if not run.calls.promises:
         raise (NotFound if run.status.is_open else AlreadyClosed)(f"{act.id} has no open promise")
     token = run.calls.promises[0].token
-    was_first = await client.resolve_json(token, json.dumps(act.value))
+    was_first = await client.resolve_json(token, exact_json(act.value))
     return ObservedResolve(act, parse_token(token)[1], was_first)

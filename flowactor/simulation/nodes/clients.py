@@ -14,6 +14,7 @@ from typing import Final
 import trio
 
 from flowactor.client import Client, connect
+from flowactor.codec.json_numbers import exact_json
 from flowactor.concurrency import Promise
 from flowactor.errors import AlreadyExists, FlowactorError, NotFound, Unavailable
 from flowactor.identity import NodeId, RunId, SessionId, actor_of
@@ -337,7 +338,7 @@ class _Client:
         handle = self._client.get_handle(act.id)
         match act:
             case Start():
-                arguments = json.dumps(list(act.arguments))
+                arguments = exact_json(act.arguments)
                 started = await self._client.start_json(
                     act.workflow,
                     arguments,
@@ -353,7 +354,7 @@ class _Client:
                 self._all.started[act.id] = started.run_id
                 return f"started {started.run_id}"
             case Signal():
-                await handle.signal_json(act.name, json.dumps(list(act.arguments)))
+                await handle.signal_json(act.name, exact_json(act.arguments))
                 self._all.accepted.append(act)
                 return "done"
             case Update():
@@ -366,7 +367,7 @@ class _Client:
                 return "done"
             case AskQuery():
                 asked_ns = self._all.now_ns
-                answer = await handle.query_json(act.name, json.dumps(list(act.arguments)))
+                answer = await handle.query_json(act.name, exact_json(act.arguments))
                 self._all.calls.append(ObservedQuery(act, asked_ns, self._all.now_ns, answer))
                 return json.dumps(answer, sort_keys=True)
             case Cancel():

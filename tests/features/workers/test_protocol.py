@@ -44,12 +44,12 @@ async def test_a_worker_may_read_and_write_json(sites, autojump_clock):
         assert begin.context == (("tenant", "acme"),)
         line = Logged(1_700_000_000_000_000, "warning", "packing")
         await raw.send(
-            Report(begin.number, True, '{"at": 4}', (("numbers", "7"),), (line,)),
+            Report(begin.number, True, '{"at": 4.50}', (("numbers", "7"),), (line,)),
             Ended(begin.number, Raised("TypeError", "no tape")),
         )
         again = await raw.take()
-        assert (again.attempt, again.key, json.loads(again.details)) == (2, begin.key, {"at": 4})
-        await raw.send(Ended(again.number, '{"weight": 3, "due": "2031-02-03"}'))
+        assert (again.attempt, again.key, json.loads(again.details)) == (2, begin.key, {"at": 4.5})
+        await raw.send(Ended(again.number, '{"weight": 3.00, "due": "2031-02-03"}'))
         assert await handle.result() == Parcel(3.0, date(2031, 2, 3))
         assert [value async for value in handle.stream(numbers)] == [7]
         [shown] = (await handle.logs()).lines
