@@ -339,8 +339,8 @@ class _Part:
             return self.plain  # it is of another class, and the reader will say so
         if self._kind(self.old) == ENUM or is_enum(hint):
             return self._member(hint)
-        if body is NO_FIRST_FORM and isinstance(rest, ARRAYS) and rest:
-            if isinstance(rest[0], Mapping):
+        match rest:
+            case [Mapping(), *_] if body is NO_FIRST_FORM:
                 return self._model(hint) if len(rest) == _MODEL_PARTS else self._object(hint)
         if isinstance(body, Mapping) and (is_fielded(hint) or isinstance(rest, ARRAYS)):
             return self._object(hint)
@@ -407,12 +407,12 @@ class _Part:
             if missing := [name for name in cls._fields if name not in values]:
                 raise TypeMismatch(f"the field {missing[0]!r} is missing")
             return [values[name] for name in cls._fields]
-        if is_named_tuple(hint) and not self._reading.types:
-            if len(items) != len(origin_of(hint)._fields):
-                doubt(
-                    f"{origin_of(hint).__qualname__} was stored with {len(items)} fields but without"
-                    " their names, so fields must be added or removed only at its end"
-                )
+        is_undescribed = is_named_tuple(hint) and self._reading.types is None
+        if is_undescribed and len(items) != len(origin_of(hint)._fields):
+            doubt(
+                f"{origin_of(hint).__qualname__} was stored with {len(items)} fields but without"
+                " their names, so fields must be added or removed only at its end"
+            )
         olds: Any = ()
         if self._kind(old) == NAMED_TUPLE:
             olds = old.fields.values()

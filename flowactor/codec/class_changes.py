@@ -178,10 +178,10 @@ class Match:
         old, new = self.gone[0], self.new[0]
         listed = ", ".join(f'"{name}"' for name in self.gone)
         return (
-            f"{class_name} was stored with the {_listed(noun, self.gone)}, which the class no longer"
-            f" has, and without the new {_listed(noun, self.new)}. If {old} was renamed, decorate the"
-            f' class with @fa.changed(renamed={{"{old}": "{new}"}}). To drop what was stored, use'
-            f" @fa.changed(removed=[{listed}])"
+            f"{class_name} was stored with the {_listed(noun, self.gone)}, which the class no"
+            f" longer has, and without the new {_listed(noun, self.new)}. If {old} was renamed,"
+            f' decorate the class with @fa.changed(renamed={{"{old}": "{new}"}}). To drop what was'
+            f" stored, use @fa.changed(removed=[{listed}])"
         )
 
 

@@ -558,7 +558,7 @@ def _fields_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
     if not open_hints:
         return write
     write_named = made_of(text_hints(hint) | open_hints)
-    return lambda value: (write_named if _is_described() else write)(value)
+    return lambda value: write_named(value) if _is_described() else write(value)
 
 
 def _has_variable(hint: Any) -> bool:
