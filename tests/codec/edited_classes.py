@@ -5,6 +5,7 @@ import linecache
 import random
 import sys
 import types
+import zlib
 from dataclasses import dataclass, field
 
 MODULE = "edited_shop"
@@ -119,7 +120,9 @@ class Version:
 def deployed(source: str, monkeypatch) -> types.ModuleType:
     """Import a version of the program in place of the previous one."""
     module = types.ModuleType(MODULE)
-    module.__file__ = f"/{MODULE}.py"
+    module.__file__ = (
+        f"/{zlib.crc32(source.encode())}/{MODULE}.py"  # code is cached by file
+    )
     monkeypatch.setitem(sys.modules, MODULE, module)
     entry = (len(source), None, source.splitlines(keepends=True), module.__file__)
     monkeypatch.setitem(linecache.cache, module.__file__, entry)

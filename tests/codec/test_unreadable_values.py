@@ -32,12 +32,12 @@ class Positive(Cents):
 
 @dataclasses.dataclass
 class Price:
-    amount: int = Cents()  # noqa: RUF009
+    amount: int = Cents()
 
 
 @dataclasses.dataclass
 class CheckedPrice:
-    amount: int = Positive()  # noqa: RUF009
+    amount: int = Positive()
 
 
 class User(pydantic.BaseModel):
@@ -115,7 +115,7 @@ def test_a_value_that_would_not_come_back_is_refused(name):
             encode_arguments([value], {"given": hint}, "arguments")
 
 
-@pytest.mark.parametrize("hint", [Literal["new", "paid"], Literal["new", None]])
+@pytest.mark.parametrize("hint", [Literal["new", "paid"], Literal["new", b"paid"]])
 def test_a_literal_is_checked_when_it_is_written(hint):
     """The reader would refuse it."""
     with pytest.raises(fa.InvalidInput, match="got 'lost'"):

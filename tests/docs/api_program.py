@@ -499,6 +499,8 @@ fa.register_converter(Sku, encode=lambda sku: sku.code, decode=Sku)
 @dataclass
 class Wallet:
     balance: int = 0
+
+
 assert fa.decode_value(fa.encode_value(Sku("a1"), Sku), Sku).code == "a1"
 
 

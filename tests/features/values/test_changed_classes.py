@@ -160,7 +160,7 @@ async def test_a_removal_and_a_later_addition_are_not_a_rename(tmp_path, autojum
     """The row of the removed attribute stays, but the actor knows that it was gone before."""
     async with cluster(tmp_path, load(PROGRAM).app, 1) as c:
         await c.client(1).get_actor("Account", "ann").update("add", 5)
-        removed = PROGRAM.replace("total: int = 0", "").replace("self.total +=", "")
+        removed = PROGRAM.replace("total: int = 0", "").replace("self.total += number", "")
         account = (await deploy(c, load(removed.replace("self.total,", "")))).get_actor(
             "Account", "ann"
         )
@@ -188,7 +188,8 @@ async def test_the_check_reads_variables_and_schedules(tmp_path, autojump_clock,
     old = load(PROGRAM)
     async with cluster(tmp_path, old.app, 1) as c:
         client, names = c.client(1), [f"wallet {number}" for number in range(20)]
-        await client.cluster.split_group(1)
+        await client.cluster.split(1)
+        await trio.sleep(10)
         for name in names:
             await client.variable(name, list[old.Wallet]).set([old.Wallet(cents=5)])
         await client.variable("count", int).set(1)
