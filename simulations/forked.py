@@ -1,4 +1,4 @@
-"""Workloads for what a fork repeats and what it inherits, and for children that reuse an id.
+"""Workloads for what a fork repeats and what it inherits, and for ids and names that are reused.
 
 Each workflow returns ``RIGHT`` or says what went wrong. A run that starts below level 6 keeps the
 earlier rules, so it returns at once.
@@ -14,7 +14,7 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.identity import RunId
-from flowactor.machine.level import FAITHFUL_FORKS
+from flowactor.machine.level import FAITHFUL_FORKS, LASTING_VERSIONS, OWN_CHILDREN
 from flowactor.machine.messages.kinds import id_of_message
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Fork, Scenario, Start, Terminate
@@ -170,6 +170,40 @@ class Casting:
 
 
 @fa.workflow
+class Encore:
+    """Its second child is refused, because the first one has the id. A fork must be refused too."""
+
+    async def run(self) -> str:
+        if current("level").level < OWN_CHILDREN:
+            return RIGHT
+        name = f"encore/{fa.workflow_info().workflow_id}"
+        await fa.execute_child(Audition.run, 1, id=name)
+        try:
+            await fa.execute_child(Audition.run, 1, id=name)
+        except fa.AlreadyExists:
+            raise SoldOut from None
+        return "it has the result of an earlier run with its child's id"
+
+
+@fa.step
+async def rewrite() -> str:
+    """The variable is named like the run, so both are in the same group."""
+    variable = fa.step_client().variable(fa.step_info().workflow_id, int)
+    before = await variable.set(1)
+    await variable.delete()
+    after = await variable.set(2)
+    if after <= before or await variable.compare_and_set(before, 3):
+        return f"version {before} was followed by a delete and by version {after}"
+    return RIGHT
+
+
+@fa.workflow
+class Rewriter:
+    async def run(self) -> str:
+        return RIGHT if current("level").level < LASTING_VERSIONS else await rewrite()
+
+
+@fa.workflow
 class Chime:
     async def run(self, rounds: int) -> str:
         time, name = fa.scheduled_time(), fa.workflow_info().workflow_id
@@ -189,6 +223,8 @@ WORKFLOWS: Final = (
     Saver,
     Audition,
     Casting,
+    Encore,
+    Rewriter,
     Chime,
 )
 SCHEDULE: Final = fa.Schedule("chime", fa.call(Chime.run, 2), every=1)
@@ -231,3 +267,6 @@ def _acts(chance: Random) -> Iterator[Act]:
         yield Start(at, "Saver", f"{PREFIX}saver{number}", (bank,), client=2)
     yield Start(0, "Ledger", f"{PREFIX}ledger", client=2)
     yield Fork(chance.uniform(0.5, 2), f"{PREFIX}ledger", client=3)
+    yield Start(0, "Encore", f"{PREFIX}encore", client=2)
+    yield Fork(chance.uniform(1, 2), f"{PREFIX}encore", client=3)
+    yield Start(0.2, "Rewriter", f"{PREFIX}rewriter", client=2)

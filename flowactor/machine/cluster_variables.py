@@ -2,6 +2,9 @@
 
 Memory contains recently used versions and values that are not in the rows yet. Everything else is
 read from the rows. What is cached never affects an outcome.
+
+From level ``LASTING_VERSIONS`` on, a deleted variable keeps a row without a value and with its last
+version negated. A later write continues from that version.
 """
 
 from collections.abc import Iterator
@@ -9,6 +12,7 @@ from typing import Any, Final
 
 from flowactor.identity import slot_of
 from flowactor.limits import VARIABLE_VERSIONS_CACHED_MAX
+from flowactor.machine.level import LASTING_VERSIONS
 from flowactor.machine.rows.schema import SLOT, declare_table
 from flowactor.machine.state import VariableState
 from flowactor.ports import RowReader, RowWrite
@@ -30,12 +34,16 @@ class Variables:
 
     def read(self, name: str) -> VariableState:
         if name in self._unsaved:
-            return VariableState(self._unsaved[name], self._versions[name])
-        row = self._rows.get(VARIABLES.name, (slot_of(name), name))
-        return VariableState(None, 0) if row is None else VariableState(*row)
+            value, version = self._unsaved[name], self._versions[name]
+        else:
+            value, version = self._rows.get(VARIABLES.name, (slot_of(name), name)) or (None, 0)
+        return VariableState(value, max(version, 0))
 
     def version(self, name: str) -> int:
         """The version of a variable; 0 if it does not exist."""
+        return max(self._stored_version(name), 0)
+
+    def _stored_version(self, name: str) -> int:
         version = self._versions.get(name)
         if version is None:
             row = self._rows.get(VARIABLES.name, (slot_of(name), name))
@@ -44,22 +52,23 @@ class Variables:
 
     def set(self, name: str, value: bytes) -> int:
         """Set a variable and return its new version."""
-        version = self.version(name) + 1
+        version = abs(self._stored_version(name)) + 1
         self._versions[name] = self.changed[name] = version
         self._unsaved[name] = value
         return version
 
-    def delete(self, name: str) -> bool:
+    def delete(self, name: str, level: int) -> bool:
         """Delete a variable. Returns whether it existed."""
-        if not self.version(name):
+        if not (version := self.version(name)):
             return False
-        self._versions[name] = self.changed[name] = 0
+        self._versions[name] = -version if level >= LASTING_VERSIONS else 0
+        self.changed[name] = 0
         self._unsaved[name] = None
         return True
 
     def take_writes(self) -> Iterator[RowWrite]:
         for name, value in self._unsaved.items():
-            values = None if value is None else (value, self._versions[name])
+            values = (value, self._versions[name]) if self._versions[name] else None
             yield RowWrite(VARIABLES.name, (slot_of(name), name), values)
         self._unsaved.clear()
         if len(self._versions) > VARIABLE_VERSIONS_CACHED_MAX:
@@ -73,7 +82,7 @@ class Variables:
         """Plain values that are equal exactly if the variables are equal. Reads all of them."""
         all_rows = {name: held for _, name, *held in self._rows.scan(VARIABLES.name)}
         for name, value in self._unsaved.items():
-            if value is None:
+            if not self._versions[name]:
                 all_rows.pop(name, None)
             else:
                 all_rows[name] = [value, self._versions[name]]

@@ -271,6 +271,21 @@ NODE_CHECKS: Final = 6
 """A node of this level can check whether it has caught up, and whether it is safe to stop."""
 CALL_TYPES: Final = 6
 """A node of this level describes the types of calls and promises, for the dashboard's forms."""
+CHECKPOINT_POSITIONS: Final = 7
+"""In runs that start at this level or a later one, heartbeats store how many checkpoints came
+before them, each task of a graph counts its own checkpoints, and an agent's tool calls store what
+they changed in its ``deps``.
+"""
+LIBRARY_ERRORS: Final = 7
+"""In runs that start at this level or a later one, validation errors and HTTP errors keep their
+contents, and an attribute of an error that was not stored is not replaced by a string.
+"""
+LASTING_VERSIONS: Final = 7
+"""From this level on, a deleted variable keeps its version, so no version is used twice."""
+OWN_CHILDREN: Final = 7
+"""From this level on, a fork does not take the outcome of a run that had its child's workflow id
+before its origin tried to start that child.
+"""
 
 
 def version_in_reply(version: int, level: int) -> str:

@@ -6,8 +6,10 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.client.compensations import Compensations
+from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.forks.lineage import Lineage
 from flowactor.machine.interaction.updates import Updates
+from flowactor.machine.level import LASTING_VERSIONS
 from flowactor.machine.messages import starts
 from flowactor.machine.requests import ForkRun
 from flowactor.machine.rows.history import HistoryRows
@@ -75,3 +77,17 @@ def retry_replaces_completed_child(
     if start.if_closed is IfTaken.RETRY:
         start = evolve(start, if_closed=IfTaken.REPLACE)
     return original(state, parent, send, start)
+
+
+@mutant(starts._is_stranger, rule="fork_repeats_what_follows", workload=FORKED)
+def fork_adopts_an_earlier_run(
+    original: Original, state: Any, fork: Any, rerun: Any, other: Any
+) -> bool:
+    """A fork takes the result of the run because of which its origin could not start a child."""
+    return False
+
+
+@mutant(Variables.delete, rule="versions_never_repeat", workload=FORKED)
+def delete_forgets_the_version(original: Original, variables: Any, name: str, level: int) -> Any:
+    """A variable that is deleted and written again starts at version 1."""
+    return original(variables, name, LASTING_VERSIONS - 1)

@@ -2,6 +2,7 @@
 
 from flowactor.machine import VariableChanged, VariableState
 from flowactor.machine.entries import ClientOperation
+from flowactor.machine.level import LASTING_VERSIONS, RaiseLevel
 from flowactor.machine.replies import Done, Written
 from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
 
@@ -84,3 +85,17 @@ def test_versions_in_memory_are_bounded(monkeypatch, group):
     assert group.machine._variables._versions == {}
     assert group.ask(WriteVariable("v0", b"2")) == Written(2)
     assert group.machine.variable("v0") == VariableState(b"2", 2)
+
+
+def test_no_version_is_used_twice(group):
+    """A compare-and-set from before a delete fails after the variable is written again."""
+    group.apply(RaiseLevel(LASTING_VERSIONS, "test"))
+    for version in (1, 2, 3):
+        assert group.ask(CompareAndSetVariable("v", 0, b"1")) == Written(version)
+        assert group.ask(CompareAndSetVariable("v", version - 1, b"2")).code == "VersionMismatch"
+        assert group.ask(WriteVariable("v", None)) == Done()
+        if version == 2:
+            group.flush()
+        assert group.machine.variable("v") == VariableState(None, 0)
+        assert group.ask(WriteVariable("v", None)) == Done(changed=False)
+        assert group.ask(CompareAndSetVariable("v", version, b"2")).code == "VersionMismatch"

@@ -9,7 +9,7 @@ from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.commands import Send
 from flowactor.machine.forks.lineage import Starter
 from flowactor.machine.input_digests import input_digest
-from flowactor.machine.level import CHILD_IDS_REUSED, version_in_reply
+from flowactor.machine.level import CHILD_IDS_REUSED, OWN_CHILDREN, version_in_reply
 from flowactor.machine.messages.kinds import Address, ParentClose, Rerun, StartChild, id_of_message
 from flowactor.machine.messages.outbox import outcome_of
 from flowactor.machine.queues.scheduled_times import time_of_new_run
@@ -94,6 +94,8 @@ def _choice_of_fork(
     if parent is not None and parent.run_id == fork.run_id:
         return None  # its own child
     if rerun is None or fork.key in rerun.kept:  # the child was in progress at the fork point
+        if state.live.level >= OWN_CHILDREN and rerun and _is_stranger(state, fork, rerun, other):
+            return None
         is_orphan = parent is not None and parent.workflow_id == fork.workflow_id
         must_rerun = other.status is not RunStatus.COMPLETED
     elif is_repeated(state, fork, rerun, other):
@@ -111,6 +113,16 @@ def _choice_of_fork(
     if isinstance(other, RunState) and other.cancel_requested:  # replaced once it has ended
         return Rejected("Overloaded", f"the earlier run of {name!r} is still cleaning up")
     return IfTaken.ATTACH
+
+
+def _is_stranger(state: MachineState, fork: Address, rerun: Rerun, other: _Run) -> bool:
+    """True if the start that a fork sends again never created a run, because ``other`` had the id
+    before. A run that has replaced the origin's child is not a stranger.
+    """
+    starter = state.live.lineage.starter_of(other.workflow_id, other.run_id)
+    if starter and starter.key == fork.key and rerun.original in (starter.run_id, starter.original):
+        return False
+    return state.live.find(other.workflow_id, id_of_message(rerun.original, fork.key)) is None
 
 
 def is_repeated(state: MachineState, parent: Address, rerun: Rerun, other: _Run) -> bool:

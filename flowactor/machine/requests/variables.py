@@ -28,7 +28,7 @@ class WriteVariable:
             return _NAMELESS
         if self.value is not None:
             return Written(state.variables.set(self.name, self.value))
-        return Done(changed=state.variables.delete(self.name))
+        return Done(changed=state.variables.delete(self.name, state.live.level))
 
 
 @record(47)

@@ -174,7 +174,9 @@ class Register:
     """A stand-alone variable as the state machine implements it: a value, and a version that counts
     writes.
 
-    A missing variable has value None and version 0. After a delete, versions start at 1 again.
+    A missing variable has value None and version 0. After a delete, versions continue, or start at
+    1 again if the group was below level ``LASTING_VERSIONS``. Clients cannot tell the level, so
+    both are accepted. The state of a deleted variable has its last version, negated.
     Requests and answers come from ``checks.clients``; values must be hashable.
     """
 
@@ -183,24 +185,20 @@ class Register:
         return Held(None, 0)
 
     def step(self, state: Held, operation: ObservedCall) -> Sequence[Held]:
-        """See ``Model``. Returns at most one state."""
-        answer, arguments, version = operation.answer, operation.arguments, state.version
+        """See ``Model``."""
+        answer, arguments, version = operation.answer, operation.arguments, max(state.version, 0)
         match operation.what:
             case "read":
-                return (state,) if answer is None or answer == state else ()
-            case "write":
-                after = Held(arguments[0], version + 1)
-                return (after,) if answer is None or answer == Wrote(version + 1) else ()
+                return (state,) if answer in (None, Held(state.value, version)) else ()
             case "delete":
                 fits = answer is None or answer == Deleted(changed=version > 0)
-                return (Held(None, 0),) if fits else ()
-            case "compare_and_set":
-                expected, value = arguments
-                if version == expected:
-                    fits = answer is None or answer == Wrote(version + 1)
-                    return (Held(value, version + 1),) if fits else ()
+                return (Held(None, -abs(state.version)),) if fits else ()
+            case "compare_and_set" if version != arguments[0]:
                 fits = answer is None or answer in (Mismatched(version), Mismatched())
                 return (state,) if fits else ()
+            case "write" | "compare_and_set":
+                versions = dict.fromkeys((abs(state.version) + 1, version + 1))
+                return [Held(arguments[-1], n) for n in versions if answer in (None, Wrote(n))]
             case other:
                 raise AssertionError(f"a register has no operation {other!r}")
 
@@ -210,14 +208,17 @@ class Register:
 
     def distance(self, state: Held, operation: ObservedCall) -> int:
         """See ``Model``. Versions increase by one, and only a delete reduces them."""
+        version = abs(state.version)
         match operation.answer:
             case Held(version=needed):
-                if state == operation.answer:
-                    return 0
-                return needed - state.version if state.version < needed else needed + 1
+                if state == operation.answer or needed == 0:
+                    return int(needed == 0 < state.version)
+                if version < needed:
+                    return needed - version
+                return needed + (state.version > 0)
             case Wrote(version=made):
-                up = made - 1 - state.version
-                return up if up >= 0 else made
+                up = made - 1 - version
+                return up if up >= 0 else made - (state.version < 0)
             case _:
                 return 0
 

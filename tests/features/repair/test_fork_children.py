@@ -206,3 +206,18 @@ async def test_the_handle_of_a_replaced_child_does_not_reach_the_new_run(node, a
     async with node() as client:
         run = await client.start(Replacer.run)
         assert await run.result() == await (await run.fork(work)).result() == ["new"]
+
+
+@pytest.mark.parametrize("by_client", [False, pytest.param(True, marks=pytest.mark.long)])
+async def test_a_fork_does_not_take_the_result_of_an_earlier_run(node, autojump_clock, by_client):
+    """The origin failed because its child's id was taken, so its fork fails too."""
+    async with node() as client:
+        if by_client:
+            await client.execute(Line.run, ["100"], id="pdf")
+        else:
+            await client.execute(Order.run, id="order")
+        run = await client.start(Order.run, id="order", if_closed="replace")
+        for _ in range(2):
+            with pytest.raises(fa.WorkflowFailed, match="AlreadyExists"):
+                await run.result()
+            run = await run.fork()
