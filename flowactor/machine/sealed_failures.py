@@ -1,7 +1,8 @@
 """Encrypts a ``Failure``.
 
 A sealed failure keeps what the state machine needs to decide about a retry: the type of the error
-and its retry settings. Its ``details`` are an envelope (``codec.sealing``) that holds the whole
+and its retry settings. For searches, the notes of an exception group name the types of its members.
+Its ``details`` are an envelope (``codec.sealing``) that holds the whole
 original record, with its message, fields, notes, traceback and causes.
 """
 
@@ -12,6 +13,7 @@ from attrs import evolve
 from flowactor.codec.records import decode, encode
 from flowactor.codec.sealing import Sealer, is_sealed, key_id_of
 from flowactor.errors import MalformedDataError, UnsealError
+from flowactor.machine.failure_members import CONTAINS, member_types
 from flowactor.machine.failures import Failure
 
 _MESSAGE: Final = "(encrypted with the key "
@@ -42,6 +44,7 @@ def seal_failure(failure: Failure, sealer: Sealer) -> Failure:
         failure.error_type,
         f"{_MESSAGE}{key_id_of(box)})",
         box,
+        notes=tuple(CONTAINS + name for name in dict.fromkeys(member_types(failure))),
         retryable=failure.retryable,
         was_cut_off=failure.was_cut_off,
         retry_after_ns=failure.retry_after_ns,

@@ -380,8 +380,9 @@ class Client:
         regardless of their attributes.
 
         ``parent`` selects the children of the runs with this workflow id. ``error_type`` selects
-        the runs that failed with exactly this class, whose name may omit the module. ``actors``
-        selects only keyed actors if it is True, and excludes them if it is False.
+        the runs that failed with exactly this class, alone or in an exception group. Its name may
+        omit the module. ``actors`` selects only keyed actors if it is True, and excludes them if it
+        is False.
         """
         is_term = isinstance(queue, QueueTerm)  # it may be any value of an attribute
         values, bounds = encode_conditions(attributes)

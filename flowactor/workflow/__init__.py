@@ -27,6 +27,7 @@ from flowactor.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.codec.payload_context import FAITHFUL_VALUES
+    from flowactor.machine.failure_members import members_of
     from flowactor.machine.level import APP_ROLLBACKS, DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
     from flowactor.workflow.app import App, built_in
     from flowactor.workflow.at_most_once import noting_at_most_once
@@ -70,7 +71,6 @@ if TYPE_CHECKING:
         encode_failure,
         error_texts,
         failure_lines,
-        members_of,
         message_of,
         summary,
         without_traceback,

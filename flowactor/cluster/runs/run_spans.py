@@ -15,6 +15,7 @@ from flowactor.cluster.protocol.requests import Request
 from flowactor.cluster.runs.worker_loans import Loan
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
 from flowactor.machine.commands import ContinueAsNew, MarkPatch
+from flowactor.machine.failure_members import members_of
 from flowactor.machine.failures import Failure
 from flowactor.machine.messages.kinds import SendCancel, SendSignal, SendTerminate, SendUpdate
 from flowactor.machine.notices import Advanced, MessageSent, Notice, RunClosed
@@ -36,7 +37,6 @@ from flowactor.ports import Clock
 from flowactor.steps import Outcome, StepExecutor
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo
-from flowactor.workflow.engine.failures import members_of
 
 B = TypeVar("B")
 

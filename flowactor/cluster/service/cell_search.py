@@ -15,7 +15,9 @@ from typing import Any, Final, NamedTuple
 
 from flowactor.cluster.protocol.selection import Criteria, ListPlace
 from flowactor.cluster.service.range_sql import in_range
+from flowactor.codec import records
 from flowactor.limits import REQUEST_NUMBER_MAX
+from flowactor.machine.failure_members import may_be_group, member_types
 from flowactor.machine.messages.relations import BY_PARENT
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import text_of
@@ -74,6 +76,10 @@ def _merged(sources: Sequence[_Source], *more: str) -> str:
         operator = "EXCEPT" if each.is_excluded else "INTERSECT"
         sql += f" {operator} SELECT started_ns, run_id {each.rows(_STARTED, *more)}"
     return sql
+
+
+def _is_called(error_type: str, given: str) -> bool:
+    return given in (error_type, error_type.rpartition(".")[2])
 
 
 class CellSearch:
@@ -140,8 +146,7 @@ class CellSearch:
         if criteria.parent:
             yield _Source(BY_PARENT, f"parent = {parameter(criteria.parent)} AND type = :type")
         if criteria.error_type:
-            names = ", ".join(map(parameter, self._error_types(criteria.error_type))) or "NULL"
-            yield _Source(ERRORS_BY_START, f"type = :type AND error IN ({names})")
+            yield self._errors(criteria.error_type)
         for name, value in criteria.attributes:
             equal = f"name = {parameter(name)} AND value = {parameter(text_of(value))}"
             yield _Source(BY_VALUE, f"{equal} AND {_IN_PHASE}")
@@ -156,19 +161,44 @@ class CellSearch:
             if self._count(f"SELECT 1 {source.rows()}", 1):
                 yield source
 
-    def _error_types(self, given: str) -> Iterator[str]:
-        """The qualified names that ``given`` stands for. This jumps from one name to the next."""
+    def _errors(self, given: str) -> _Source:
+        """The runs that failed with this type of error, alone or inside an exception group."""
+        known = list(self._error_types())
+        own = [name for name in known if _is_called(name, given)]
+        groups = [name for name in known if may_be_group(name) and name not in own]
+        inside = self._in_groups(groups, given) if groups else []
+        names = ", ".join(map(self._parameter, own + groups if inside else own)) or "NULL"
+        source = _Source(ERRORS_BY_START, f"type = :type AND error IN ({names})")
+        if not inside:
+            return source
+        found = f"SELECT value FROM json_each({self._parameter(json.dumps(inside))})"
+        others = ", ".join(map(self._parameter, groups))
+        return source._replace(filters=(f"(error NOT IN ({others}) OR run_id IN ({found}))",))
+
+    def _in_groups(self, groups: list[str], given: str) -> list[str]:
+        """The runs whose exception group contains the type. No index lists the members, so this
+        decodes each distinct failure that mentions the name.
+        """
+        names = ", ".join(map(self._parameter, groups))
+        failed = f"SELECT run_id FROM {ERRORS_BY_START} WHERE type = :type AND error IN ({names})"
+        sql = f"""SELECT failure, json_group_array(run_id) FROM runs
+            WHERE run_id IN ({failed} AND {_STARTED}) AND instr(failure, :name) GROUP BY failure"""
+        return [
+            run_id
+            for failure, runs in self._query(sql, name=given.encode())
+            if any(_is_called(name, given) for name in member_types(records.decode(failure)))
+            for run_id in json.loads(runs)
+        ]
+
+    def _error_types(self) -> Iterator[str]:
+        """The qualified names of the cell's errors. This jumps from one name to the next."""
         if self._values["status"] != RunStatus.FAILED.value:
-            return
-        if "." in given:
-            yield given
             return
         rows = f"FROM {ERRORS_BY_START} WHERE type = :type AND error > :last"
         name = ""
         while found := self._query(f"SELECT error {rows} ORDER BY 1 LIMIT 1", last=name):
             name = found[0][0]
-            if name.rpartition(".")[2] == given:
-                yield name
+            yield name
 
     # -- plans ------------------------------------------------------------------------------------
 

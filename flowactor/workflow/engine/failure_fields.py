@@ -22,18 +22,18 @@ def fitting(fields: dict[str, Any], room: int, level: int) -> tuple[dict[str, An
     """
     if not fields:
         return {}, 0
-    if (size := _size_of(fields, level)) <= room:
+    if (size := size_of(fields, level)) <= room:
         return fields, int(size)
     reduced, left = {}, room - _RESERVE_BYTES
-    by_size = sorted(fields, key=lambda name: (_size_of({name: fields[name]}, level), name))
+    by_size = sorted(fields, key=lambda name: (size_of({name: fields[name]}, level), name))
     for done, name in enumerate(by_size):  # large fields share the space that is left
         share = left // (len(fields) - done) - len(name) - _RESERVE_BYTES
         value = _Reducer(level).field(name, fields[name], share)
-        if (size := _size_of({name: value}, level) + _RESERVE_BYTES) <= left:
+        if (size := size_of({name: value}, level) + _RESERVE_BYTES) <= left:
             reduced[name] = value
             left -= int(size)
     reduced = {name: reduced[name] for name in fields if name in reduced}
-    return reduced, int(_size_of(reduced, level))
+    return reduced, int(size_of(reduced, level))
 
 
 class _Reducer:
@@ -75,10 +75,11 @@ class _Reducer:
         levels = 3 * (depth + 1)
         for _ in range(levels):
             value = [value]
-        return _size_of(value, self._level) - levels
+        return size_of(value, self._level) - levels
 
 
-def _size_of(value: Any, level: int) -> float:
+def size_of(value: Any, level: int) -> float:
+    """The encoded size in bytes; infinite if the value cannot be stored. Never raises."""
     try:
         return _size(value, level)
     except Exception:  # noqa: BLE001  # properties and ``__repr__`` of users' classes may raise

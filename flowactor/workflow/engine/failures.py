@@ -28,9 +28,10 @@ from flowactor.limits import (
     OPERATION_BYTES_MAX,
     TEXT_BYTES_MAX,
 )
+from flowactor.machine.failure_members import MEMBERS, members_of
 from flowactor.machine.failures import Failure, Frame
-from flowactor.machine.level import TRACEBACKS
-from flowactor.workflow.engine import failure_fields, tracebacks
+from flowactor.machine.level import LIBRARY_ERRORS, TRACEBACKS
+from flowactor.workflow.engine import failure_fields, library_errors, tracebacks
 from flowactor.workflow.engine.run_level import has_level
 
 _CAUSES_MAX: Final = 16
@@ -48,7 +49,12 @@ _LINE_BYTES: Final = 8
 _NESTING_MAX: Final = 64
 """The maximum nesting of causes and groups in a failure that comes from a caller."""
 _ARGS: Final = "args"
-_MEMBERS: Final = "exceptions"
+_RESTORE: Final = "__restore__"
+"""The field that says how to restore attributes that are not plain data. Older versions and older
+runs use the descriptions in the ordinary fields instead.
+"""
+_ENTRIES_MAX: Final = 100
+"""How many entries of a ``ValidationError`` are stored if they do not all fit."""
 
 
 def encode_failure(
@@ -151,24 +157,12 @@ def _decode_if_small(failure: Failure) -> Exception:
     return decode_failure(failure)
 
 
-def members_of(failure: Failure) -> tuple[Failure, ...]:
-    """The recorded members, if the failure was an exception group."""
-    if not failure.details:
-        return ()
-    try:
-        fields = payloads.decode_payload(failure.details, None, "fields")
-        members = tuple(records.decode(member) for member in fields.get(_MEMBERS, ()))
-    except Exception:  # noqa: BLE001  # another error, which has a field of this name
-        return ()
-    return members if all(isinstance(member, Failure) for member in members) else ()
-
-
 def without_traceback(failure: Failure) -> Failure:
     """The failure as versions below level ``TRACEBACKS`` know it."""
     details = failure.details
     if members := members_of(failure):
         fields = payloads.decode_payload(details, None, "fields")
-        fields[_MEMBERS] = [records.encode(without_traceback(member)) for member in members]
+        fields[MEMBERS] = [records.encode(without_traceback(member)) for member in members]
         details = payloads.encode_exact(fields, None, "fields")
     return Failure(
         failure.error_type,
@@ -244,6 +238,7 @@ class _Encoder:
         self._level: Final = level
         self._keeps_tracebacks: Final = level >= TRACEBACKS
         self._is_faithful: Final = level_in_effect(level) >= FAITHFUL_VALUES
+        self._restores: Final = level_in_effect(level) >= LIBRARY_ERRORS
 
     def failure(self, error: BaseException, *, retryable: bool, depth: int = 0) -> Failure:
         error_type, cause = _qualified(type(error)), error.__cause__
@@ -294,13 +289,51 @@ class _Encoder:
         ]:
             fields[_ARGS] = args
         fit = failure_fields.fitting if self._is_faithful else failure_fields.fitting_or_none
-        fields, size = fit(fields, max(0, self._left), self._level)
+        restore = self._library_parts(error, fields) if self._restores else {}
+        given, (fields, size) = fields, fit(fields, max(0, self._left), self._level)
         self._left -= size
+        if self._restores and (lost := _not_stored(given, fields)):
+            restore["lost"] = lost
+            self._left -= sum(len(name) + len(text) for name, text in lost.items())
+        if restore:
+            fields = {**fields, _RESTORE: restore}
         if isinstance(error, BaseExceptionGroup):
-            fields[_MEMBERS] = list(self._members(error, depth))
+            fields[MEMBERS] = list(self._members(error, depth))
         if not fields:
             return b""
         return payloads.encode_exact(fields, None, "fields", level=self._level)
+
+    def _library_parts(self, error: BaseException, fields: dict[str, Any]) -> dict[str, Any]:
+        """The parts that ``library_errors`` can store. They get half of the space at most."""
+        room, parts = max(0, self._left // 2), dict[str, Any]()
+        if library_errors.is_validation_error(type(error)):
+            entries = library_errors.validation_data(error)
+            if failure_fields.size_of(entries, self._level) > room:
+                entries = entries[:_ENTRIES_MAX]
+                share = room // len(entries)
+                entries = [self._entry(each, share) for each in entries]
+            parts["validation"] = [getattr(error, "title", ""), entries]
+        found = {name: library_errors.http_data(value) for name, value in fields.items()}
+        if http := {name: data for name, data in found.items() if data}:
+            if failure_fields.size_of(http, self._level) > room:
+                http = {name: {**data, "body": None, "headers": []} for name, data in http.items()}
+            parts["http"] = http
+        if parts:
+            size = failure_fields.size_of(parts, self._level)
+            if size > self._left:
+                return {}
+            self._left -= int(size)
+        return parts
+
+    def _entry(self, entry: dict[str, Any], room: int) -> dict[str, Any]:
+        """An entry of a ``ValidationError`` whose input and context are reduced to fit."""
+        reduced = dict(entry)
+        if "input" in entry:
+            fitted, _ = failure_fields.fitting({"input": entry["input"]}, room // 2, self._level)
+            reduced["input"] = fitted.get("input", "...")
+        if "ctx" in entry:
+            reduced["ctx"], _ = failure_fields.fitting(entry["ctx"], room // 2, self._level)
+        return reduced
 
     def _args(self, error: BaseException) -> list[Any]:
         # The ``args`` of an OSError lack its file names; ``__reduce__`` has them.
@@ -315,6 +348,34 @@ class _Encoder:
             if index and (self._left <= 0 or depth >= _CAUSES_MAX):
                 return
             yield records.encode(self.failure(member, retryable=True, depth=depth + 1))
+
+
+def _not_stored(given: dict[str, Any], stored: dict[str, Any]) -> dict[str, str]:
+    """The attributes that were dropped or replaced by a description, with that description."""
+    lost = {}
+    for name, value in given.items():
+        if isinstance(value, library_errors.NotStored):
+            lost[name] = repr(value).replace(", not stored", "")
+        elif name != _ARGS and name not in stored:
+            lost[name] = f"<{type(value).__name__}>"
+        elif stored.get(name, value) is not value and isinstance(stored[name], str):
+            lost[name] = stored[name]
+    return lost
+
+
+def _validation_error(restore: dict[str, Any]) -> Exception:
+    if CALL.source:
+        payload_guard.check_expansion(restore)
+    return library_errors.validation_error(*restore["validation"])
+
+
+def _restore_fields(cls: type, fields: dict[str, Any], restore: dict[str, Any]) -> None:
+    for name, description in restore.get("lost", {}).items():
+        fields[name] = library_errors.NotStored(f"{cls.__name__}.{name}", description)
+    for name, data in restore.get("http", {}).items():
+        with suppress(Exception):  # another version of the library may refuse the data
+            if (rebuilt := library_errors.http_object(data)) is not None:
+                fields[name] = rebuilt
 
 
 def _frame_bytes(frame: Frame) -> int:
@@ -377,7 +438,14 @@ def _rebuilt(failure: Failure, file_of: Callable[[Frame], str]) -> Exception:
         decode = partial(decode_failure, file_of=file_of)
         try:
             fields = _decoded_fields(failure.details, is_faithful=is_faithful)
-            _check_rebuild(cls, fields)
+            restore = fields.pop(_RESTORE, None)
+            if restore and has_level(LIBRARY_ERRORS):
+                if library_errors.is_validation_error(cls):
+                    return _validation_error(restore)
+                _check_rebuild(cls, restore.get("lost", {}) | restore.get("http", {}) | fields)
+                _restore_fields(cls, fields, restore)
+            else:
+                _check_rebuild(cls, fields)
             with suppress(Exception):
                 return _instance(cls, failure.message, dict(fields), decode)
             if is_faithful and not attrs.has(cls):
@@ -432,7 +500,7 @@ def _instance(
     decode: Callable[[Failure], Exception],
 ) -> Exception:
     if issubclass(cls, ExceptionGroup):
-        members = [decode(records.decode(member)) for member in fields.pop(_MEMBERS)]
+        members = [decode(records.decode(member)) for member in fields.pop(MEMBERS)]
         return _with_fields(ExceptionGroup.__new__(cls, message, members), fields)
     if attrs.has(cls):
         return _attrs_instance(cls, fields)

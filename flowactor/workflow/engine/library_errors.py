@@ -1,0 +1,166 @@
+"""Stores the parts of common errors that are not plain data: the list inside Pydantic's
+``ValidationError``, and the requests and responses of httpx and requests.
+
+A library is used only if the program has imported it. Request headers, request bodies and cookies
+are never stored, because they often contain credentials.
+"""
+
+import sys
+from contextlib import suppress
+from typing import Any, Final
+
+BODY_BYTES_MAX: Final = 8 * 1024
+"""The largest response body that is stored with an error."""
+
+_HTTPX: Final = ("httpx", "httpx2")
+_HEADERS_LEFT_OUT: Final = frozenset({"set-cookie", "content-encoding"})
+"""The stored body is already decompressed."""
+
+
+class NotStored:
+    """Takes the place of an error's attribute that could not be stored. Any use raises an error,
+    except for printing it.
+    """
+
+    __slots__ = ("__description", "__where")
+
+    def __init__(self, where: str, description: str) -> None:
+        self.__where = where
+        self.__description = description
+
+    def __repr__(self) -> str:
+        return f"{self.__description.removesuffix('>')}, not stored>"
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):  # libraries probe for protocols, and copy makes an empty object
+            raise AttributeError(name)
+        return self.__refuse()
+
+    def __refuse(self, *_args: object, **_options: object) -> Any:
+        raise AttributeError(
+            f"{self.__where} was not stored with the error, because {self.__description} is too"
+            " large or is not data. Catch the error in the step, and raise one whose attributes"
+            " are the values that you need"
+        )
+
+    __bool__ = __len__ = __iter__ = __contains__ = __getitem__ = __call__ = __refuse
+    __int__ = __float__ = __bytes__ = __lt__ = __le__ = __gt__ = __ge__ = __refuse
+
+
+# -- HTTP -----------------------------------------------------------------------------------------
+
+
+def http_data(value: object) -> dict[str, Any] | None:
+    """Plain data for a request or response of httpx or requests. None for other values."""
+    for library in (*_HTTPX, "requests"):
+        module: Any = sys.modules.get(library)
+        with suppress(Exception):  # a test double or a half-built object is treated like any other
+            if module is not None and (data := _http_data(module, value)):
+                return {"library": library, **data}
+    return None
+
+
+def _http_data(module: Any, value: Any) -> dict[str, Any] | None:
+    is_httpx = module.__name__ in _HTTPX
+    if isinstance(value, module.Request if is_httpx else module.PreparedRequest):
+        return {"method": value.method, "url": _without_login(str(value.url))}
+    if not isinstance(value, module.Response):
+        return None
+    fields = vars(value)  # reading ``content`` might wait for the network
+    body = fields.get("_content")
+    headers = value.headers.multi_items() if is_httpx else value.headers.items()
+    return {
+        "status": value.status_code,
+        "reason": value.reason_phrase if is_httpx else value.reason,
+        "url": None if is_httpx or value.url is None else _without_login(value.url),
+        "encoding": None if is_httpx else value.encoding,
+        "headers": [[*each] for each in headers if each[0].lower() not in _HEADERS_LEFT_OUT],
+        "body": body if isinstance(body, bytes) and len(body) <= BODY_BYTES_MAX else None,
+        "request": _http_data(module, fields.get("_request" if is_httpx else "request")),
+    }
+
+
+def _without_login(url: str) -> str:
+    scheme, separator, rest = url.partition("://")
+    host, slash, path = rest.partition("/")
+    return "".join((scheme, separator, host.rpartition("@")[2], slash, path))
+
+
+def http_object(data: dict[str, Any]) -> object:
+    """The inverse of ``http_data``. None if the library is not imported."""
+    library = data["library"]
+    module: Any = sys.modules.get(library) if library in (*_HTTPX, "requests") else None
+    if module is None:
+        return None
+    if "status" not in data:
+        if library in _HTTPX:
+            return module.Request(data["method"], data["url"])
+        prepared = module.PreparedRequest()
+        prepared.method, prepared.url = data["method"], data["url"]
+        prepared.prepare_headers({})
+        return prepared
+    request = data["request"] and http_object({"library": library, **data["request"]})
+    body = data["body"]
+    headers = [
+        (name, value) for name, value in data["headers"] if name.lower() not in _HEADERS_LEFT_OUT
+    ]
+    if library in _HTTPX:
+        response = module.Response(
+            data["status"],
+            headers=[(name.encode(), value.encode()) for name, value in headers],
+            request=request,
+            extensions={"reason_phrase": data["reason"].encode()},
+        )
+    else:
+        response = module.Response()
+        response.status_code, response.reason = data["status"], data["reason"]
+        response.url, response.encoding, response.request = data["url"], data["encoding"], request
+        response.headers.update(headers)
+    vars(response)["_content"] = NotStored("the response body", "<bytes>") if body is None else body
+    return response
+
+
+# -- Pydantic -------------------------------------------------------------------------------------
+
+
+def is_validation_error(cls: type) -> bool:
+    """True for Pydantic's ``ValidationError``, which cannot be subclassed."""
+    return cls is getattr(sys.modules.get("pydantic_core"), "ValidationError", None)
+
+
+def validation_data(error: Any) -> list[dict[str, Any]]:
+    """The entries of a ``ValidationError``. Inputs that its message hides are left out."""
+    entries: list[dict[str, Any]] = error.errors(
+        include_url=False, include_input=_shows_input(error)
+    )
+    for entry in entries:
+        if isinstance(entry.get("ctx", {}).get("error"), Exception):
+            entry["ctx"] = {**entry["ctx"], "error": str(entry["ctx"]["error"])}
+    return entries
+
+
+def _shows_input(error: object) -> bool:
+    return "input_value=" in str(error)
+
+
+def validation_error(title: str, entries: list[dict[str, Any]]) -> Exception:
+    """The inverse of ``validation_data``."""
+    core: Any = sys.modules["pydantic_core"]
+    build = core.ValidationError.from_exception_data
+    lines = []
+    for entry in entries:
+        context = entry.get("ctx")
+        place = {"loc": tuple(entry["loc"]), "input": entry.get("input")}
+        line = {**place, "type": core.PydanticCustomError(entry["type"], entry["msg"], context)}
+        if context and (cause := _CAUSES.get(entry["type"])) and "error" in context:
+            context = {**context, "error": cause(context["error"])}
+        known = {**place, "type": entry["type"], **({"ctx": context} if context else {})}
+        with suppress(KeyError, TypeError, ValueError):  # the type is one of the program's own
+            if build(title, [known]).errors()[0]["msg"] == entry["msg"]:
+                line = known
+        lines.append(line)
+    error: Exception = build(title, lines, hide_input=not any("input" in each for each in entries))
+    return error
+
+
+_CAUSES: Final = {"value_error": ValueError, "assertion_error": AssertionError}
