@@ -7,7 +7,7 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.machine.level import STEP_CHECKPOINTS
+from flowactor.machine.level import CHECKPOINT_POSITIONS, STEP_CHECKPOINTS
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Act, Depth, Fork, Scenario, Start
 from flowactor.simulation.world import Effect, World, current_world
@@ -57,7 +57,34 @@ class Research:
         return await research(needs_fork) if has_level(STEP_CHECKPOINTS) else []
 
 
-WORKFLOWS: Final = (Research,)
+async def translate(page: int) -> int:
+    await trio.sleep(0.1)
+    return page
+
+
+@fa.step(retry=fa.RetryPolicy(initial_interval=0.05))
+async def read_pages() -> list[int]:
+    """Resumes from its heartbeat, and fails once in the middle. Returns the pages for which it got
+    the checkpoint of another page.
+    """
+    for page in range(fa.last_heartbeat(int) or 0, QUESTIONS):
+        if await fa.compute("page", translate, page) != page:
+            return [page]
+        if (page, fa.step_info().attempt) == (QUESTIONS // 2, 1):
+            raise ConnectionError("the line is dead")
+        fa.heartbeat(page + 1)
+    return []
+
+
+@fa.workflow
+class Reading:
+    async def run(self) -> list[int]:
+        if has_level(CHECKPOINT_POSITIONS) and (wrong := await read_pages()):
+            raise ValueError(f"page {wrong[0]} got the checkpoint of another page")
+        return []
+
+
+WORKFLOWS: Final = (Research, Reading)
 
 
 def _first_run(world: World, workflow_id: str) -> str:
@@ -101,6 +128,7 @@ def with_researches(scenario: Scenario, depth: Depth) -> Scenario:
         acts.append(Start(begins, "Research", name, (number % 2 == 0,)))
         if number % 2 == 0:
             acts.append(Fork(round(min(begins + 2, scenario.seconds), 3), name))
+    acts.append(Start(round(scenario.seconds / 4, 3), "Reading", f"{PREFIX}reading"))
     moves = moves_near(random, acts, scenario.seconds) if depth is Depth.NODE else []
     return evolve(
         scenario,

@@ -92,7 +92,8 @@ class ConnectionAcceptor:
         if theirs.role == PEER:
             await self._links.use_incoming(NodeId(theirs.node), connection, self._serve)
         elif theirs.role == CLIENT and WORKER_FACT in facts_of(theirs):
-            await self._workers.serve(connection, partial(self._account_of, certified, theirs))
+            rights = partial(self._account_of, certified, theirs)
+            await self._workers.serve(connection, rights, level_of(theirs))
         elif theirs.role == CLIENT:
             level = level_of(theirs)
             serve = readable_at(level, self._serve)

@@ -14,7 +14,18 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
 from types import UnionType
-from typing import Any, Final, Generic, Optional, TypeVar, Union, cast, get_args, get_origin
+from typing import (
+    Any,
+    Final,
+    Generic,
+    Optional,
+    TypeGuard,
+    TypeVar,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+)
 
 import attrs
 from pydantic_ai import (
@@ -48,6 +59,7 @@ from pydantic_ai.durable_exec import (
 from pydantic_ai.messages import (
     AgentStreamEvent,
     ModelMessagesTypeAdapter,
+    ModelResponse,
     PartDeltaEvent,
     PartStartEvent,
     TextPart,
@@ -57,6 +69,10 @@ from pydantic_ai.messages import (
 from pydantic_ai.models import Model
 
 import flowactor as fa
+from flowactor.codec import payloads
+from flowactor.ext.agent_deps import Snapshot, apply_changes, changes, encode_changes, snapshot
+from flowactor.machine.level import CHECKPOINT_POSITIONS
+from flowactor.workflow.checkpoints import Checkpoints
 
 __all__ = ["TEXT", "AgentWorkflow", "Approval", "Durable", "Text", "agent_workflow"]
 
@@ -66,6 +82,8 @@ _Prompt = str | Sequence[UserContent]
 
 _RETRY_AFTER_SECONDS_MAX: Final = 3600.0
 """The longest wait that a provider can ask for with ``Retry-After``."""
+_CHANGES: Final = "flowactor.deps"
+"""The key in a recorded tool result that holds the changes to ``deps``."""
 
 
 @dataclass(frozen=True)
@@ -103,15 +121,23 @@ class _Runs:
     failed: set[str] = field(default_factory=set)
 
 
-_RUNS: Final[dict[int, _Runs]] = {}
+_RUNS: Final = weakref.WeakKeyDictionary[object, _Runs]()
+
+
+def _scope() -> Checkpoints | None:
+    """What numbers the caller's checkpoints. None in a plain step, which has none."""
+    checkpoints = fa.step_info().checkpoints
+    return checkpoints and checkpoints.here()
 
 
 def _runs_here() -> _Runs:
-    info = fa.step_info()
-    if id(info) not in _RUNS:
-        _RUNS[id(info)] = _Runs()
-        weakref.finalize(info, _RUNS.pop, id(info))
-    return _RUNS[id(info)]
+    scope = _scope()
+    return _Runs() if scope is None else _RUNS.setdefault(scope, _Runs())
+
+
+def _keeps_deps() -> bool:
+    scope = _scope()
+    return scope is not None and scope.level >= CHECKPOINT_POSITIONS
 
 
 class _Unit:
@@ -121,9 +147,107 @@ class _Unit:
         self.was_executed = False
         self._body: Final = body
 
-    async def execute(self) -> Any:
+    async def execute(self, _prompt: object) -> Any:
+        """The prompt tells the runs of a loop apart when a step resumes from a heartbeat."""
         self.was_executed = True
         return await self._body()
+
+
+class _ToolCalls:
+    """Records what the tool calls of one model response change in ``deps``, together with their
+    results, and repeats these changes in later attempts.
+
+    The calls may run in parallel. Each stores all changes since the previous one ended, and names
+    the unfinished calls that may have made some of them.
+    """
+
+    def __init__(self, context: RunContext[Any], response: ModelResponse | None) -> None:
+        self._deps: Final = context.deps
+        self._scope: Final = _scope()
+        self._id: Final = f"{context.run_step} {response and response.timestamp.isoformat()}"
+        self._call_ids: Final = (
+            [call.tool_call_id for call in response.tool_calls] if response else []
+        )
+        self._before: Snapshot | None = None
+        self._running: Final[set[str]] = set()
+        self._failed: Final[set[str]] = set()
+        self._involved: Final[set[str]] = set()
+        self._count = 0
+        self._has_restored = False
+
+    def _restore(self, *results: object) -> None:
+        """Repeat all recorded changes in their original order, before any call runs again.
+        ``results`` are those that ``fa.compute`` has already returned.
+        """
+        if self._has_restored or self._scope is None:
+            return
+        self._has_restored = True
+        stored = (data for each in self._call_ids for data in self._scope.upcoming(f":{each}"))
+        results += tuple(payloads.decode_payload(data, None, "tool result") for data in stored)
+        records = [each[_CHANGES] for each in results if _has_changes(each)]
+        for record in sorted(records, key=lambda record: record["number"]):
+            if record["response"] == self._id:
+                before = snapshot(self._deps) if record["unfinished"] else None
+                apply_changes(self._deps, record["changes"])
+                self._count, self._before = record["number"], None
+                if before is not None and snapshot(self._deps) != before:  # or deps have lived on
+                    self._involved.update(record["unfinished"])
+
+    async def execute(self, name: str, body: Callable[[], Awaitable[object]]) -> object:
+        """Run a call, and return its result with the changes."""
+        self._restore()
+        if name in self._involved:
+            raise fa.NonRetryableError(
+                f"the tool call {name} was interrupted while parallel calls changed deps, so it is"
+                " unknown which changes a retry would make twice. Declare the tools that change"
+                " deps with sequential=True"
+            )
+        if self._before is None or not (self._running or self._failed):
+            self._before = snapshot(self._deps)
+        self._running.add(name)
+        try:
+            result = await body()
+        except BaseException:
+            if snapshot(self._deps) != self._before:
+                self._failed.add(name)
+            raise
+        finally:
+            self._running.discard(name)
+        before, self._before = self._before, snapshot(self._deps)
+        if not (found := list(changes(before, self._before, self._deps))):
+            return result
+        self._count += 1
+        record = {
+            "response": self._id,
+            "number": self._count,
+            "changes": encode_changes(found),
+            "unfinished": sorted(self._running | self._failed),
+        }
+        return {_CHANGES: record, "result": result}
+
+    def result_in(self, recorded: Any) -> object:
+        """The result of a call, after its changes have been made."""
+        self._restore(recorded)
+        return recorded["result"] if _has_changes(recorded) else recorded
+
+
+def _has_changes(recorded: object) -> TypeGuard[dict[str, Any]]:
+    return isinstance(recorded, dict) and _CHANGES in recorded
+
+
+_TOOL_CALLS: Final = ContextVar[dict[int, _ToolCalls]]("tool_calls")
+"""The tool calls of the current agent run, by the number of the model request."""
+
+
+def _tool_calls(context: RunContext[Any] | None) -> _ToolCalls | None:
+    known = _TOOL_CALLS.get(None)
+    if known is None or context is None or context.deps is None or not context.tool_call_id:
+        return None
+    if context.run_step not in known:
+        responses = (each for each in reversed(context.messages) if isinstance(each, ModelResponse))
+        known.clear()
+        known[context.run_step] = _ToolCalls(context, next(responses, None))
+    return known[context.run_step]
 
 
 class _Backend(JournalCallableOperationBackend[None]):
@@ -149,10 +273,11 @@ class _Backend(JournalCallableOperationBackend[None]):
         context = next((each for each in cache_key if isinstance(each, RunContext)), None)
         if context is not None:
             name = f"{name}:{context.tool_call_id or context.run_step}"
-        unit = _Unit(body)
-        result = await fa.compute(name, unit.execute)
+        calls = _tool_calls(context)
+        unit = _Unit(body if calls is None else partial(calls.execute, name, body))
+        result = await fa.compute(name, unit.execute, context and context.prompt)
         record_durable_unit(executed=unit.was_executed)
-        return result
+        return result if calls is None else calls.result_in(result)
 
     def execution_attempt(self) -> int:
         return fa.step_info().attempt
@@ -255,7 +380,9 @@ class Durable(BaseDurabilityCapability[Any]):
             return None
         runs = _runs_here()
         runs.started += 1
-        return f"{fa.step_info().idempotency_key}/{runs.started}"
+        info, scope = fa.step_info(), _scope()
+        task = "" if scope is None or scope is info.checkpoints else scope.prefix
+        return f"{info.idempotency_key}/{task}{runs.started}"
 
     def get_default_conversation_id(self, run_id: str) -> str | None:
         """An id that is the same in all attempts of the step."""
@@ -277,6 +404,7 @@ class Durable(BaseDurabilityCapability[Any]):
                 " of its own"
             )
         runs.active.add(self.name)
+        token = _TOOL_CALLS.set({}) if _keeps_deps() else None
         try:
             with replay_scope():
                 return await super().wrap_run(ctx, handler=handler)
@@ -285,6 +413,8 @@ class Durable(BaseDurabilityCapability[Any]):
             raise
         finally:
             runs.active.discard(self.name)
+            if token is not None:
+                _TOOL_CALLS.reset(token)
 
     async def on_run_error(
         self,
@@ -346,6 +476,10 @@ class AgentWorkflow(Generic[DepsT, OutputT]):
 
 _Call = tuple[str, str, dict[str, Any]]
 """The id, the tool and the arguments of a call that needs approval."""
+_NEW_DEPS: Final = ("", _CHANGES)
+"""The id and tool of a last entry that is not a call: it holds the ``deps`` for the next step, if
+they have changed. So the step's result has the same type as in the histories of older runs.
+"""
 
 
 def agent_workflow(
@@ -391,7 +525,14 @@ def agent_workflow(
     async def turn(
         prompt: _Prompt | None, deps: Any, messages: str, answers: dict[str, bool]
     ) -> tuple[Any, str, list[_Call]]:
-        return await _run_agent(agent, usage_limits, prompt, deps, messages, answers)
+        before = snapshot(deps) if _keeps_deps() else None
+        output, messages, calls = await _run_agent(
+            agent, usage_limits, prompt, deps, messages, answers
+        )
+        if calls and before is not None and snapshot(deps) != before:
+            stored = payloads.encode_payload(deps, deps_hint, "the changed deps")
+            calls.append((*_NEW_DEPS, {"deps": stored}))
+        return output, messages, calls
 
     returned: Any = tuple[Optional[output_hint], str, list[_Call]]  # noqa: UP045
     turn.__annotations__ |= {"deps": deps_hint, "return": returned}
@@ -400,7 +541,7 @@ def agent_workflow(
         final = (*policy.non_retryable_error_types, *NON_RETRYABLE_ERRORS)
         policy = attrs.evolve(policy, non_retryable_error_types=final)
     step = fa.step(name=name, loop="asyncio", retry=policy, **step_options)(turn)
-    cls = _workflow_class(step, notify)
+    cls = _workflow_class(step, notify, deps_hint)
     cls.run.__annotations__ |= {"deps": deps_hint, "return": output_hint}
     if deps_hint not in (Any, type(None)):
         cls.run.__defaults__ = ("",)  # a start without dependencies is refused
@@ -411,6 +552,7 @@ def agent_workflow(
 def _workflow_class(
     turn: Callable[..., Awaitable[tuple[Any, str, list[_Call]]]],
     notify: Callable[[Approval], Awaitable[object]] | None,
+    deps_hint: Any,
 ) -> Any:
     class AgentRun:
         def __init__(self) -> None:
@@ -421,6 +563,8 @@ def _workflow_class(
             self.conversation = messages
             output, self.conversation, calls = await turn(prompt, deps, messages, {})
             while calls:
+                if calls[-1][:2] == _NEW_DEPS:
+                    deps = payloads.decode_payload(calls.pop()[2]["deps"], deps_hint, "deps")
                 self.asked = [_ask(call) for call in calls]
                 for _, approval in self.asked:
                     if notify is not None:

@@ -8,6 +8,7 @@ from flowactor.codec import payloads
 from flowactor.errors import WorkflowMisuse
 from flowactor.identity import RunId
 from flowactor.workflow import StepInfo, Stream
+from flowactor.workflow.checkpoint_positions import without_note
 from flowactor.workflow.checkpoints import Checkpoints
 from flowactor.workflow.lifespans import provided
 from flowactor.workflow.step_calls import step_context
@@ -43,11 +44,12 @@ class _Reports:
 class _Recorded(Mapping[str, object]):
     """Shows decoded results, and keeps their payloads for the next attempt."""
 
-    def __init__(self, payloads: dict[str, bytes]) -> None:
+    def __init__(self, payloads: dict[str, bytes], heartbeats: list[bytes]) -> None:
         self.payloads: Final = payloads
+        self.heartbeats: Final = heartbeats
 
     def __getitem__(self, key: str) -> object:
-        return payloads.decode_untyped(self.payloads[key])
+        return payloads.decode_untyped(without_note(self.payloads[key]))
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.payloads)
@@ -72,7 +74,8 @@ class StepAttempt:
         """The results of ``fa.compute`` by key (``"plan"``, ``"plan#1"``, ``"plan/inner"``),
         including those of earlier attempts. They are decoded without their type hints.
         """
-        return _Recorded(dict(self._reports.checkpoints))
+        reports = self._reports
+        return _Recorded(dict(reports.checkpoints), [reports.last_details, *reports.details])
 
     def sent(self, stream: Stream[T]) -> list[T]:
         """The values of a stream, in order."""
@@ -86,7 +89,7 @@ class StepAttempt:
         """The details of each heartbeat, with None for a heartbeat that had no details."""
         return [
             payloads.decode_payload(data, type, "details of the heartbeat") if data else None
-            for data in self._reports.details
+            for data in map(without_note, self._reports.details)
         ]
 
 
@@ -125,6 +128,8 @@ def step_attempt(
         details = payloads.encode_exact(last_heartbeat, None, "last_heartbeat")
     if isinstance(checkpoints, _Recorded):
         recorded = dict(checkpoints.payloads)
+        same = (each for each in reversed(checkpoints.heartbeats) if without_note(each) == details)
+        details = next(same, details)  # it knows how many calls came before it
     else:
         given = (checkpoints or {}).items()
         recorded = {key: payloads.encode_exact(value, None, key) for key, value in given}

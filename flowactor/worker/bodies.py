@@ -285,7 +285,7 @@ class Bodies:
             around=None if trace is None else partial(below, trace),
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,
-            checkpoints=None if call.is_plain else Checkpoints(),
+            checkpoints=None if call.is_plain else Checkpoints(call.run_level),
         )
 
     def _finish(self, body: Body, outcome: bytes | Failure | OutOfTime) -> None:

@@ -1,11 +1,13 @@
 """Checkpoints: ``fa.compute`` in the body of a step. Later attempts reuse the recorded results.
 
 A call's key consists of its name, the number of earlier calls with that name, and the key of the
-enclosing call: ``plan``, ``plan#1``, ``plan#1/search``.
+enclosing call: ``plan``, ``plan#1``, ``plan#1/search``. Each task of a LangGraph graph counts
+like an enclosing call (``graph_tasks``). An attempt that resumes from a heartbeat continues the
+counts of that heartbeat (``checkpoint_positions``).
 """
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
@@ -15,12 +17,22 @@ from attrs import evolve
 
 from flowactor.codec import payloads
 from flowactor.errors import NonRetryableError, WorkflowMisuse
-from flowactor.limits import CHECKPOINT_OVERHEAD_BYTES, CHECKPOINTS_BYTES_MAX
+from flowactor.limits import (
+    CHECKPOINT_OVERHEAD_BYTES,
+    CHECKPOINTS_BYTES_MAX,
+    LEVEL,
+    PAYLOAD_BYTES_MAX,
+)
+from flowactor.machine.level import CHECKPOINT_POSITIONS
+from flowactor.workflow import checkpoint_positions as positions
 from flowactor.workflow.engine.signatures import signature_of
+from flowactor.workflow.graph_tasks import graph_task
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.step_calls import StepInfo, current_step, described_by, outside_a_step
 
 _ESCAPES: Final = str.maketrans({"%": "%25", "/": "%2F", "#": "%23"})
+_NAME_BYTES: Final = 16
+"""What a count takes in a position, beside its name."""
 
 
 class CheckpointStore(Protocol):
@@ -69,27 +81,139 @@ class _Name:
     """The calls with one name in one scope.
 
     Attributes:
-        count: how many of them have returned a result.
+        count: the number of the next call. All calls before it have returned or were skipped.
         failed: the inputs of the last call, if it failed or was cancelled.
+        first_beat, last_beat: the heartbeats after which the first and the last call returned.
+        recorded: the checkpoints of earlier attempts, once a resumed attempt has looked them up.
     """
 
-    __slots__ = ("count", "failed", "is_running")
+    __slots__ = ("count", "failed", "first_beat", "is_running", "last_beat", "recorded")
 
     def __init__(self) -> None:
         self.count = 0
         self.failed: tuple[Any, ...] | None = None
         self.is_running = False
+        self.first_beat = self.last_beat = -1
+        self.recorded: list[positions.Origin] | None = None
+
+
+class _Attempt:
+    """What all calls in one attempt share: the results, and the counts for its heartbeats.
+
+    Attributes:
+        results: None until the first call has loaded them.
+        uses_heartbeats: the body has sent details with a heartbeat, or asked for the last ones.
+        saved: the position in the heartbeat of earlier attempts, once the body has read it.
+        beat: the number of the latest heartbeat.
+        recent: the names that the next position may need, with the keys of their enclosing calls.
+    """
+
+    def __init__(self) -> None:
+        self.results: _Results | None = None
+        self.uses_heartbeats = False
+        self.saved: positions.Position | None = None
+        self.beat = 0
+        self.recent: Final[dict[str, _Name]] = {}
+        self._position: positions.Position | None = None
+        self._details = b""
+
+    async def load(self, store: CheckpointStore) -> _Results:
+        values = await store.load_checkpoints()
+        if self.results is None:  # a concurrent call may have been faster
+            self.results = _Results(store, values)
+        return self.results
+
+    def use_heartbeats(self, last_details: bytes) -> None:
+        if not self.uses_heartbeats:
+            self.uses_heartbeats = True
+            self._details = positions.without_note(last_details)
+            self._position = positions.position_in(last_details)
+            self.beat = self._position.beat if self._position else 0
+
+    def with_origin(self, payload: bytes, digest: bytes) -> bytes:
+        if not self.uses_heartbeats:
+            return payload
+        noted = positions.with_note(payload, positions.Origin(self.beat, digest))
+        return noted if len(noted) <= PAYLOAD_BYTES_MAX else payload
+
+    def returned(self, name: str, calls: _Name) -> None:
+        if calls.first_beat < 0:
+            calls.first_beat = self.beat
+        calls.last_beat = self.beat
+        self.recent.pop(name, None)  # the newest names come last
+        self.recent[name] = calls
+
+    def with_position(self, details: bytes) -> bytes:
+        """Add the position to these details. Details that are repeated, as by a timer, keep the
+        position that they had at first.
+        """
+        if details != self._details:
+            has_calls = self.beat or self.results is not None
+            self._details, self._position = details, self._next_position() if has_calls else None
+        return details if self._position is None else positions.with_note(details, self._position)
+
+    def _next_position(self) -> positions.Position:
+        counts = dict(self.saved.counts) if self.saved else {}
+        for name, calls in list(self.recent.items()):  # heartbeats may come from another thread
+            if (
+                calls.first_beat < calls.last_beat
+                or calls.last_beat == self.beat
+                or calls.is_running
+            ):
+                counts[name] = max(calls.count, counts.pop(name, 0))
+            else:
+                self.recent.pop(name, None)
+        room, kept = positions.POSITION_BYTES_MAX - _NAME_BYTES * 2, {}
+        for name in reversed(counts):
+            room -= len(name.encode()) + _NAME_BYTES
+            if room >= 0:
+                kept[name] = counts[name]
+            else:
+                self.recent.pop(name, None)
+        self.beat += 1
+        return positions.Position(self.beat, dict(reversed(kept.items())))
 
 
 class Checkpoints:
-    """Numbers the calls of ``fa.compute`` in one attempt of a step, or inside one such call."""
+    """Numbers the calls of ``fa.compute`` in one attempt of a step, inside one such call, or in one
+    task of a graph.
 
-    __slots__ = ("_names", "_prefix", "_results")
+    Args:
+        level: the level at which the run started.
 
-    def __init__(self, prefix: str = "", results: _Results | None = None) -> None:
-        self._prefix: Final = prefix
-        self._results = results
+    Attributes:
+        prefix: what the keys of these calls begin with.
+    """
+
+    __slots__ = ("__weakref__", "_names", "_shared", "_task", "_tasks", "level", "prefix")
+
+    def __init__(
+        self, level: int = LEVEL, prefix: str = "", attempt: _Attempt | None = None, task: str = ""
+    ) -> None:
+        self.level: Final = level
+        self.prefix: Final = prefix
+        self._shared = attempt
         self._names: Final[dict[str, _Name]] = {}
+        self._task: Final = task
+        self._tasks: dict[str, Checkpoints] | None = None
+
+    @property
+    def _attempt(self) -> _Attempt:
+        if self._shared is None:  # most steps never need it
+            self._shared = _Attempt()
+        return self._shared
+
+    def here(self) -> "Checkpoints":
+        """The object that numbers the caller's calls: this one, or that of its task in a graph."""
+        task = graph_task() if self.level >= CHECKPOINT_POSITIONS else ""
+        if not task or task == self._task:
+            return self
+        if self._tasks is None:
+            self._tasks = {}
+        if task not in self._tasks:
+            prefix = f"{self.prefix}{task.translate(_ESCAPES)}/"
+            self._tasks[task] = Checkpoints(self.level, prefix, self._attempt, task)
+        return self._tasks[task]
 
     async def compute(
         self,
@@ -103,19 +227,26 @@ class Checkpoints:
 
         ``info`` describes the caller, and ``returns`` is the type hint of the result.
         """
-        calls = self._begin(name, function, args)
-        key = self._prefix + name.translate(_ESCAPES) + (f"#{calls.count}" if calls.count else "")
-        where = f"result of compute {key}"
+        calls, attempt = self._begin(name, function, args), self._attempt
+        full_name = self.prefix + name.translate(_ESCAPES)
         try:
-            results = self._results or await self._load(cast("CheckpointStore", info.reporter))
+            results = attempt.results or await attempt.load(cast("CheckpointStore", info.reporter))
+            digest = (
+                positions.digest_of(_inputs(function, args)) if attempt.uses_heartbeats else b""
+            )
+            if attempt.saved is not None:
+                _skip(calls, full_name, digest, attempt.saved, results)
+            key = _key(full_name, calls.count)
+            where = f"result of compute {key}"
             if key not in results.values:
-                inner = Checkpoints(f"{key}/", results)
+                inner = Checkpoints(self.level, f"{key}/", attempt, self._task)
                 own_key = _idempotency_key(info.idempotency_key, key)
                 with described_by(evolve(info, idempotency_key=own_key, checkpoints=inner)):
                     value = function(*args)
                     if inspect.isawaitable(value):
                         value = await value
-                results.add(key, payloads.encode_payload(value, returns, where))
+                payload = payloads.encode_payload(value, returns, where)
+                results.add(key, attempt.with_origin(payload, digest))
             if key in results.uncommitted:
                 await results.commit(key)
             calls.count, calls.failed = calls.count + 1, None
@@ -124,7 +255,32 @@ class Checkpoints:
             raise
         finally:
             calls.is_running = False
-        return payloads.decode_payload(results.values[key], returns, where)
+        attempt.returned(full_name, calls)
+        return payloads.decode_payload(positions.without_note(results.values[key]), returns, where)
+
+    def upcoming(self, ending: str) -> Iterator[bytes]:
+        """For each name with this ending, the payload that its next call will receive, if any."""
+        values = {} if self._attempt.results is None else self._attempt.results.values
+        ending = ending.translate(_ESCAPES)
+        counts = {name.translate(_ESCAPES): calls.count for name, calls in self._names.items()}
+        for full_name in values:
+            if full_name.endswith(ending) and full_name.startswith(self.prefix):
+                name = full_name.removeprefix(self.prefix)
+                if "/" not in name and (data := values.get(_key(full_name, counts.get(name, 0)))):
+                    yield positions.without_note(data)
+
+    def with_position(self, details: bytes, last_details: bytes) -> bytes:
+        """The details of a heartbeat, with the counts if the step has any checkpoints."""
+        if self.level < CHECKPOINT_POSITIONS:
+            return details
+        self._attempt.use_heartbeats(last_details)
+        return self._attempt.with_position(details)
+
+    def resume(self, last_details: bytes) -> None:
+        """The body has read its last heartbeat, so it may skip calls from now on."""
+        if self.level >= CHECKPOINT_POSITIONS:
+            self._attempt.use_heartbeats(last_details)
+            self._attempt.saved = positions.position_in(last_details)
 
     def _begin(self, name: str, function: object, args: tuple[Any, ...]) -> _Name:
         """Refuse a call that a later attempt could mistake for another one."""
@@ -145,11 +301,21 @@ class Checkpoints:
         calls.is_running = True
         return calls
 
-    async def _load(self, store: CheckpointStore) -> _Results:
-        values = await store.load_checkpoints()
-        if self._results is None:  # a concurrent call may have been faster
-            self._results = _Results(store, values)
-        return self._results
+
+def _key(name: str, count: int) -> str:
+    return f"{name}#{count}" if count else name
+
+
+def _skip(
+    calls: _Name, name: str, digest: bytes, saved: positions.Position, results: _Results
+) -> None:
+    """Advance the count past the calls that a resumed attempt leaves out."""
+    if calls.recorded is None:
+        calls.recorded = []
+        while data := results.values.get(_key(name, len(calls.recorded))):
+            calls.recorded.append(positions.origin_in(data))
+    if calls.count < len(calls.recorded):
+        calls.count = positions.resumed_index(saved, name, calls.count, calls.recorded, digest)
 
 
 async def compute_in_step(name: str, function: object, args: tuple[Any, ...], retry: object) -> Any:
@@ -177,7 +343,7 @@ async def compute_in_step(name: str, function: object, args: tuple[Any, ...], re
         )
     signature = signature_of(function, f"arguments of {where}", len(args))
     returns = signature and signature.returns
-    return await info.checkpoints.compute(info, name, function, args, returns)
+    return await info.checkpoints.here().compute(info, name, function, args, returns)
 
 
 def _idempotency_key(outer: str, key: str) -> str:

@@ -5,9 +5,10 @@ from typing import TypeVar
 from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
 from flowactor.limits import HEARTBEAT_BYTES_MAX
+from flowactor.workflow.checkpoint_positions import without_note
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.guards.awaits import refuse_await
-from flowactor.workflow.step_calls import Reporter, current_step, outside_a_step
+from flowactor.workflow.step_calls import Reporter, current_step, outside_a_step, step_info
 
 T = TypeVar("T")
 _WHERE = "details of the heartbeat"
@@ -31,6 +32,8 @@ def heartbeat(details: object = None) -> None:
     data = b"" if details is None else payloads.encode_exact(details, None, _WHERE)
     if len(data) > HEARTBEAT_BYTES_MAX:
         raise InvalidInput(f"{_WHERE}: {len(data)} bytes, {HEARTBEAT_BYTES_MAX} are allowed")
+    if data and (checkpoints := step_info().checkpoints):
+        data = checkpoints.with_position(data, reporter.last_details)
     reporter.heartbeat(data)
     refuse_await("fa.heartbeat")
 
@@ -38,11 +41,16 @@ def heartbeat(details: object = None) -> None:
 def last_heartbeat(type: type[T]) -> T | None:  # noqa: A002 - the name in the public API
     """Return the last heartbeat details recorded by an earlier attempt of this step, or None.
 
+    After this call, the step may skip the calls of ``fa.compute`` that came before that heartbeat.
+
     Raises:
         InvalidInput: the details do not have the requested type.
         WorkflowMisuse: the caller is not the body of a step.
     """
     data = reporter_for("fa.last_heartbeat works only").last_details
+    if checkpoints := step_info().checkpoints:
+        checkpoints.resume(data)
+    data = without_note(data)
     details: T | None = payloads.decode_payload(data, type, _WHERE) if data else None
     return details
 

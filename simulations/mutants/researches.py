@@ -9,6 +9,7 @@ from flowactor.machine.requests import fork
 from flowactor.simulation.faults import Partition
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.steps.reports import AttemptReports
+from flowactor.workflow.checkpoints import Checkpoints
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
@@ -60,3 +61,8 @@ def only_the_last_checkpoint_is_read(
 @mutant(fork._inherit_checkpoints, rule="checkpoint_is_final", workload=ANY_APP)
 def fork_forgets_checkpoints(original: Original, live: Any, run: Any, plan: Any) -> None:
     """A fork executes the recorded calls of the failed step again."""
+
+
+@mutant(Checkpoints.resume, rule="checkpoint_is_final", workload=RESEARCHES)
+def resumed_attempt_counts_from_zero(original: Original, checkpoints: Any, details: bytes) -> None:
+    """An attempt that skips calls after a heartbeat gets the results of the skipped calls."""

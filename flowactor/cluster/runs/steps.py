@@ -251,7 +251,7 @@ class StepRunner:
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,
             original_run_id=self._group.machine.lineage.first_run_of(run.run_id, key),
-            checkpoints=None if call.is_plain else Checkpoints(),
+            checkpoints=None if call.is_plain else Checkpoints(call.run_level),
         )
         reports.recorded = RecordedCheckpoints(self._group, run, pending, self.run_by_size)
         reports.is_recorded = level >= UPDATES

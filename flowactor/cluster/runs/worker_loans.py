@@ -48,10 +48,11 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import STEP_CHECKPOINTS
+from flowactor.machine.level import CHECKPOINT_POSITIONS, STEP_CHECKPOINTS
 from flowactor.steps import Outcome
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import Cancelled, StepCall, StepInfo, encode_failure
+from flowactor.workflow.checkpoint_positions import POSITION_BYTES_MAX, without_note
 from flowactor.workflow.checkpoints import checkpoint_bytes
 from flowactor.workflow.names import checked_name
 
@@ -182,10 +183,12 @@ class Loan:
     ) -> bytes | str | Failure | None:
         assert info.reporter is not None, "the runner collects reports"
         arguments: bytes | str | Failure = call.arguments
-        details: bytes | str | None = info.reporter.last_details or None
+        details: bytes | str | None = self._readable(info.reporter.last_details) or None
         if self._borrower is not None and self._borrower.taker.join.values == JSON:
             arguments = await self._code.call(worker_values.arguments_as_json, call)
-            details = details and worker_values.as_json(info.reporter.last_details, "heartbeat")
+            details = details and worker_values.as_json(
+                without_note(info.reporter.last_details), "heartbeat"
+            )
         if isinstance(arguments, Failure):
             return arguments
         if self._borrower is not None:  # otherwise the worker was lost meanwhile
@@ -199,6 +202,11 @@ class Loan:
         with trio.move_on_after(self._seconds) as self._limit:
             return await self._answer.wait()
         return None
+
+    def _readable(self, payload: bytes) -> bytes:
+        """Heartbeat details or a checkpoint, in the form that the worker's version can read."""
+        is_old = self._borrower is not None and self._borrower.taker.level < CHECKPOINT_POSITIONS
+        return without_note(payload) if is_old else payload
 
     def _begin(
         self,
@@ -255,7 +263,8 @@ class Loan:
                     reports.send(stream, payload)
                 if report.details is not None:
                     what, details = f"{where}: details of the heartbeat", report.details
-                    payload = worker_values.reported_payload(details, HEARTBEAT_BYTES_MAX, what)
+                    size_max = HEARTBEAT_BYTES_MAX + POSITION_BYTES_MAX
+                    payload = worker_values.reported_payload(details, size_max, what)
                     reports.heartbeat(payload)
                 elif report.is_heartbeat:
                     reports.heartbeat(b"")
@@ -270,7 +279,8 @@ class Loan:
         try:
             if isinstance(asked, LoadCheckpoints):
                 values, cursor = await reports.read_checkpoints(asked.cursor)
-                answer = evolve(answer, values=tuple(values.items()), cursor=cursor)
+                page = tuple((key, self._readable(value)) for key, value in values.items())
+                answer = evolve(answer, values=page, cursor=cursor)
             else:
                 self._check_checkpoint(asked)
                 if info.level < STEP_CHECKPOINTS:

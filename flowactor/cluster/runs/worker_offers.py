@@ -15,7 +15,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from attrs import define, field
 
 from flowactor.cluster.protocol.workers import Join, Nothing, Offer
-from flowactor.limits import WORKER_OFFER_SECONDS
+from flowactor.limits import LEVEL, WORKER_OFFER_SECONDS
 from flowactor.security import Account, Role
 
 A = TypeVar("A")
@@ -60,6 +60,7 @@ class Taker(Generic[A]):
     Attributes:
         load: the slots of the open offers and running attempts that this node has given it.
         number: the highest number that an offer or attempt on its connection has had.
+        level: the highest level that its version supports.
     """
 
     def __init__(self, join: Join, account: Account, send: Callable[[object], None]) -> None:
@@ -67,6 +68,7 @@ class Taker(Generic[A]):
         self.account: Final = account
         self.send: Final = send
         self.is_draining = False
+        self.level = LEVEL
         self.load = self.number = 0
         self.queues: Final[list[StepQueue[A]]] = []
         self.offers: Final[dict[int, StepQueue[A]]] = {}

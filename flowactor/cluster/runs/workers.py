@@ -48,6 +48,7 @@ from flowactor.identity import NodeId
 from flowactor.limits import (
     CONNECT_TIMEOUT_SECONDS,
     FRAME_MESSAGES_MAX,
+    LEVEL,
     LOG_LINE_BYTES_MAX,
     LOG_LINES_MAX,
     NAME_BYTES_MAX,
@@ -297,10 +298,13 @@ class WorkerPool:
     # -- connections ------------------------------------------------------------------------------
 
     async def serve(
-        self, connection: Connection, account: Callable[[], Account | None] = lambda: EVERYTHING
+        self,
+        connection: Connection,
+        account: Callable[[], Account | None] = lambda: EVERYTHING,
+        level: int = LEVEL,
     ) -> None:
         """Serve a worker after the hello, until its connection ends, which raises the reason.
-        ``account`` returns its current rights, or None if it has none.
+        ``account`` returns its current rights, or None if it has none. ``level`` is from its hello.
 
         Raises:
             DeadlineExceeded: the worker did not join in time. Its process may have been paused.
@@ -320,7 +324,7 @@ class WorkerPool:
         link, reason = _Link(connection, join, _rights(account, None)), "the node stops"
         if hasattr(connection, "on_progress"):  # a large frame may take longer than a lease
             connection.on_progress = link.hear
-        link.taker.is_draining = self._is_draining
+        link.taker.is_draining, link.taker.level = self._is_draining, level
         self._links.append(link)
         self._offers.join(link.taker, trio.current_time())
         labels = ",".join(sorted({label for label, _ in join.steps}))

@@ -105,6 +105,19 @@ async def think(name: str) -> list[int]:
     return [first, second]
 
 
+@fa.step(on="gpu", retry=QUICKLY)
+async def read_pages(count: int) -> list[int]:
+    """Fails after the checkpoint of page 2, and resumes from its heartbeat."""
+    pages = []
+    for page in range(fa.last_heartbeat(int) or 0, count):
+        pages.append(await fa.compute("page", abs, page))
+        await trio.sleep(1)
+        if (page, fa.step_info().attempt) == (2, 1):
+            raise ConnectionError
+        fa.heartbeat(page + 1)
+    return pages
+
+
 @dataclass
 class Parcel:
     weight: float
@@ -135,7 +148,7 @@ async def watched(times: int) -> int:
     return await pulse.options(heartbeat=0.5)(times)
 
 
-STEPS = [work, charge, nap, pulse, taste, introspect, in_asyncio, think]
+STEPS = [work, charge, nap, pulse, taste, introspect, in_asyncio, think, read_pages]
 APP = fa.App([job, watched, ship, *STEPS])
 
 

@@ -272,6 +272,13 @@ async def test_checkpoints_survive_the_loss_of_the_owner_and_of_the_worker(sites
         assert OUTSIDE.attempts("a saved") == [1, 3]
 
 
+async def test_checkpoints_after_a_heartbeat(sites, autojump_clock):
+    """A worker that skips pages gets the checkpoints of the remaining pages."""
+    async with sites() as site:
+        await site.start("w")
+        assert await site.client.execute(remote.read_pages.run, 4) == [2, 3]
+
+
 async def test_held_results_are_bounded_in_size_and_time(sites, autojump_clock, monkeypatch):
     """A worker forgets its oldest results first, and all of them after a lease."""
     monkeypatch.setattr(bodies, "WORKER_RESULTS_BYTES_MAX", 10_000)
