@@ -13,12 +13,13 @@ from typing import Any, Final, NamedTuple
 import attrs
 
 import flowactor as fa
-from flowactor.codec import payloads
-from flowactor.codec.payload_forms import DEPTH_MAX
+from flowactor.extending import decode_value, encode_value
 
 Change = tuple[str, tuple[Any, ...], bytes]
 """``"set"``, ``"extend"``, ``"delete"`` or ``"lost"``, a path of keys and names, and a payload."""
 
+_DEPTH_MAX: Final = 100
+"""Values that are nested more deeply cannot be stored."""
 _ATOMS: Final = (str, int, float, bool, bytes, type(None))
 _CODE: Final = (type, FunctionType, MethodType, ModuleType)
 
@@ -45,12 +46,12 @@ def snapshot(value: Any, outer: tuple[int, ...] = ()) -> Snapshot:
     if cls in _ATOMS:
         return Snapshot(cls, data=value if value == value else "NaN")  # noqa: PLR0124
     opaque = Snapshot(cls, is_data=False)
-    if id(value) in outer or len(outer) > DEPTH_MAX or isinstance(value, _CODE):
+    if id(value) in outer or len(outer) > _DEPTH_MAX or isinstance(value, _CODE):
         return opaque
     is_declared = isinstance(value, dict | list) or _has_fields(cls)
     if not is_declared:
         with suppress(fa.InvalidInput):
-            return Snapshot(cls, data=payloads.encode_exact(value, None, "deps"))
+            return Snapshot(cls, data=encode_value(value, None, "deps"))
     if (found := _parts_of(value)) is None:
         return opaque
     parts = {}
@@ -109,8 +110,8 @@ def _assigned(after: Snapshot, value: Any, path: tuple[Any, ...]) -> Iterator[Ch
 
 def _stored(kind: str, path: tuple[Any, ...], value: object) -> Change:
     try:
-        data = payloads.encode_exact(value, None, "deps")
-        payloads.decode_payload(data, None, "deps")
+        data = encode_value(value, None, "deps")
+        decode_value(data, None, "deps")
     except fa.InvalidInput:
         return "lost", path, b""
     return kind, path, data
@@ -119,7 +120,7 @@ def _stored(kind: str, path: tuple[Any, ...], value: object) -> Change:
 def encode_changes(found: list[Change]) -> bytes:
     """The stored form of changes."""
     try:
-        return payloads.encode_exact(found, None, "the changes to deps")
+        return encode_value(found, None, "the changes to deps")
     except fa.InvalidInput:  # they are too large, or a key cannot be stored
         return encode_changes([("lost", (), b"")])
 
@@ -130,7 +131,7 @@ def apply_changes(deps: Any, encoded: bytes) -> None:
     Raises:
         NonRetryableError: a change could not be stored, or does not fit these ``deps``.
     """
-    for kind, path, data in payloads.decode_payload(encoded, None, "the changes to deps"):
+    for kind, path, data in decode_value(encoded, None, "the changes to deps"):
         where = ".".join(map(str, ("deps", *path)))
         if kind == "lost":
             raise fa.NonRetryableError(
@@ -139,7 +140,7 @@ def apply_changes(deps: Any, encoded: bytes) -> None:
                 " that are defined at module level"
             )
         try:
-            _apply(deps, kind, path, data and payloads.decode_payload(data, None, where))
+            _apply(deps, kind, path, data and decode_value(data, None, where))
         except (AttributeError, LookupError, TypeError) as error:
             raise fa.NonRetryableError(
                 f"a tool has changed {where} in an earlier attempt, and that change does not fit"

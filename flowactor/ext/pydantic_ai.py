@@ -69,10 +69,8 @@ from pydantic_ai.messages import (
 from pydantic_ai.models import Model
 
 import flowactor as fa
-from flowactor.codec import payloads
 from flowactor.ext.agent_deps import Snapshot, apply_changes, changes, encode_changes, snapshot
-from flowactor.machine.level import CHECKPOINT_POSITIONS
-from flowactor.workflow.checkpoints import Checkpoints
+from flowactor.extending import checkpoint_scope, decode_value, encode_value
 
 __all__ = ["TEXT", "AgentWorkflow", "Approval", "Durable", "Text", "agent_workflow"]
 
@@ -124,20 +122,14 @@ class _Runs:
 _RUNS: Final = weakref.WeakKeyDictionary[object, _Runs]()
 
 
-def _scope() -> Checkpoints | None:
-    """What numbers the caller's checkpoints. None in a plain step, which has none."""
-    checkpoints = fa.step_info().checkpoints
-    return checkpoints and checkpoints.here()
-
-
 def _runs_here() -> _Runs:
-    scope = _scope()
-    return _Runs() if scope is None else _RUNS.setdefault(scope, _Runs())
+    scope = checkpoint_scope()
+    return _Runs() if scope is None else _RUNS.setdefault(scope.identity, _Runs())
 
 
 def _keeps_deps() -> bool:
-    scope = _scope()
-    return scope is not None and scope.level >= CHECKPOINT_POSITIONS
+    scope = checkpoint_scope()
+    return scope is not None and not scope.is_legacy
 
 
 class _Unit:
@@ -163,7 +155,7 @@ class _ToolCalls:
 
     def __init__(self, context: RunContext[Any], response: ModelResponse | None) -> None:
         self._deps: Final = context.deps
-        self._scope: Final = _scope()
+        self._scope: Final = checkpoint_scope()
         self._id: Final = f"{context.run_step} {response and response.timestamp.isoformat()}"
         self._call_ids: Final = (
             [call.tool_call_id for call in response.tool_calls] if response else []
@@ -182,8 +174,7 @@ class _ToolCalls:
         if self._has_restored or self._scope is None:
             return
         self._has_restored = True
-        stored = (data for each in self._call_ids for data in self._scope.upcoming(f":{each}"))
-        results += tuple(payloads.decode_payload(data, None, "tool result") for data in stored)
+        results += tuple(one for each in self._call_ids for one in self._scope.upcoming(f":{each}"))
         records = [each[_CHANGES] for each in results if _has_changes(each)]
         for record in sorted(records, key=lambda record: record["number"]):
             if record["response"] == self._id:
@@ -380,8 +371,8 @@ class Durable(BaseDurabilityCapability[Any]):
             return None
         runs = _runs_here()
         runs.started += 1
-        info, scope = fa.step_info(), _scope()
-        task = "" if scope is None or scope is info.checkpoints else scope.prefix
+        info, scope = fa.step_info(), checkpoint_scope()
+        task = "" if scope is None else scope.task
         return f"{info.idempotency_key}/{task}{runs.started}"
 
     def get_default_conversation_id(self, run_id: str) -> str | None:
@@ -530,7 +521,7 @@ def agent_workflow(
             agent, usage_limits, prompt, deps, messages, answers
         )
         if calls and before is not None and snapshot(deps) != before:
-            stored = payloads.encode_payload(deps, deps_hint, "the changed deps")
+            stored = encode_value(deps, deps_hint, "the changed deps")
             calls.append((*_NEW_DEPS, {"deps": stored}))
         return output, messages, calls
 
@@ -564,7 +555,7 @@ def _workflow_class(
             output, self.conversation, calls = await turn(prompt, deps, messages, {})
             while calls:
                 if calls[-1][:2] == _NEW_DEPS:
-                    deps = payloads.decode_payload(calls.pop()[2]["deps"], deps_hint, "deps")
+                    deps = decode_value(calls.pop()[2]["deps"], deps_hint, "deps")
                 self.asked = [_ask(call) for call in calls]
                 for _, approval in self.asked:
                     if notify is not None:

@@ -9,7 +9,7 @@ import sys
 from hashlib import blake2b
 from typing import Final
 
-INVOKE_MARK: Final = "flowactor_call"
+_INVOKE_MARK: Final = "flowactor_call"
 """The key in a graph's metadata that names the call of ``flowactor.ext.langgraph.invoke``."""
 
 _TASK_ID: Final = re.compile(r":[0-9a-f-]{36}")
@@ -26,7 +26,7 @@ def graph_task() -> str:
     parents = metadata["langgraph_checkpoint_ns"].rpartition("|")[0]
     saver, thread = options.get("__pregel_checkpointer"), options.get("thread_id")
     is_lasting = saver is not None and type(saver).__name__ != "InMemorySaver"
-    if not (is_lasting or INVOKE_MARK in metadata):  # a new attempt may get new ids
+    if not (is_lasting or _INVOKE_MARK in metadata):  # a new attempt may get new ids
         parents, thread = _TASK_ID.sub("", parents), None
     execution = getattr(options.get("__pregel_runtime"), "execution_info", None)
     place = (

@@ -11,7 +11,13 @@ import flowactor as fa
 from flowactor.ext.extras import require
 
 FOLDER = Path(fa.__file__).parent / "ext"
-PUBLIC_MODULES = {"flowactor", "flowactor.errors", "flowactor.sync", "flowactor.testing"}
+PUBLIC_MODULES = {
+    "flowactor",
+    "flowactor.errors",
+    "flowactor.extending",
+    "flowactor.sync",
+    "flowactor.testing",
+}
 ENTRY_POINTS = {"flowactor.cli.main"}
 """The function behind the ``flowactor`` command, which ``manage.py flowactor`` calls."""
 STANDALONE = ("flowactor.ext.", "flowactor.lazy_annotations.")

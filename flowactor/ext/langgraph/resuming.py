@@ -16,8 +16,9 @@ from langgraph.pregel import Pregel
 from langgraph.types import Command, StateSnapshot
 
 import flowactor as fa
-from flowactor.workflow.graph_tasks import INVOKE_MARK
 
+_MARK: Final = "flowactor_call"
+"""The key in a checkpoint's metadata that names the call of ``invoke`` which wrote it."""
 _NO_TASK: Final = "00000000-0000-0000-0000-000000000000"
 """The task id under which LangGraph stores the writes of a ``Command``."""
 _INTERRUPT_ID: Final = re.compile(r"[0-9a-f]{32}")
@@ -112,7 +113,7 @@ async def _continue(
     }
     latest: RunnableConfig = {"configurable": options}
     state = await graph.aget_state(latest)
-    if (state.metadata or {}).get(INVOKE_MARK) == first.mark:
+    if (state.metadata or {}).get(_MARK) == first.mark:
         if await _is_at_breakpoint(graph, state):
             return _output_of(graph, state)
         given, config = None, config | latest
@@ -121,15 +122,12 @@ async def _continue(
             await _check_not_begun(graph, latest, first.mark)
         if isinstance(given, Command):
             given = _rest_of(given, first, await progress())
-    config = config | {"metadata": {**config.get("metadata", {}), INVOKE_MARK: first.mark}}
+    config = config | {"metadata": {**config.get("metadata", {}), _MARK: first.mark}}
     return await graph.ainvoke(given, config, context=context, durability="sync")
 
 
 async def _check_not_begun(graph: _Graph, latest: RunnableConfig, mark: str) -> None:
-    if [
-        state
-        async for state in graph.aget_state_history(latest, filter={INVOKE_MARK: mark}, limit=1)
-    ]:
+    if [state async for state in graph.aget_state_history(latest, filter={_MARK: mark}, limit=1)]:
         raise fa.NonRetryableError(
             f"thread {latest['configurable']['thread_id']!r} has received this step's input, but"
             " another caller has used the thread since, so the step cannot continue. Let only one"
