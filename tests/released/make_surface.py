@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from flowactor.cli import main
-from tests.released.surface import command_line, describe, plugin, session, web
+from tests.released.surface import command_line, describe, http_api, plugin, session, stored, web
 
-RELEASED = "2c508785"
+RELEASED = "eeb5ec55"
 HERE = Path(__file__).parent / "surface" / RELEASED
 WIDTH = 100
 
@@ -45,6 +45,17 @@ def play_later(command: str, address: str) -> session.Record:
     return session.play(command, address)
 
 
+def take_integrations() -> None:
+    import django
+    from django.conf import settings
+
+    settings.configure(INSTALLED_APPS=["flowactor.ext.django"])
+    django.setup()
+    results = (*describe.RESULTS, "flowactor.ext")
+    write("integrations", describe.describe(describe.wanted_of_integrations(), results))
+    write("tables", {"sqlalchemy": stored.sqlalchemy_tables(), "django": stored.django_tables()})
+
+
 def take() -> None:
     subprocess.run(
         ["git", "diff", "--exit-code", "--stat", RELEASED, "--", "flowactor"], check=True
@@ -54,6 +65,9 @@ def take() -> None:
     write("python", surface)
     write("command_line", command_line.describe(main))
     write("web", web.describe())
+    write("worker_protocol", stored.worker_messages())
+    take_integrations()
+    write("class_names", stored.class_names())
     os.environ["PYTHONHASHSEED"] = "0"
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -68,7 +82,14 @@ def take() -> None:
             office += [*web.probes(node), session.end_of(node)]
         alone = [session.play(command) for command in session.ALONE]
         demo = [session.play(command) for command in session.DEMO]
-    write("outputs", {"cluster": cluster, "office": office, "alone": alone, "demo": demo})
+        (folder / "later").mkdir()
+        os.chdir(folder / "later")
+        with session.office_node(folder / "later", "--api") as node:
+            operations = [play_later(command, node.address) for command in session.OPERATIONS]
+            requests = [http_api.play(node, request, pause=1) for request in http_api.REQUESTS]
+            write("http_api", {"operations": http_api.operations(node), "requests": requests})
+    parts = {"cluster": cluster, "office": office, "alone": alone, "demo": demo}
+    write("outputs", parts | {"operations": operations})
 
 
 if __name__ == "__main__":

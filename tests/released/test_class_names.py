@@ -1,5 +1,6 @@
 """Stored values name their classes, so released classes keep their stored names when they move."""
 
+import json
 from pathlib import Path
 
 import flowactor.flows
@@ -7,6 +8,7 @@ import flowactor.sync
 import flowactor.testing
 from flowactor.codec.payload_types import find_imported, type_name
 from tests.released.moved_classes_app import app
+from tests.released.surface import stored
 
 DATA = Path(__file__).parent / "data"
 
@@ -17,6 +19,13 @@ def test_released_classes_keep_their_stored_names():
         getattr(flowactor.testing, name)
     names = (DATA / "class_names.txt").read_text().split()
     changed = [name for name in names if type_name(find_imported(name)) != name]
+    assert not changed, "add these to flowactor/codec/moved_classes.py"
+
+
+def test_the_classes_of_the_third_release_keep_their_stored_names():
+    """So does each class that eeb5ec55 exports or returns. ``tests/ext`` checks the rest."""
+    names = json.loads((DATA.parent / "surface/eeb5ec55/class_names.json").read_text())
+    changed = stored.renamed(name for name in names if not name.startswith("flowactor.ext."))
     assert not changed, "add these to flowactor/codec/moved_classes.py"
 
 

@@ -59,7 +59,7 @@ async def test_every_run_is_unchanged(cluster, lost, tmp_path, monkeypatch, auto
 
 @pytest.mark.long
 @pytest.mark.parametrize("source", ["directories", "backup"])
-@pytest.mark.parametrize("cluster", ["one", "three"])
+@pytest.mark.parametrize("cluster", ["one", "three", "eeb5ec55/one", "eeb5ec55/three"])
 async def test_open_runs_finish(cluster, source, tmp_path, autojump_clock):
     """After an hour, all runs end as they would have, in their cluster or in a restored one."""
     kept = unpack(f"6/{cluster}.tar.xz", tmp_path)

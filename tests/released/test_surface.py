@@ -12,17 +12,29 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+import flowactor as fa
 from flowactor.cli import main
-from tests.released.surface import command_line, compare, describe, plugin, session, web
+from flowactor.web import bind_dashboard
+from tests.released.surface import (
+    command_line,
+    compare,
+    describe,
+    http_api,
+    plugin,
+    session,
+    stored,
+    web,
+)
 
 pytestmark = pytest.mark.processes
 
 HERE = Path(__file__).parent
-FIRST, SECOND = RELEASES = ("9954ed2", "2c508785")
+FIRST, SECOND, THIRD = RELEASES = ("9954ed2", "2c508785", "eeb5ec55")
 PROGRAMS = session.PROGRAMS
 MODULES = {"desk", "shop"}
 """Imported by others."""
@@ -89,9 +101,26 @@ def test_command_lines(release):
     assert_works(command_line.breaks(old, command_line.describe(main)))
 
 
-def test_routes_and_metrics():
+@pytest.mark.parametrize("release", [SECOND, THIRD])
+def test_routes_and_metrics(release):
     """Each route still exists for the same role, and each metric keeps its kind and its labels."""
-    assert_works(web.breaks(released(SECOND, "web"), web.describe()))
+    assert_works(web.breaks(released(release, "web"), web.describe()))
+
+
+def test_worker_protocol():
+    """Workers in other languages read and write each message by its tag and its field positions."""
+    assert_works(stored.message_breaks(released(THIRD, "worker_protocol")))
+
+
+def test_bind_dashboard_takes_both_released_forms(tmp_path):
+    """The third release added the leading argument ``app``."""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", web="127.0.0.1:0")
+    with ExitStack() as closing:
+        named = {"config": config, "observe": print, "closing": closing}
+        for first in ({}, {"app": fa.App([])}):
+            assert callable(bind_dashboard(*first.values(), *named.values()))
+            assert callable(bind_dashboard(*first.values(), **named))
+            assert callable(bind_dashboard(**first, **named))
 
 
 # -- what commands print --------------------------------------------------------------------------
@@ -141,14 +170,27 @@ def test_outputs_and_exit_codes_of_a_cluster(release, folder):
 
 
 @pytest.mark.long
-def test_outputs_of_queues_schedules_repairs_and_probes(folder):
+@pytest.mark.parametrize("release", [SECOND, THIRD])
+def test_outputs_of_queues_schedules_repairs_and_probes(release, folder):
     """So do the commands that the second release added, and the probes of a node."""
-    *records, health, ready, end = released(SECOND, "outputs")["office"]
+    *records, health, ready, end = released(release, "outputs")["office"]
     with session.office_node(folder) as node:
         assert_works(broken(records, node.address))
         now = [*web.probes(node), session.end_of(node)]
         for old, new in zip((health, ready, end), now, strict=True):
             assert_works(session.breaks(old, new))
+
+
+@pytest.mark.long
+def test_outputs_of_operations_and_the_http_api(folder):
+    """So do the commands that the third release added. The HTTP API takes the same requests, and
+    answers with the same statuses and at least the same JSON.
+    """
+    api = released(THIRD, "http_api")
+    with session.office_node(folder, "--api") as node:
+        assert_works(broken(released(THIRD, "outputs")["operations"], node.address))
+        assert_works(http_api.operation_breaks(api["operations"], http_api.operations(node)))
+        assert_works(http_api.broken(api["requests"], node))
 
 
 @pytest.mark.long

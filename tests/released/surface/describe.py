@@ -168,6 +168,14 @@ their hands without being looked into.
 """
 
 
+INTEGRATIONS = (
+    "flowactor.ext.django",
+    "flowactor.ext.langgraph",
+    "flowactor.ext.pydantic_ai",
+    "flowactor.ext.sqlalchemy",
+)
+
+
 def names_of(module: str, *, only_classes: bool = False) -> tuple[str, ...]:
     """What a module exports."""
     found = import_module(module)
@@ -184,12 +192,20 @@ def wanted() -> dict[str, tuple[str, ...]]:
     return {
         **{module: names_of(module) for module in OPEN_MODULES},
         "flowactor.metrics": ("asgi",),
-        "flowactor.web": ("asgi",),
+        "flowactor.web": ("api", "asgi"),
         "flowactor.simulation.run": ("simulate",),
         **{
             module: names_of(module, only_classes=True)
             for module in map("flowactor.simulation.{}".format, simulation)
         },
+    }
+
+
+def wanted_of_integrations() -> dict[str, tuple[str, ...]]:
+    """The same for ``flowactor.ext``. Django must have been set up."""
+    return {
+        **{module: names_of(module) for module in INTEGRATIONS},
+        "flowactor.ext.django.testing": ("local_node",),
     }
 
 
@@ -202,7 +218,17 @@ def describe(
         wanted: module -> names.
         results: where the classes are that are looked into when they are met on the way.
     """
+    return _describe(wanted, _Description(results))
+
+
+def classes_met(wanted: Mapping[str, Iterable[str]], results: tuple[str, ...]) -> list[type]:
+    """The classes that ``describe`` describes."""
     description = _Description(results)
+    _describe(wanted, description)
+    return list(description._keys)
+
+
+def _describe(wanted: Mapping[str, Iterable[str]], description: "_Description") -> Document:
     modules = {
         module: {
             name: description.entry(getattr(found, name)) for name in names if hasattr(found, name)

@@ -183,6 +183,31 @@ schedules show yearly --json
 that the previous command printed.
 """
 
+OPERATIONS = """
+level hold --json
+level release --json
+status --json
+workers --json
+keys add ring first --json
+keys add ring second --json
+keys use ring second --json
+keys list ring --json
+keys import copy ring --json
+keys remove ring first --yes --json
+start Approval '"tea"' --id asks --json
+start Report --id done --wait --json
+update Counter/a add 1 --json
+redeliver Counter/a --json
+discard Counter/a --json
+backup create backups --json
+backup create backups --keep 1 --dry-run --json
+backup list backups --json
+backup verify backups --json
+backup restore backups --data restored --listen 127.0.0.1:7499 --json
+backup verify nowhere --json
+""".strip().splitlines()
+"""The commands that are new in eeb5ec55, asked of a node like that of ``OFFICE``."""
+
 READING = ("health", "list", "show", "queues list", "schedules show", "schedules list", "versions")
 """Commands that change nothing, so they can be repeated until the runs have got far enough."""
 
@@ -226,11 +251,11 @@ def _printed_before(path: re.Match[str]) -> str:
 
 
 @contextmanager
-def office_node(folder: Path) -> Iterator[NodeProcess]:
+def office_node(folder: Path, *more: str) -> Iterator[NodeProcess]:
     """One node process with a dashboard, and with the app that ``OFFICE`` uses."""
     (folder / "office.py").write_bytes(OFFICE_APP.read_bytes())
     options = ["--listen", "127.0.0.1:0", "--data", "office", "--app", "office:app", "--bootstrap"]
-    options += ["--web", "127.0.0.1:0", "--metrics", "127.0.0.1:0"]
+    options += ["--web", "127.0.0.1:0", "--metrics", "127.0.0.1:0", *more]
     node = NodeProcess(options, folder / "office.log", cwd=folder)
     try:
         node.start()

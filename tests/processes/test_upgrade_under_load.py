@@ -1,4 +1,4 @@
-"""A cluster of release 2c508785 is upgraded node by node while it takes orders."""
+"""A cluster of a release is upgraded node by node while it takes orders."""
 
 import signal
 
@@ -13,19 +13,26 @@ from tests.processes.versions import versions
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
-RELEASED_LEVEL = 5
+RELEASED_LEVELS = {"2c508785": 5, "eeb5ec55": 6}
+
+
+@pytest.fixture(scope="module", params=RELEASED_LEVELS)
+def release(request):
+    return request.param
 
 
 @pytest.fixture(scope="module")
-def both(tmp_path_factory):
+def both(release, tmp_path_factory):
     """The released version, and today's."""
     folder = tmp_path_factory.mktemp("released")
-    with versions(folder, "2c508785", load="tests.processes.orders") as pair:
+    with versions(folder, release, load="tests.processes.orders") as pair:
         yield pair
 
 
 @pytest.mark.parametrize("leader_first", [False, True])
-async def test_queues_actors_children_and_forks_survive(tmp_path, starter, both, leader_first):
+async def test_queues_actors_children_and_forks_survive(
+    tmp_path, starter, release, both, leader_first
+):
     """Clients of both versions keep working, replicas agree, and no order is lost or doubled."""
     old, new = both
     with upgrade_of(tmp_path, starter, both) as upgrade:
@@ -48,7 +55,7 @@ async def test_queues_actors_children_and_forks_survive(tmp_path, starter, both,
             await account(cluster, client, facts)
         digests = upgrade.digests()
         assert digests.differing() == []
-        assert digests.compared(RELEASED_LEVEL, old.name, new.name) > 20
+        assert digests.compared(RELEASED_LEVELS[release], old.name, new.name) > 20
 
 
 async def account(cluster, client, facts):
