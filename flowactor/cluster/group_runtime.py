@@ -18,6 +18,7 @@ from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_scheduler import RunScheduler
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.steps import StepRunner
+from flowactor.cluster.runs.suspect_reports import SuspectReports
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.service.context import RequestContext
@@ -84,6 +85,7 @@ class GroupRuntime:
         group, calls = replica.group, TrackedCalls(replica.group.group, recorder)
         self.group: Final = group
         self.incarnation: Final = incarnation
+        self._suspects: Final = SuspectReports(calls, app, observer)
         self.variables: Final = _start_variables(replica)
         self._spans: Final = RunSpans(group, node, incarnation, clock, spans)
         runner = StepRunner(
@@ -161,10 +163,13 @@ class GroupRuntime:
         callbacks.leader = self._leader_changed
         callbacks.restored = self.run_actors.resync
         callbacks.removed = self.service.close
+        self._suspects.report(self.group.machine)
         self.run_actors.open_all()
 
     def _notify(self, applied: Sequence[Notice]) -> None:
         self.leases.applied()
+        if self._suspects.waiting:
+            self._suspects.report(self.group.machine)
         self._spans.notify(applied)
         self.run_actors.notify(applied)
         self._courier.notify(applied)

@@ -35,6 +35,8 @@ from flowactor.machine.state import Parking, RegisteredNode, RunState
 from flowactor.machine.steps import restart_steps
 from flowactor.ports import RowReader, RowWrite
 
+PARKING_ADVICE: Final = 7
+
 VOTERS: Final = declare_table("voters", (("node", "INTEGER"),), order=4)
 
 
@@ -240,6 +242,8 @@ class Ownership:
             parking = Parking.BY_OWNER if suspect.step else Parking.KILLS
             code = f"step {suspect.step}" if suspect.step else "its workflow code"
             reason = f"node processes died one after another while they ran {code}"
+            if self._live.level >= PARKING_ADVICE:
+                reason += _crash_advice(run, suspect.step)
             self._park(run, parking, reason)
 
     def resume(self, run: RunState) -> bool:
@@ -255,9 +259,13 @@ class Ownership:
 
     def no_node_reason(self, workflow_type: str, version: int) -> str:
         """The reason shown for a run that waits for a node with its code."""
+        code = f"{workflow_type!r} version {version}"
         if version == ACTOR_VERSION and self._live.level >= LONG_LIVES:
-            return f"no live voter has registered the actor type {workflow_type!r}"
-        return f"no live voter has registered {workflow_type!r} version {version}"
+            code = f"the actor type {workflow_type!r}"
+        reason = f"no live voter has registered {code}"
+        if self._live.level >= PARKING_ADVICE:
+            reason += ". Start a node that has it in its App, and the run continues by itself"
+        return reason
 
     def _in_order(self) -> list[RunState]:
         open_runs: dict[RunId, RunState] = self._live.open
@@ -322,3 +330,12 @@ class Ownership:
     def digestible(self) -> list[Any]:
         """Plain values that are equal exactly if the voters are equal."""
         return list(self.voters)
+
+
+def _crash_advice(run: RunState, step_name: str) -> str:
+    fix = f"Fix the code that crashes, deploy it, and run `flowactor resume {run.workflow_id}`"
+    if not step_name:
+        return f" in {run.workflow_type}. {fix}"
+    module, _, rest = run.site_of(step_name).partition(":")
+    place = f", called at line {rest.rpartition(':')[2]} of the module {module}" if module else ""
+    return f"{place}. {fix}. With process=True, a crash kills only the step's own process"

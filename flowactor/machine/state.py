@@ -142,6 +142,11 @@ class RunState:
     def _slot_of_workflow(self) -> Slot:
         return slot_of(self.workflow_id)
 
+    def site_of(self, step_name: str) -> str:
+        """The line that has called a pending step of this name, or an empty string."""
+        commands = (step.command for step in self.steps.values())
+        return min((each.site for each in commands if each.name == step_name), default="")
+
     @property
     def has_mismatch(self) -> bool:
         """True if the run is parked because its owner's code did not match it."""

@@ -171,7 +171,7 @@ class Assembly:
                 self._open_executors(nursery, host, closing)
                 if self._app.lifespan is not None and resources is not None:
                     await self.steps.open_resources(self._app.lifespan, resources, nursery)
-                self._recorder = closing.enter_context(open_recorder(disk, observe))
+                self._recorder = closing.enter_context(open_recorder(disk))
                 home = self._assemble(nursery, closing)
                 if self.sealer.is_on:
                     nursery.start_soon(self._watch_sealing, marker, name="keys")

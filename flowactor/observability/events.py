@@ -236,11 +236,20 @@ class RunFailed:
 @frozen
 class RunSuspected:
     """The last process of this node died, and this run may have killed it: by the step of this
-    name, or by its workflow code if ``step`` is empty.
+    name, or by its workflow code if ``step`` is empty. ``place`` is the file and line of the step's
+    call or of the workflow. It and ``workflow_id`` are empty if the node does not know them.
     """
 
     run_id: RunId
     step: str
+    workflow_id: str = ""
+    place: str = ""
+    advice: str = attrs.field(
+        init=False,
+        default="The node's previous process died while this code was running. If the code exits,"
+        " crashes in C or uses too much memory, fix it or move it to a step with process=True."
+        " The run is parked if this keeps happening.",
+    )
 
 
 @frozen

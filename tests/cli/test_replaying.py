@@ -57,8 +57,8 @@ def test_a_mismatch_is_code_1_and_shows_both_sides(replay, folder):
     assert result.exit_code == 1
     assert re.search(r"completed +3 +ok\n", result.stdout)
     assert re.search(r"open +2 +mismatch\n", result.stdout)
-    assert "recorded: step refund with arguments [0] at tests.testing.rec" in result.stdout
-    assert "this code: end cancelled (enough) at tests.testing.rec" in result.stdout
+    assert "recorded: step refund with arguments [0] at tests/testing/rec" in result.stdout
+    assert "this code: end cancelled (enough) at tests/testing/rec" in result.stdout
     assert result.stdout.splitlines()[-1] == "1 of 2 histories agree with the code; 1 mismatch"
 
 

@@ -47,6 +47,7 @@ def test_three_dead_processes_park_the_culprit(cluster, group):
     run = group.run()
     assert (run.status, run.parking, run.owner) == (RunStatus.PARKED, Parking.BY_OWNER, 0)
     assert "step boom" in run.reason
+    assert "`flowactor resume w`" in run.reason
     assert [notice.run_id for notice in applied.notices if isinstance(notice, RunParked)] == ["w"]
     assert group.run("innocent").status is RunStatus.RUNNING
 

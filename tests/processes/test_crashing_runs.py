@@ -87,6 +87,9 @@ async def test_a_run_that_kills_its_process_is_parked(alone, killer, code, death
         await client.start(killer.run, id="killer")
         assert code in await parked(client, "killer")
         assert deaths[1] == deaths_max
+        log = alone.nodes[1].log_text().splitlines()
+        [*_, last] = (line for line in log if "suspected" in line.lower() and '"killer"' in line)
+        assert "tests/processes/killers.py, line " in last
         with trio.fail_after(PATIENCE_SECONDS):
             for run in innocents:
                 assert await run.result() in ("waited", "blocked")

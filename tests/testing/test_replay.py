@@ -65,8 +65,8 @@ def test_a_broken_version_reports_every_affected_history(histories):
         assert text.count(f"{name} (") == 1
     first = f"line {line_of(recorded.Order, 'fa.sleep')}, in Order.run"
     second = f"line {line_of(recorded.BrokenOrder, 'charge(')}, in BrokenOrder.run"
-    assert re.search(f"recorded: timer sleep due at .* at tests.testing.recorded, {first}", text)
-    assert re.search(f"this code: step charge .* at tests.testing.recorded, {second}", text)
+    assert re.search(f"recorded: timer sleep until .* at tests/testing/recorded.py, {first}", text)
+    assert re.search(f"this code: step charge .* at tests/testing/recorded.py, {second}", text)
 
 
 def line_of(cls: type, text: str) -> int:

@@ -19,8 +19,6 @@ from flowactor.errors import StorageError
 from flowactor.identity import GroupId, RunId
 from flowactor.limits import SUSPICION_MAX
 from flowactor.machine.operations import Suspect
-from flowactor.observability.connection_events import ignore
-from flowactor.observability.events import Observer, RunSuspected
 from flowactor.ports import Disk
 
 FILE: Final = "at-work"
@@ -114,9 +112,6 @@ class FlightRecorder:
 
     Args:
         memory: what the previous process of this node left, or zeros. Without it nothing is kept.
-
-    Attributes:
-        found: the suspects of the last crash.
     """
 
     def __init__(self, memory: memoryview | None = None) -> None:
@@ -125,7 +120,7 @@ class FlightRecorder:
         self._free: Final[list[int]] = []
         self._suspects: Final[dict[int, tuple[GroupId, Suspect]]] = {}
         self._is_open = True
-        self.found: Final = self._read()
+        self._read()
 
     def begin(self, packed: bytes) -> int:
         """Note that user code starts. Return the entry."""
@@ -173,7 +168,7 @@ class FlightRecorder:
         for entry in entries:
             self.memory[entry + 1] = Trial.PASSED
 
-    def _read(self) -> list[Suspect]:
+    def _read(self) -> None:
         notes: dict[int, Note] = {}
         for entry in range(_ENTRY.size, len(self.memory) - _ENTRY.size + 1, _ENTRY.size):
             note = self._note(entry) if self.memory[entry] else None
@@ -184,19 +179,15 @@ class FlightRecorder:
                 self._suspect(entry, note, note.work - _SUSPECT)
             else:
                 notes[entry] = note
-        found = []
         for (entry, note), weight in zip(notes.items(), blame([*notes.values()]), strict=True):
             if weight:
-                found.append(self._suspect(entry, note, weight))
+                self._suspect(entry, note, weight)
             else:
                 self.end(entry)
-        return found
 
-    def _suspect(self, entry: int, note: Note, weight: int) -> Suspect:
+    def _suspect(self, entry: int, note: Note, weight: int) -> None:
         self.memory[entry] = _SUSPECT + weight
-        suspect = Suspect(note.run_id, note.step, weight)
-        self._suspects[entry] = note.group, suspect
-        return suspect
+        self._suspects[entry] = note.group, Suspect(note.run_id, note.step, weight)
 
     def _note(self, entry: int) -> Note | None:
         """None if the entry was not written completely, or by another version."""
@@ -213,21 +204,14 @@ class FlightRecorder:
 
 
 @contextmanager
-def open_recorder(disk: Disk, observer: Observer = ignore) -> Iterator[FlightRecorder]:
+def open_recorder(disk: Disk) -> Iterator[FlightRecorder]:
     """The recorder of a data directory, until the block is left. If the directory cannot be mapped,
     nothing is kept.
-
-    Args:
-        disk: the data directory.
-        observer: told whom the last process's death is blamed on.
     """
     try:
         recorder = FlightRecorder(disk.map(FILE, _ENTRIES * _ENTRY.size))
     except StorageError:
         recorder = FlightRecorder()
-    for suspect in recorder.found:
-        if suspect.weight > HARDLY:
-            observer(RunSuspected(suspect.run_id, suspect.step))
     try:
         yield recorder
     finally:

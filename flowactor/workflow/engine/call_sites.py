@@ -2,6 +2,7 @@
 
 import sys
 from functools import cache
+from pathlib import PurePath
 from types import CodeType, FrameType, TracebackType
 from typing import Final
 
@@ -55,3 +56,19 @@ def of_function(function: object) -> str:
     if code is None:
         return ""
     return f"{getattr(function, '__module__', '?')}:{code.co_qualname}:{code.co_firstlineno}"
+
+
+def described(site: str) -> str:
+    """A site for people: ``shop/orders.py, line 14, in Order.run``. The path begins at the
+    top-level package, so it is the same on all nodes. A module that is not imported keeps its name.
+    """
+    module, _, rest = site.partition(":")
+    function, _, line = rest.rpartition(":")
+    if not line:
+        return ""
+    place = module
+    if file := getattr(sys.modules.get(module), "__dict__", {}).get("__file__"):
+        path = PurePath(file)
+        depth = module.count(".") + 1 + (path.stem == "__init__")
+        place = "/".join(path.parts[-depth:])
+    return f"{place}, line {line}, in {function}"

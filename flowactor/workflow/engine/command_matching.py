@@ -1,6 +1,7 @@
 """Compares the commands that workflow code issues with the commands in its history."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from attrs import evolve, frozen
@@ -16,6 +17,7 @@ from flowactor.errors import (
     WorkflowMisuse,
 )
 from flowactor.identity import describe_key
+from flowactor.limits import NANOSECONDS
 from flowactor.machine.actors.rows import subject_of
 from flowactor.machine.commands import (
     AnswerUpdate,
@@ -41,6 +43,7 @@ from flowactor.machine.commands import (
 from flowactor.machine.failures import Failure
 from flowactor.machine.messages.kinds import Wanted, payload_of
 from flowactor.machine.retention.attributes import describe_attributes
+from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.failures import summary
 
 _WITH_PLACES: Final = frozenset(
@@ -49,9 +52,17 @@ _WITH_PLACES: Final = frozenset(
 )
 """Errors whose messages name a line of code."""
 _SET_ORDER: Final = (
-    "\nIf the code has not changed, check whether it iterates over a set in a library or in a"
+    "If the code has not changed, check whether it iterates over a set in a library or in a"
     " function without source code. That order depends on the hash seed of the process: use"
     " sorted(...), or start all nodes with the same PYTHONHASHSEED."
+)
+_FIX: Final = (
+    'To fix this, revert the change or put it behind `if fa.patched("NAME"):`, and deploy again.'
+    " The run then continues by itself."
+)
+_AFTER_BAD_DEPLOY: Final = (
+    "If the run made the recorded call under a deploy that had the change but no patch, see"
+    ' "Runs that a bad deploy has started" in the guide "Changing code while runs are open".'
 )
 
 
@@ -59,7 +70,7 @@ _SET_ORDER: Final = (
 class Mismatch:
     """The first command that differs. None means that this side has no further command.
 
-    ``str()`` shows both sides with the lines of code that issued them.
+    ``str()`` shows both sides with the lines of code that issued them, and says how to fix it.
     """
 
     index: int
@@ -67,14 +78,22 @@ class Mismatch:
     produced: Command | None
 
     def __str__(self) -> str:
+        problem = "the workflow's code does not match the run's history:"
+        return "\n".join((problem, self.sides, *self._advice()))
+
+    def _advice(self) -> Iterator[str]:
         recorded, produced = self.recorded, self.produced
+        yield _FIX
+        match recorded, produced:
+            case ScheduleStep(name=old), ScheduleStep(name=new) if old != new:
+                yield f'If you only renamed the step, keep its name with @fa.step(name="{old}").'
+            case _:
+                pass
+        if recorded is not None:
+            yield _AFTER_BAD_DEPLOY
         is_same_line = recorded and produced and recorded.site and recorded.site == produced.site
-        may_be_a_set = is_same_line and type(recorded) is type(produced)
-        return (
-            "the workflow's code asks for something else than its history "
-            f"(command {self.index + 1} of an activation):\n{self.sides}"
-            f"{_SET_ORDER if may_be_a_set else ''}"
-        )
+        if is_same_line and type(recorded) is type(produced):
+            yield _SET_ORDER
 
     def as_error(self, where: str) -> DeterminismViolation:
         """Return the error that reports this mismatch."""
@@ -96,12 +115,12 @@ class Mismatch:
     @property
     def recorded_text(self) -> str:
         """The recorded command, and the line that issued it then."""
-        return _described(self.recorded)
+        return _described(self.recorded, "the run made no further call here")
 
     @property
     def produced_text(self) -> str:
         """The command the code issues now, and its line."""
-        return _described(self.produced)
+        return _described(self.produced, "it waits for something else, and does not make this call")
 
 
 def compare(
@@ -180,13 +199,21 @@ def _compared_fields(command: Command) -> tuple[Any, ...]:
             return (command,)
 
 
-def _described(command: Command | None) -> str:
+def _described(command: Command | None, if_none: str) -> str:
     if command is None:
-        return "nothing more"
-    module, _, rest = command.site.partition(":")
-    function, _, line = rest.rpartition(":")
-    place = f" at {module}, line {line}, in {function}" if line else ""
-    return f"{_text(command)}{place}"
+        return f"nothing more ({if_none})"
+    place = call_sites.described(command.site)
+    return f"{_text(command)} at {place}" if place else _text(command)
+
+
+def _time_text(time_ns: int) -> str:
+    seconds, nanoseconds = divmod(time_ns, NANOSECONDS)
+    try:
+        moment = datetime.fromtimestamp(seconds, UTC)
+    except (OverflowError, ValueError, OSError):
+        return "the far future"
+    fraction = f".{nanoseconds:09}".rstrip("0").rstrip(".")
+    return f"{moment:%Y-%m-%d %H:%M:%S}{fraction[:4]} UTC"
 
 
 def _text(command: Command) -> str:
@@ -206,7 +233,7 @@ def _text(command: Command) -> str:
         case CancelStep():
             return f"cancel step {describe_key(command.step)}"
         case ArmTimer():
-            return f"timer {describe_key(command.timer)} due at {command.due_ns} ns"
+            return f"timer {describe_key(command.timer)} until {_time_text(command.due_ns)}"
         case CancelTimer():
             return f"cancel timer {describe_key(command.timer)}"
         case SetVariable():

@@ -1,11 +1,13 @@
 """Code changes while runs are open: patches, and the calls of children."""
 
 from dataclasses import make_dataclass
+from datetime import UTC, datetime
 
 import pytest
 import trio
 
 import flowactor as fa
+from flowactor.limits import NANOSECONDS
 from flowactor.observability.events import RunDiverged
 from tests.features.messages.family import ending
 
@@ -71,6 +73,33 @@ async def finish(c, name):
     run = c.client(1).get_handle(name)
     await run.signal("go")
     return await run.result(10)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("told_by", ["time", "id"])
+async def test_runs_of_a_bad_deploy_and_older_runs_both_continue(nodes, autojump_clock, told_by):
+    """The guide's way out works when a change was deployed without a patch."""
+
+    async def repaired():
+        if told_by == "time":
+            had_change = fa.now() >= bad_deploy
+        else:
+            had_change = fa.workflow_info().workflow_id == "during"
+        return await (new() if fa.patched("wording") or had_change else old())
+
+    async with nodes(1, app=app_with(old)) as c:
+        await begin(c, "older")
+        bad_deploy = datetime.fromtimestamp(c.members[1].clock.now_ns() / NANOSECONDS, UTC)
+        await deploy(c, new)
+        await begin(c, "during")
+        older = c.client(1).get_handle("older")
+        await older.signal("go")
+        await trio.sleep(3)
+        assert (await older.describe()).status is fa.RunStatus.PARKED
+        await deploy(c, repaired)
+        await begin(c, "later")
+        assert (await c.client(1).get_handle("older").result(10))[0] == "old"
+        assert await finish(c, "during") == await finish(c, "later") == ["new", "new"]
 
 
 @pytest.mark.long

@@ -132,6 +132,7 @@ def test_safe_changes(recorded: Driver):
             [
                 "recorded: step first with arguments [3] at",
                 "this code: step second with arguments [3] at",
+                '@fa.step(name="first")',
             ],
         ),
         (
@@ -140,13 +141,12 @@ def test_safe_changes(recorded: Driver):
         ),
         (
             ChangedTimer,
-            ["activation 1:", "timer sleep due at 1700000005", "timer sleep due at 1700000006"],
+            ["timer sleep until 2023-11-14 22:13:25 UTC", "sleep until 2023-11-14 22:13:26 UTC"],
         ),
         (EndsEarly, ["recorded: step second with arguments [4]", "this code: complete with 3"]),
         (
             AsksMore,
             [
-                "(command 2 of an activation)",
                 "recorded: nothing more",
                 "this code: step 0/refund with",
             ],
@@ -162,9 +162,11 @@ def test_a_mismatch_shows_both_sides(recorded: Driver, changed: Any, both_sides:
     text = str(raised.value)
     for expected in both_sides:
         assert expected in text
-    assert "Changing v1, run run-1, activation" in text
+    assert "Changing v1, run run-1: the workflow's code does not match" in text
+    assert 'fa.patched("NAME")' in text
+    assert not [word for word in ("activation", "command", " ns") if word in text]
     assert f"in {changed.__qualname__}.run" in text
-    assert "at tests.workflow.engine.test_determinism, line " in text
+    assert "at tests/workflow/engine/test_determinism.py, line " in text
 
 
 def test_comparison_ignores_lines_policies_and_details():
