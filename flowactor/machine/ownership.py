@@ -36,6 +36,9 @@ from flowactor.machine.steps import restart_steps
 from flowactor.ports import RowReader, RowWrite
 
 PARKING_ADVICE: Final = 7
+"""From this level on, the reason of a parked run says what to do if the run has killed processes,
+or if no node has its code.
+"""
 
 VOTERS: Final = declare_table("voters", (("node", "INTEGER"),), order=4)
 

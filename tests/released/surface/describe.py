@@ -378,7 +378,7 @@ class _Shown:
 
     def __repr__(self) -> str:
         value = self._value
-        if value is NOTHING or callable(value):
+        if value is NOTHING or callable(value) or repr(value) == "<factory>":
             return "..."
         return str(value) if isinstance(value, enum.Enum) else repr(value)
 
