@@ -14,8 +14,10 @@ import functools
 import ipaddress
 import re
 import sys
+import threading
 import types
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 
 import attrs
@@ -42,6 +44,25 @@ _LIBRARIES: Final = frozenset(
 _LAZY: Final = (range, ipaddress.IPv4Network, ipaddress.IPv6Network)
 _COLLECTIONS: Final = (list, tuple, set, frozenset, collections.deque)
 _EXPONENT: Final = re.compile(r"\s*[-+]?[\d_.]+[eE][-+]?([\d_]+)\s*")
+
+
+class _Caller(threading.local):
+    is_operator = False
+
+
+_CALLER: Final = _Caller()
+
+
+@contextmanager
+def caller_role(*, is_operator: bool) -> Iterator[None]:
+    """Say who has sent the values that this block checks. An operator's values may run the code of
+    undeclared classes, as they can in a cluster variable. The limits on sizes apply to everyone.
+    """
+    before, _CALLER.is_operator = _CALLER.is_operator, is_operator
+    try:
+        yield
+    finally:
+        _CALLER.is_operator = before
 
 
 def from_caller(source: str, decode: Callable[[*Ts], T], /, *args: *Ts) -> T:
@@ -77,7 +98,9 @@ def refuse(text: str) -> NoReturn:
 
 def _permit(cls: type, code: str | None) -> None:
     """Refuse the value if ``code`` of ``cls`` would run, and the program never declared it."""
-    if code is None or is_declared(cls) or (CALL.source == "cbor" and was_sent(cls)):
+    if code is None or _CALLER.is_operator:
+        return
+    if is_declared(cls) or (CALL.source == "cbor" and was_sent(cls)):
         return
     refuse(
         f"reading this {type_name(cls)} would run its {code}, but the app does not declare the"

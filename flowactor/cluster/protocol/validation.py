@@ -35,7 +35,7 @@ from flowactor.cluster.protocol.selection import Criteria, ListPlace
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
 from flowactor.codec.context_envelope import has_context, split_json, with_context
 from flowactor.codec.payload_context import blob_advice
-from flowactor.codec.payload_guard import from_caller
+from flowactor.codec.payload_guard import caller_role, from_caller
 from flowactor.codec.payload_types import TypeMismatch
 from flowactor.codec.payloads import at_level
 from flowactor.codec.record_layouts import without_later_fields
@@ -299,7 +299,7 @@ def checked_start(
         body.run_id,
         body.workflow_type,
         definition.version,
-        checked_payload(body.arguments, definition.run),
+        checked_payload(body.arguments, definition.run, is_operator=True),
         origin,
         body.timeout_ns,
         filing=body.filing,
@@ -315,7 +315,7 @@ def checked_signal(body: SignalRun | SignalJson, definition: WorkflowDefinition)
         InvalidInput: the arguments do not match; the message has the path of the field.
     """
     signature = definition.signal_named(body.name).signature
-    payload = checked_payload(body.arguments, signature)
+    payload = checked_payload(body.arguments, signature, is_operator=True)
     ids = (body.workflow_id, body.run_id)
     return SignalRun(*ids, body.name, payload, id=body.id, fingerprint=body.fingerprint)
 
@@ -325,13 +325,18 @@ def checked_query(body: Query | QueryJson, definition: WorkflowDefinition) -> by
     return checked_payload(body.arguments, definition.query_named(body.name).signature)
 
 
-def checked_payload(given: str | bytes, signature: Signature) -> bytes:
-    """The validated payload: converted from JSON, or decoded once as a check."""
-    if isinstance(given, bytes):
-        signature.decode(given, strict=True)
-        return given
-    text, context = split_json(given)
-    return with_context(signature.encode_json(text), context)
+def checked_payload(
+    given: str | bytes, signature: Signature, *, is_operator: bool = False
+) -> bytes:
+    """The validated payload: converted from JSON, or decoded once as a check. Only the request of
+    an operator may run code of undeclared classes.
+    """
+    with caller_role(is_operator=is_operator):
+        if isinstance(given, bytes):
+            signature.decode(given, strict=True)
+            return given
+        text, context = split_json(given)
+        return with_context(signature.encode_json(text), context)
 
 
 def check_from_caller(where: str, decode: Callable[[T], object], given: T) -> None:

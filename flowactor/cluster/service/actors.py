@@ -39,6 +39,7 @@ from flowactor.cluster.service.interaction import require_updates_level, submit_
 from flowactor.cluster.service.revealing import placeholder
 from flowactor.cluster.user_code import CodeSource, UserCode, query_rows
 from flowactor.codec import records
+from flowactor.codec.payload_guard import caller_role
 from flowactor.codec.payloads import decode_payload, encode_payload
 from flowactor.codec.sealing import plain_size
 from flowactor.errors import InvalidInput, Refused, Unavailable, UnknownWorkflowType
@@ -60,6 +61,7 @@ from flowactor.machine.level import KEYED_ACTORS
 from flowactor.machine.requests import RunControl, SignalRun, SkipMessage, UpdateRun
 from flowactor.machine.runs.inbox import waiting_signals
 from flowactor.machine.sealed_records import plain_bytes
+from flowactor.security import Role
 from flowactor.workflow import (
     Call,
     HandlerDefinition,
@@ -139,14 +141,17 @@ async def _require_actors_level(context: RequestContext) -> None:
 
 
 async def _arguments(context: RequestContext, body: _Message, handler: HandlerDefinition) -> bytes:
-    arguments = await context.payload(body.arguments, handler.signature)
+    is_operator = body.needs is Role.OPERATOR
+    arguments = await context.payload(body.arguments, handler.signature, is_operator=is_operator)
     if actor_of(body.workflow_id)[0] in (DEBOUNCE_TYPE, SCHEDULE_TYPE):
-        await context.code.call(partial(_check_later_starts, context, handler, arguments))
+        await context.code.call(
+            partial(_check_later_starts, context, handler, arguments, is_operator=is_operator)
+        )
     return arguments
 
 
 def _check_later_starts(
-    context: RequestContext, handler: HandlerDefinition, arguments: bytes
+    context: RequestContext, handler: HandlerDefinition, arguments: bytes, *, is_operator: bool
 ) -> None:
     """Validate the caller's arguments for the runs that a debounce or a schedule will start."""
     for given in handler.signature.decode(arguments)[0]:
@@ -158,7 +163,8 @@ def _check_later_starts(
         )
         with suppress(UnknownWorkflowType):  # then this node lacks its classes too
             run = context.app.get(call.name, call.version).run
-            validation.check_from_caller(run.where, run.decode, call.arguments)
+            with caller_role(is_operator=is_operator):
+                validation.check_from_caller(run.where, run.decode, call.arguments)
 
 
 # -- queries --------------------------------------------------------------------------------------

@@ -304,9 +304,11 @@ class RequestContext:
             await self.leases.announced()
             validation.check_context_level(arguments, self.group.machine.level, self.group.name)
 
-    async def payload(self, given: bytes | str, signature: Signature) -> bytes:
+    async def payload(
+        self, given: bytes | str, signature: Signature, *, is_operator: bool
+    ) -> bytes:
         """Validate arguments, which are a payload or JSON, and return them as a payload."""
-        check = partial(validation.checked_payload, given, signature)
+        check = partial(validation.checked_payload, given, signature, is_operator=is_operator)
         return await self.validate(signature, check, given)
 
     # -- code on other nodes ----------------------------------------------------------------------

@@ -87,7 +87,10 @@ async def check_call(context: RequestContext, request: Request, body: CheckCall)
     if definition is None:
         return await context.relay(request, body.workflow_type, version)
     validation.check_startable(definition, None)
-    return PayloadAnswer(await context.payload(body.payload or body.arguments, definition.run))
+    # Readers may send this too. A node marks their requests, but a peer may be too old to do so.
+    is_operator = not (request.hides_values or request.hops)
+    given = body.payload or body.arguments
+    return PayloadAnswer(await context.payload(given, definition.run, is_operator=is_operator))
 
 
 async def with_start(
@@ -117,9 +120,13 @@ async def with_start(
             return await _update_existing(context, request, evolve(body, start=start))
         definition = context.app.find(run.workflow_type, run.version) or definition
     if isinstance(body, SignalRun):
-        await context.payload(body.arguments, definition.signal_named(body.name).signature)
+        await context.payload(
+            body.arguments, definition.signal_named(body.name).signature, is_operator=True
+        )
         return await context.change(request, evolve(body, start=start))
-    await context.payload(body.arguments, definition.update_named(body.name).signature)
+    await context.payload(
+        body.arguments, definition.update_named(body.name).signature, is_operator=True
+    )
     return await submit_update(context, request, evolve(body, start=start))
 
 
@@ -187,7 +194,7 @@ async def _update_existing(
     ):
         return await _relay_to_owner(context, request, run)
     handler = definition.update_named(body.name)
-    arguments = await context.payload(body.arguments, handler.signature)
+    arguments = await context.payload(body.arguments, handler.signature, is_operator=True)
     run_id = "" if start else run.run_id  # the run may end first
     ids = (run.workflow_id, run_id, body.id)
     update = UpdateRun(*ids, body.name, arguments, start, fingerprint=body.fingerprint)

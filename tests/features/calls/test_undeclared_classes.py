@@ -5,13 +5,14 @@ from typing import Any
 
 import cbor2
 import pytest
-from attrs import evolve
 
 import flowactor as fa
 from flowactor.client import typed_calls
-from flowactor.codec import declared_classes, payloads, records
+from flowactor.cluster.api.access import Access
+from flowactor.codec import declared_classes, payloads
 from flowactor.identity import DEBOUNCE_TYPE
 from flowactor.machine.failures import Failure
+from flowactor.security import Account, Role
 from tests.codec.undeclared import RAN, Computes, NewError, PostInit, name_of
 
 FORGED = cbor2.CBORTag(27, (name_of(PostInit), {"x": 1}))
@@ -25,7 +26,7 @@ class Untyped:
     async def run(self, order=None):
         answer = fa.promise(object)
         self.token = answer.token
-        return order.double + (await answer).double
+        return (await answer).double + order.double
 
     @fa.query
     def find(self, _where=None):
@@ -37,10 +38,6 @@ class Untyped:
 
     @fa.update
     def change(self, _what=None):
-        pass
-
-    @fa.signal
-    def report(self, _error: Exception):
         pass
 
 
@@ -57,15 +54,15 @@ def clients_in_another_process(monkeypatch):
 
 
 @pytest.mark.simulated(nodes=1)
-async def test_no_request_runs_code_of_an_undeclared_class(simulated_cluster, monkeypatch):
-    """Forged values are refused on every path, and the run then ends with ordinary objects."""
+async def test_readers_and_promises_run_no_code_of_an_undeclared_class(
+    simulated_cluster, monkeypatch
+):
+    """Forged values are refused on these paths, and the run then ends with ordinary objects."""
     client = simulated_cluster.client
     run = await client.start(Untyped.run, Computes(1))
     token = await run.query(Untyped.find)
     RAN.clear()
     text = json.dumps({"$type": name_of(PostInit), "x": 1})
-    start = evolve(fa.call(Untyped.run), arguments=cbor2.dumps([FORGED]))
-    debounce = client.get_actor(DEBOUNCE_TYPE, "Untyped/a")
     failure = Failure(name_of(NewError), "no")
 
     async def refused(request: Any) -> None:
@@ -74,17 +71,32 @@ async def test_no_request_runs_code_of_an_undeclared_class(simulated_cluster, mo
 
     await refused(run.query_json("find", f"[{text}]"))
     await refused(client.resolve_json(token, text))
-    await refused(debounce.update("call", start.to_bytes(), 1.0, None))
-    await refused(run.signal("report", records.encode(failure)))
+    with monkeypatch.context() as patch:
+        reader = Access(Account("bob", Role.READER), client._sender._channel.request, print)
+        patch.setattr(client._sender, "_channel", reader)
+        patch.setattr(client._sender, "_direct", None)
+        await refused(client.call_json("Untyped", f"[{text}]"))
     with monkeypatch.context() as forging:
         forging.setattr(payloads, "for_request", lambda *_: cbor2.dumps([FORGED]))
         forging.setattr(typed_calls, "rejection", lambda _: failure)
-        await refused(client.start(Untyped.run))
         await refused(run.query(Untyped.find))
-        await refused(run.signal(Untyped.note))
-        await refused(run.update(Untyped.change))
         await refused(client.resolve(token))
         await refused(client.reject(token, ValueError()))
     assert not RAN
     await client.resolve(token, Computes(20))
     assert await run.result() == 42
+
+
+@pytest.mark.simulated(nodes=1)
+async def test_an_operator_may_send_an_undeclared_class(simulated_cluster):
+    """Starts, signals and updates run its constructor, and a query still refuses it afterwards."""
+    client = simulated_cluster.client
+    text = json.dumps([{"$type": name_of(PostInit), "x": 1}])
+    await client.start_json("Untyped", text, id="a")
+    run = client.get_handle("a")
+    await run.signal_json("note", text)
+    await run.update_json("change", text)
+    start = await client.call_json("Untyped", text)
+    await client.get_actor(DEBOUNCE_TYPE, "Untyped/b").update("call", start.to_bytes(), 60.0, None)
+    with pytest.raises(fa.InvalidInput, match="does not declare"):
+        await run.query_json("find", text)
