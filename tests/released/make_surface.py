@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from flowactor.cli import main
+from tests.processes.nodes import NodeProcess
 from tests.released.surface import command_line, describe, http_api, plugin, session, stored, web
 
 RELEASED = "eeb5ec55"
@@ -43,6 +44,12 @@ def play_later(command: str, address: str) -> session.Record:
     """Play a command when the runs have done everything that the previous command caused."""
     time.sleep(1)
     return session.play(command, address)
+
+
+def ask_later(node: NodeProcess, request: str) -> session.Record:
+    """The same for a request of the HTTP API."""
+    time.sleep(1)
+    return http_api.play(node, request)
 
 
 def take_integrations() -> None:
@@ -86,7 +93,7 @@ def take() -> None:
         os.chdir(folder / "later")
         with session.office_node(folder / "later", "--api") as node:
             operations = [play_later(command, node.address) for command in session.OPERATIONS]
-            requests = [http_api.play(node, request, pause=1) for request in http_api.REQUESTS]
+            requests = [ask_later(node, request) for request in http_api.REQUESTS]
             write("http_api", {"operations": http_api.operations(node), "requests": requests})
     parts = {"cluster": cluster, "office": office, "alone": alone, "demo": demo}
     write("outputs", parts | {"operations": operations})

@@ -1,7 +1,6 @@
 """The HTTP API of the app in ``office.py.txt``: what it accepts, and the form of its answers."""
 
 import json
-import time
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
@@ -46,9 +45,8 @@ def _ask(node: NodeProcess, request: str) -> tuple[int, str]:
         return answer.status, answer.read().decode()
 
 
-def play(node: NodeProcess, request: str, pause: float = 0) -> Record:
-    """Send a request after ``pause`` seconds. Returns its status and the form of its answer."""
-    time.sleep(pause)
+def play(node: NodeProcess, request: str) -> Record:
+    """Send a request. Returns its status and the form of its answer."""
     status, text = _ask(node, request)
     return {"command": request, "code": status, "stdout": session.form_of_lines(text), "stderr": {}}
 
@@ -56,8 +54,8 @@ def play(node: NodeProcess, request: str, pause: float = 0) -> Record:
 def broken(records: list[Record], node: NodeProcess) -> Iterator[str]:
     """Send the requests of these records in order. Reads are repeated until the runs catch up."""
     for old in records:
-        for attempt in range(50 if old["command"].startswith("GET") else 1):
-            new = play(node, old["command"], pause=0.1 * bool(attempt))
+        for _ in range(500 if old["command"].startswith("GET") else 1):
+            new = play(node, old["command"])
             if not (worse := list(session.breaks(old, new))):
                 break
         yield from worse
