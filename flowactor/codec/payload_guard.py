@@ -14,10 +14,10 @@ import functools
 import ipaddress
 import re
 import sys
-import threading
 import types
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 
 import attrs
@@ -46,11 +46,7 @@ _COLLECTIONS: Final = (list, tuple, set, frozenset, collections.deque)
 _EXPONENT: Final = re.compile(r"\s*[-+]?[\d_.]+[eE][-+]?([\d_]+)\s*")
 
 
-class _Caller(threading.local):
-    is_operator = False
-
-
-_CALLER: Final = _Caller()
+_IS_OPERATOR: Final = ContextVar("caller is an operator", default=False)
 
 
 @contextmanager
@@ -58,11 +54,11 @@ def caller_role(*, is_operator: bool) -> Iterator[None]:
     """Say who has sent the values that this block checks. An operator's values may run the code of
     undeclared classes, as they can in a cluster variable. The limits on sizes apply to everyone.
     """
-    before, _CALLER.is_operator = _CALLER.is_operator, is_operator
+    token = _IS_OPERATOR.set(is_operator)
     try:
         yield
     finally:
-        _CALLER.is_operator = before
+        _IS_OPERATOR.reset(token)
 
 
 def from_caller(source: str, decode: Callable[[*Ts], T], /, *args: *Ts) -> T:
@@ -98,7 +94,7 @@ def refuse(text: str) -> NoReturn:
 
 def _permit(cls: type, code: str | None) -> None:
     """Refuse the value if ``code`` of ``cls`` would run, and the program never declared it."""
-    if code is None or _CALLER.is_operator:
+    if code is None or _IS_OPERATOR.get():
         return
     if is_declared(cls) or (CALL.source == "cbor" and was_sent(cls)):
         return
