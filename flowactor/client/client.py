@@ -310,7 +310,7 @@ class Client:
         workflow_id, run_id = await BuiltInActors(self._sender, DEBOUNCE_TYPE).update(
             f"{quote(call.name, safe='')}/{checked_name(id, 'debounce (its id)')}",
             "call",
-            call.to_bytes(),
+            call.to_bytes(described=True),
             checked_seconds("quiet", quiet),
             None if at_latest is None else checked_seconds("at_latest", at_latest),
         )

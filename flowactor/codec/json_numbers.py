@@ -68,7 +68,7 @@ def with_plain_floats(value: Any) -> Any:
     """Replace each ``JsonNumber`` in JSON, or in what Pydantic has made of it. Mutable parts are
     changed in place.
     """
-    kind = type(value)
+    kind: Any = type(value)
     if kind is JsonNumber:
         return float(value)
     if kind is CBORTag:

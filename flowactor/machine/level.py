@@ -176,6 +176,11 @@ says something else, and a selection can ask for the queue itself.
 WAITING_PARENTS: Final = 6
 """From this level on, a queued run tells its queue when it waits for a child in the same queue."""
 
+PARKING_ADVICE: Final = 7
+"""From this level on, the reason of a parked run says what to do if the run has killed processes,
+or if no node has its code.
+"""
+
 FIRST_INPUTS: Final = 6
 """From this level on, a run keeps its first input when it continues as new, so that a repeated
 start can be compared with it.

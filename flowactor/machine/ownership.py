@@ -17,7 +17,7 @@ from flowactor.codec.record_layouts import record
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.limits import SUSPICION_MAX
 from flowactor.machine.history import OwnerAssigned, Parked, Resumed
-from flowactor.machine.level import LONG_LIVES, PARKED_RUNS_RECOVER, level_awaited
+from flowactor.machine.level import LONG_LIVES, PARKED_RUNS_RECOVER, PARKING_ADVICE, level_awaited
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import NodeAnnounced, OwnerChanged, RunParked, RunResumed
 from flowactor.machine.operations import (
@@ -34,11 +34,6 @@ from flowactor.machine.rows.schema import declare_table
 from flowactor.machine.state import Parking, RegisteredNode, RunState
 from flowactor.machine.steps import restart_steps
 from flowactor.ports import RowReader, RowWrite
-
-PARKING_ADVICE: Final = 7
-"""From this level on, the reason of a parked run says what to do if the run has killed processes,
-or if no node has its code.
-"""
 
 VOTERS: Final = declare_table("voters", (("node", "INTEGER"),), order=4)
 

@@ -284,12 +284,11 @@ def _replay(
 
 
 def _judge(divergence: Divergence) -> tuple[Verdict, str]:
-    where = f"activation {divergence.position}"
     escape = _escape(divergence.mismatch.produced)
     if escape is not None:
-        return Verdict.ESCAPE, f"{where}: {escape}"
+        return Verdict.ESCAPE, str(escape)
     mismatch = divergence.mismatch
-    return Verdict.MISMATCH, f"{where}, command {mismatch.index + 1}:\n{mismatch.sides}"
+    return Verdict.MISMATCH, f"the code differs from the history:\n{mismatch.sides}"
 
 
 def _escape(command: Command | None) -> DeterminismViolation | None:

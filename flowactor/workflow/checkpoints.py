@@ -256,7 +256,9 @@ class Checkpoints:
         finally:
             calls.is_running = False
         attempt.returned(full_name, calls)
-        return payloads.decode_payload(positions.without_note(results.values[key]), returns, where)
+        return payloads.decode_payload(
+            positions.without_note(results.values[key]), returns, where, keeps_type=True
+        )
 
     def upcoming(self, ending: str) -> Iterator[bytes]:
         """For each name with this ending, the payload that its next call will receive, if any."""

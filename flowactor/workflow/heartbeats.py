@@ -3,6 +3,7 @@
 from typing import TypeVar
 
 from flowactor.codec import payloads
+from flowactor.codec.description_envelope import without_description
 from flowactor.errors import InvalidInput
 from flowactor.limits import HEARTBEAT_BYTES_MAX
 from flowactor.workflow.checkpoint_positions import without_note
@@ -30,6 +31,8 @@ def heartbeat(details: object = None) -> None:
     """
     reporter = reporter_for("fa.heartbeat works only")
     data = b"" if details is None else payloads.encode_exact(details, None, _WHERE)
+    if len(data) > HEARTBEAT_BYTES_MAX:
+        data = without_description(data)
     if len(data) > HEARTBEAT_BYTES_MAX:
         raise InvalidInput(f"{_WHERE}: {len(data)} bytes, {HEARTBEAT_BYTES_MAX} are allowed")
     if data and (checkpoints := step_info().checkpoints):

@@ -9,7 +9,7 @@ import copy
 from collections.abc import Callable
 from typing import Any, Final
 
-from flowactor.codec.description_envelope import only_value
+from flowactor.codec.context_envelope import without_context
 from flowactor.errors import ConfigurationError, WorkflowMisuse
 from flowactor.machine.level import RUN_QUERIES
 from flowactor.workflow.definition import HandlerKind
@@ -42,6 +42,10 @@ class _QuerySignature(Signature):
     def returns(self) -> Any:
         return self._call.returns
 
+    @property
+    def wrote_result(self) -> bool:
+        return self._call.signature is not None
+
     def decode(
         self, data: bytes, *, strict: bool = False
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
@@ -73,4 +77,4 @@ async def query_run(
     typed_step = copy.copy(query_step)
     typed_step.signature = _QuerySignature(call, scheduler.level)
     # Replays compare the arguments of a step, so the context travels as the step's own context.
-    return await typed_step(*to, call.name, only_value(call.arguments))
+    return await typed_step(*to, call.name, without_context(call.arguments))

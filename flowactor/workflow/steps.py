@@ -733,5 +733,8 @@ async def _perform(
     if isinstance(outcome, Failure):
         raise decode_failure(outcome)
     return payloads.decode_payload(
-        outcome, signature and signature.returns, f"result of {plan.where}", keeps_type=True
+        outcome,
+        signature and signature.returns,
+        f"result of {plan.where}",
+        keeps_type=signature is None or signature.wrote_result,
     )

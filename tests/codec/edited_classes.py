@@ -120,9 +120,7 @@ class Version:
 def deployed(source: str, monkeypatch) -> types.ModuleType:
     """Import a version of the program in place of the previous one."""
     module = types.ModuleType(MODULE)
-    module.__file__ = (
-        f"/{zlib.crc32(source.encode())}/{MODULE}.py"  # code is cached by file
-    )
+    module.__file__ = f"/{zlib.crc32(source.encode())}/{MODULE}.py"  # code is cached by file
     monkeypatch.setitem(sys.modules, MODULE, module)
     entry = (len(source), None, source.splitlines(keepends=True), module.__file__)
     monkeypatch.setitem(linecache.cache, module.__file__, entry)

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowactor as fa
+from flowactor.codec.description_envelope import only_value
 from flowactor.flows import (
     Hold,
     Next,
@@ -69,7 +70,9 @@ Work = flow("work", begin, edge(begin, work), join(work, collect), context=EMPTY
 def step_named(run: Driver, value: str) -> Any:
     """The pending step that works on this value."""
     return next(
-        key for key in run.steps if run.interpreter.call_of(key).arguments.endswith(value.encode())
+        key
+        for key in run.steps
+        if only_value(run.interpreter.call_of(key).arguments).endswith(value.encode())
     )
 
 

@@ -34,10 +34,12 @@ from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.cluster.protocol.selection import Criteria, ListPlace
 from flowactor.cluster.protocol.views import ClusterView, ReplicasView
 from flowactor.codec.context_envelope import has_context, split_json, with_context
+from flowactor.codec.description_envelope import without_descriptions
 from flowactor.codec.payload_context import blob_advice
+from flowactor.codec.payload_forms import with_payloads
 from flowactor.codec.payload_guard import caller_role, from_caller
 from flowactor.codec.payload_types import TypeMismatch
-from flowactor.codec.payloads import at_level
+from flowactor.codec.payloads import at_level, with_description, without_extra_hints
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.codec.records import encode, to_plain
 from flowactor.codec.sealing import plain_size
@@ -333,8 +335,9 @@ def checked_payload(
     """
     with caller_role(is_operator=is_operator):
         if isinstance(given, bytes):
+            given = without_extra_hints(given, signature.hints)
             signature.decode(given, strict=True)
-            return given
+            return with_description(given, (*signature.hints.values(),))
         text, context = split_json(given)
         return with_context(signature.encode_json(text), context)
 
@@ -371,6 +374,8 @@ def readable_at(level: int, serve: Serve) -> Serve:
         if isinstance(answer, Ended) and answer.withheld and level < SEALED_VALUES:
             return answer.withheld
         answer = _readable_fields(answer, level)
+        if not isinstance(answer, HistoryPart):  # a client that cannot replay it can still fork it
+            answer = with_payloads(answer, without_descriptions)
         has_old_payloads = level < UPDATES and isinstance(answer, _WITH_PAYLOADS)
         return at_level(answer, level) if has_old_payloads else answer
 
@@ -386,6 +391,8 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
 
     async def serve_readable(request: Request) -> Answer:
         answer = await serve(request)
+        if isinstance(answer, PayloadAnswer):  # such as arguments that this node has converted
+            return with_payloads(answer, without_descriptions)
         if not isinstance(answer, ReplicasView):
             return answer
         groups = tuple(without_later_fields(group, level) for group in answer.groups)

@@ -10,6 +10,9 @@ from attrs import define, field
 from flowactor.cluster.runs.at_most_once import StartRecords
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.steps import DueAttempt, StepRunner
+from flowactor.codec.description_envelope import without_descriptions
+from flowactor.codec.payload_context import DESCRIBED_VALUES
+from flowactor.codec.payload_forms import with_payloads
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.errors import UnsealError
@@ -140,6 +143,8 @@ class StepReports:
     def record(self, key: Hashable, operation: ReportProgress | FailAttempt | KeepResult) -> None:
         """Seal and propose what a step has produced outside an activation."""
         sealer = self.runner.sealer
+        if self.runner.level < DESCRIBED_VALUES:
+            operation = with_payloads(operation, without_descriptions)
         if not sealer.is_on:
             self._proposals.add(key, encode(operation))
             return

@@ -113,6 +113,10 @@ class StepRunner:
         self._calls: Final = calls or TrackedCalls(GroupId(0))
 
     @property
+    def level(self) -> int:
+        return self._group.machine.level
+
+    @property
     def sealer(self) -> Sealer:
         """The sealer of the group."""
         return self._group.sealer

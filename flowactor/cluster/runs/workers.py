@@ -35,6 +35,9 @@ from flowactor.cluster.runs.worker_offers import Offers, StepQueue, Taker
 from flowactor.cluster.user_code import UserCode
 from flowactor.codec import records
 from flowactor.codec.cbor import has_too_many_collections
+from flowactor.codec.description_envelope import without_descriptions
+from flowactor.codec.payload_context import DESCRIBED_VALUES
+from flowactor.codec.payload_forms import with_payloads
 from flowactor.codec.truncation import shortened
 from flowactor.concurrency import single_error
 from flowactor.errors import (
@@ -93,6 +96,8 @@ class _Link:
         self.heard_at = self.joined_at
 
     def send(self, message: object) -> None:
+        if self.taker.level < DESCRIBED_VALUES:
+            message = with_payloads(message, without_descriptions)
         self.outbox.put(records.encode(message))
 
     def hear(self) -> None:

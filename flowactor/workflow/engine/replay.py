@@ -161,5 +161,5 @@ def replay(
     if divergence is not None:
         interpreter.close()
         run = f"{info.workflow_type} v{info.version}, run {info.run_id}"
-        raise divergence.mismatch.as_error(f"{run}, activation {divergence.position}")
+        raise divergence.mismatch.as_error(run)
     return interpreter

@@ -95,6 +95,13 @@ class Signature:
             self.resolve()
         return self._returns
 
+    @property
+    def wrote_result(self) -> bool:
+        """True if results were written with this declaration, or an earlier version of it. They
+        then keep their type if the return hint is removed.
+        """
+        return True
+
     def encode(
         self,
         args: tuple[Any, ...],

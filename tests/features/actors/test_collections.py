@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowactor as fa
-from flowactor.machine.actors.rows import ActorRows
+from flowactor.machine.actors.rows import LAYOUT, ActorRows
 from flowactor.machine.commands import EndMessage
 from flowactor.machine.history import Journal
 from flowactor.machine.rows.overlay import RowOverlay
@@ -156,7 +156,7 @@ def test_keys_have_the_declared_type():
         ActorObject(definition_of(Renamed), "key", store.owner).read_entries()
     store.actor = ActorObject(definition_of(Renamed), "key", store.owner)
     assert sum(map(len, store.actor.instance.left.values())) == 500
-    assert store.end() == {}
+    assert store.end().keys() == {LAYOUT}
 
 
 @pytest.mark.long

@@ -118,8 +118,8 @@ async def test_the_level_of_a_run_decides_its_form(tmp_path, autojump_clock, lev
         assert await run.result() == SHIPPED
         argument, result, output = await payloads_of(run)
         encode = encode_payload if level == COMPACT_VALUES else encode_exact
-        assert argument == b"\x81" + encode(ORDER, Order, "")
-        assert result == output == encode(SHIPPED, Order, "")
+        assert argument == b"\x81" + encode(ORDER, Order, "", level=level)
+        assert result == output == encode(SHIPPED, Order, "", level=level)
         assert payload_to_json(output) == {"$type": f"{__name__}.Order", **SHIPPED.model_dump()}
         replay_histories(APP, [await run.export()]).check()
 
@@ -170,6 +170,7 @@ def test_a_short_model_may_gain_and_lose_fields():
     changed = pydantic.create_model(
         "Order", __module__=__name__, id=str, stage=(int, 7), rush=(bool, True)
     )
+    fa.changed(removed=["lines", "notes"])(changed)
     found = decode_payload(encode_payload(ORDER, Order, ""), changed, "")
     assert found.model_dump() == {"id": "o", "stage": 0, "rush": True}
     assert found.model_fields_set == {"id"}

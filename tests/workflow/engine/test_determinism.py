@@ -165,7 +165,7 @@ def test_a_mismatch_shows_both_sides(recorded: Driver, changed: Any, both_sides:
     assert text.startswith("Changing v1, run run-1")
     assert "the workflow's code does not match" in text
     assert 'fa.patched("NAME")' in text
-    assert not [word for word in ("command", " ns") if word in text]
+    assert not [word for word in ("activation", "command", " ns") if word in text]
     assert f"in {changed.__qualname__}.run" in text
     assert "at tests/workflow/engine/test_determinism.py, line " in text
 
