@@ -63,6 +63,7 @@ from simulations.split_membership import NODES, draw_split_membership
 from simulations.tenants import with_tenants
 from simulations.throttled import with_throttled
 from simulations.tills import with_tills
+from simulations.wallets import with_wallets
 from simulations.webhooks import with_webhooks
 from simulations.workflows import app
 from simulations.workloads import INVARIANTS, WORKLOADS, registers, updates, workload
@@ -100,6 +101,8 @@ DOCUMENTS_SHARE = 0.15
 """Share of runs that also have the workload of ``simulations.large_values``."""
 WEBHOOKS_SHARE = 0.15
 """Share of runs that also have the workload of ``simulations.webhooks``."""
+WALLETS_SHARE = 0.15
+"""Share of runs that also have the workload of ``simulations.wallets``."""
 TILLS_SHARE = 0.1
 """Share of runs that also have the workload of ``simulations.tills``."""
 CARELESS_SHARE = 0.07
@@ -219,6 +222,8 @@ def _draw_workloads(depth: Depth, seed: int) -> Scenario:
         scenario = with_films(scenario, depth)
     if Random(f"has webhooks {seed}").random() < WEBHOOKS_SHARE:
         scenario = with_webhooks(scenario, depth)
+    if Random(f"has wallets {seed}").random() < WALLETS_SHARE:
+        scenario = with_wallets(scenario)
     if Random(f"has tills {seed}").random() < TILLS_SHARE:
         scenario = with_tills(scenario, depth)
     if Random(f"has documents {seed}").random() < DOCUMENTS_SHARE:

@@ -20,6 +20,7 @@ from simulations import (
     tenants,
     throttled,
     tills,
+    wallets,
     webhooks,
 )
 from simulations.families import FAMILIES
@@ -538,6 +539,7 @@ app: Final = fa.App(
         *retention.WORKFLOWS,
         *webhooks.WORKFLOWS,
         *tills.WORKFLOWS,
+        *wallets.WORKFLOWS,
         *large_values.WORKFLOWS,
         GivesUp,
         Month,

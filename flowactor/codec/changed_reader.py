@@ -17,7 +17,7 @@ from contextlib import suppress
 from itertools import chain, repeat
 from typing import Any, Final
 
-from attrs import define, field
+from attrs import define, evolve, field
 from cbor2 import CBORTag
 
 from flowactor.codec.class_changes import Match, Names, doubt, match_names, member_for, names_of
@@ -31,6 +31,8 @@ from flowactor.codec.descriptions import (
     StoredClass,
     StoredTypes,
     hints_by_field,
+    outline,
+    outline_of,
 )
 from flowactor.codec.payload_converters import CONVERTERS, has_converter, is_converted
 from flowactor.codec.payload_decoder import Decode, Reader
@@ -89,12 +91,12 @@ class Reading:
         types: its description; None if it has none.
         problem: the first change that is ambiguous. A union must not get past it by trying another
             member.
-        matches: by stored class, current class and group of fields.
+        matches: by stored class and current class.
     """
 
     types: StoredTypes | None
     problem: str = ""
-    matches: dict[tuple[int, type, bool], Match] = field(factory=dict)
+    matches: dict[tuple[int, type], Match] = field(factory=dict)
 
     def refuse(self, text: str) -> None:
         if self.types is None:
@@ -181,8 +183,10 @@ class _ChangedReader(Reader):
         part = _Part(stored)
         if is_union(hint) and not is_any(hint) and stored.plain is not None:
             members, _ = members_of(hint)
-            if fitting := members if len(members) == 1 else part.members_for(members):
-                return self.first_fit(stored, fitting, hint)
+            if len(members) > 1:  # among several lists, the one with the stored items comes first
+                members = sorted(part.members_for(members), key=part.differs_from)
+            if members:
+                return self.first_fit(stored, members, hint)
         target = part.target(hint)
         plain = part.rewritten(target)
         if is_enum(type(plain)):
@@ -245,7 +249,9 @@ class _Part:
         body = plain.value[1] if is_annotated(plain) else plain
         has_str = any(label == "str" for label, _, _ in members)
         kinds: tuple[str, ...] = (PATH,) if type(body) is str and not has_str else ()
-        if isinstance(body, ARRAYS):
+        if type(body) is int and not any(label == "int" for label, _, _ in members):
+            kinds = (ENUM,)  # only a ``Literal`` writes a member without its name
+        elif isinstance(body, ARRAYS):
             kinds = ("list", "deque", "set", NAMED_TUPLE)
         elif isinstance(body, Mapping):
             kinds = ("dict", TYPED_DICT)
@@ -292,10 +298,11 @@ class _Part:
             return (
                 [x for x, own in zip(members, names, strict=True) if own == name]
                 or [x for x in members if cls and isinstance(origin_of(x), type) and fits(cls, x)]
+                or [x for x in members if cls in map(type, typing.get_args(x))]  # a ``Literal``
                 or [x for x, own in zip(members, names, strict=True) if same_name(name, own)]
                 or [x for x in members if is_any(x) and self._reading.types]
             )
-        if self.old is None:
+        if self.old is None and (self._reading.types is None or self.name or self.label):
             return []
         if isinstance(self.body, Mapping):
             own = getattr(self.old, "name", "")
@@ -303,6 +310,13 @@ class _Part:
             return typed or [x for x in members if is_mapping(x) or is_typed_dict(x)]
         is_array = isinstance(self.body, ARRAYS)
         return [x for x in members if is_array and isinstance(origin_of(x), type) and fits(list, x)]
+
+    def differs_from(self, hint: Any) -> bool:
+        """False if the value was written with this very type."""
+        types = self._reading.types
+        if types is None or type(self.old) is StoredClass:
+            return False
+        return bool(outline(self.old, types) != outline_of(hint))
 
     def target(self, hint: Any) -> Any:
         """The type to decode the value as. It is ``hint``, unless that is wider than the class."""
@@ -383,8 +397,14 @@ class _Part:
     def _member(self, hint: Any) -> Any:
         old, value = self.old, self.body
         if value is NO_FIRST_FORM and is_enum(hint):  # it is stored by name
-            names = match_names(Names([self.rest]), names_of(hint, hint.__members__))
-            return annotated(self.name, value, names.renamed.get(self.rest, self.rest))
+            match = match_names(Names([self.rest]), names_of(hint, hint.__members__))
+            return annotated(self.name, value, match.renamed.get(self.rest, self.rest))
+        if type(value) is str and is_enum(hint) and all(x.value != value for x in hint):
+            other = old.names.other if self._kind(old) == ENUM else {}
+            names = [value, value.upper()]  # ``auto()`` derives the value from the name
+            now = names_of(hint, hint.__members__)
+            for name in match_names(Names(names, other), now).renamed.values():
+                return hint[name]
         if self._kind(old) != ENUM or type(value) is not int or not old.fields:
             return self.plain
         literals = typing.get_args(hint) if origin_of(hint) is typing.Literal else ()
@@ -396,6 +416,8 @@ class _Part:
         except TypeMismatch as error:
             self._reading.refuse(error.text)
             raise
+        except ValueError:  # it never was a member
+            return self.plain
         return member if hint is cls else member.value
 
     def _array(self, items: Any, hint: Any) -> list[Any]:
@@ -432,29 +454,18 @@ class _Part:
 
     # -- classes with fields ----------------------------------------------------------------------
 
-    def _match(self, given: Any, hint: Any, *, private: bool = False) -> Match:
-        """Compare the stored fields with those of the class. A model's private attributes are
-        compared separately.
-        """
+    def _match(self, given: Mapping[Any, Any], hint: Any) -> Match:
+        """Compare the stored fields with the fields of the class."""
         cls, old = origin_of(hint), self.old
-        is_model_class, key = is_model(cls), (id(old), cls, private)
         is_usual = type(old) is StoredClass and given.keys() <= old.fields.keys()
-        if is_usual and key in self._reading.matches:
-            return self._reading.matches[key]
-
-        def chosen(names: Any) -> list[str]:
-            return [
-                name
-                for name in names
-                if type(name) is str and (not is_model_class or name.startswith("_") == private)
-            ]
-
-        stored = Names(chosen(given))
+        if is_usual and (id(old), cls) in self._reading.matches:
+            return self._reading.matches[id(old), cls]
+        stored = Names([name for name in given if type(name) is str])
         if type(old) is StoredClass:
-            stored = Names(chosen({**old.fields, **given}), old.names.other, old.names.removed)
-        match = match_names(stored, names_of(cls, chosen(hints_by_field(hint))))
+            stored = evolve(old.names, current={**old.fields, **dict.fromkeys(stored.current)})
+        match = match_names(stored, names_of(cls, hints_by_field(hint)))
         if is_usual:
-            self._reading.matches[key] = match
+            self._reading.matches[id(old), cls] = match
         return match
 
     def _fields(
@@ -469,12 +480,15 @@ class _Part:
         cls, old = origin_of(hint), self.old
         match = match or self._match(given, hint)
         match = match.only(given.__contains__, bool)  # an optional key of a TypedDict may be absent
-        if match.is_ambiguous:
+        # A reader with a class of its own only wants some of the fields.
+        is_other_class = type(old) is StoredClass and not same_name(old.name, type_name(cls))
+        is_view = is_other_class and not self._stored.keeps_type
+        if match.is_ambiguous and not is_view:
             self._reading.refuse(match.question(cls.__qualname__))
         types = old.fields if type(old) is StoredClass else {}
         item_type = old[2] if self._kind(old) == "dict" else None
         removed = match.removed
-        keeps = keeps_types and self._reading.types is not None
+        keeps = keeps_types and self._reading.types is not None and not is_view
         return {
             match.renamed.get(name, name): self._field(item, types.get(name, item_type), keeps)
             for name, item in given.items()
@@ -484,8 +498,8 @@ class _Part:
     def _field(self, plain: Any, old: Any, keeps_type: bool) -> Any:
         if not (is_annotated(plain) and plain.value[0] == UNDECLARED):
             return self._part(plain, old, keeps_type)
-        is_enum_value = self._kind(old) == ENUM  # of a model with ``use_enum_values``
-        inner = self._part(plain.value[2], old if is_enum_value else None, keeps_type=False)
+        # It may hold the plain values of enums, in a model with ``use_enum_values``.
+        inner = self._part(plain.value[2], old, keeps_type=False)
         return annotated(UNDECLARED, NO_FIRST_FORM, inner)
 
     def _object(self, hint: Any) -> Any:
@@ -509,6 +523,7 @@ class _Part:
             return self.plain
         stored, given, extra, private = self.rest
         had_extras, extra, private = extra is not None, _as_dict(extra), _as_dict(private)
+        stored = {**stored, **private}
         match = self._match(stored, hint)
         # An extra field that has become a declared one keeps its value.
         promoted = match_names(Names(extra), names_of(cls, match.new))
@@ -520,14 +535,16 @@ class _Part:
         extra = {name: self._part(item) for name, item in extra.items()}
         allows_extras = is_model(cls) and cls.model_config.get("extra") == "allow"
         if allows_extras and not had_extras:
-            extra = {name: fields.pop(name) for name in match.gone if name in fields}
-        if is_model(cls) and private:
-            private = self._fields(private, hint, match=self._match(private, hint, private=True))
+            extra = {
+                name: fields.pop(name) for name in match.gone if name in fields and name[0] != "_"
+            }
+        if is_model(cls):
+            private = {name: fields.pop(name) for name in [*fields] if name.startswith("_")}
         parts = [
             fields,
             [renamed.get(name, name) for name in given],
             extra if extra or allows_extras else None,
-            private if self.rest[-1] is not None else None,
+            private if private or self.rest[-1] is not None else None,
         ]
         return annotated(self.name, NO_FIRST_FORM, parts)
 

@@ -251,12 +251,12 @@ def member_for(cls: Any, value: int, members: Mapping[str, int], stored: Names) 
         TypeMismatch: the member no longer exists, or it is unclear which one it has become.
     """
     match = match_names(stored, names_of(cls, cls.__members__))
-    if any(number == value for number in members.values()):
-        return _successor(cls, value, members, match)
     if not issubclass(cls, enum.Flag):
-        return cls(value)  # a value that only ``_missing_`` knows
+        is_member = value in members.values()  # otherwise only ``_missing_`` knows it
+        return _successor(cls, value, members, match) if is_member else cls(value)
+    # Single bits come first, because a name for a combination such as ALL may stand for more now.
     result, left = cls(0), value
-    for number in sorted(set(members.values())):
+    for number in sorted(set(members.values()), key=lambda each: (each.bit_count(), each)):
         if number & left and number & value == number:
             result, left = result | _successor(cls, number, members, match), left & ~number
     return result | cls(left) if left else result
@@ -264,13 +264,18 @@ def member_for(cls: Any, value: int, members: Mapping[str, int], stored: Names) 
 
 def _successor(cls: Any, value: int, members: Mapping[str, int], match: Match) -> Any:
     names = [name for name, number in members.items() if number == value]
-    for name in names:
-        if (current := match.renamed.get(name, name)) in cls.__members__:
-            return cls[current]
-    if issubclass(cls, enum.Flag) and value.bit_count() != 1:  # only a name for a combination
-        parts = {name: number for name, number in members.items() if number != value}
-        if sum({number for number in parts.values() if number.bit_count() == 1}) & value == value:
-            return member_for(cls, value, parts, Names(parts))
+    current = [match.renamed.get(name, name) for name in names]
+    found = [cls[name] for name in current if name in cls.__members__]
+    if len(set(found)) == 1:
+        return found[0]
+    if found:  # aliases have parted
+        kept = [member for member in found if member.value == value]
+        if kept:
+            return kept[0]
+        raise TypeMismatch(
+            f"{cls.__qualname__} was stored as {' or '.join(names)}, which were one member and are"
+            f" different ones now. Give the one that was meant the value {value}"
+        )
     heirs = [name for name in match.new if cls[name].value == value]
     if heirs and _has_explicit_value(cls, heirs[0]):
         return cls[heirs[0]]
@@ -294,10 +299,13 @@ def _has_explicit_value(cls: Any, name: str) -> bool:
     values = [
         node.value
         for node in ast.walk(tree)
-        if isinstance(node, ast.Assign) and name in map(ast.unparse, node.targets)
+        if isinstance(node, ast.Assign | ast.AnnAssign)
+        and node.value is not None
+        and name
+        in map(ast.unparse, node.targets if isinstance(node, ast.Assign) else [node.target])
     ]
     if values:
-        return not any(isinstance(node, ast.Call) for each in values for node in ast.walk(each))
+        return not any("auto()" in ast.unparse(each) for each in values)
     numbers = [member.value for member in cls]
     is_flag = issubclass(cls, enum.Flag)
     return numbers != [2**i if is_flag else numbers[0] + i for i in range(len(numbers))]

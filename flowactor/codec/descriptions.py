@@ -31,6 +31,7 @@ import zlib
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+import attrs
 import cbor2
 from attrs import frozen
 
@@ -67,6 +68,7 @@ from flowactor.codec.payload_types import (
     tag_of,
     type_name,
 )
+from flowactor.lazy_annotations import read_annotations
 
 OBJECT: Final = "object"
 MODEL: Final = "model"
@@ -256,9 +258,15 @@ def hints_by_field(hint: Any) -> dict[str, Any]:
         except TypeMismatch:  # writing a value reports it, if there is one
             return {}
         return fields | dict.fromkeys(sorted(cls.__private_attributes__), Any)
-    hints = field_hints(hint)
+    try:
+        hints = field_hints(hint)
+    except (AttributeError, TypeError):  # a hint cannot be evaluated; as above
+        return {}
     if is_typed_dict(hint):
         return hints
+    if attrs.has(cls):  # ``attr.ib(type=...)`` is not an annotation
+        annotated = {name for base in cls.__mro__ for name in read_annotations(base)}
+        hints |= {x.name: x.type for x in attrs.fields(cls) if x.type and x.name not in annotated}
     names = [field.name for field in layout_of(cls).fields] if is_fielded(cls) else cls._fields
     return {name: hints.get(name, Any) for name in names}
 
@@ -306,6 +314,19 @@ def stored_types(tail: bytes) -> StoredTypes:
         return StoredTypes(root, classes, tuple(map(str, named)), by_name)
     except Exception:  # noqa: BLE001  # cbor2 raises errors of many types on malformed input
         raise TypeMismatch("the description of its types is malformed") from None
+
+
+def outline(stored: Any, types: StoredTypes) -> Any:
+    """A type with the names of its classes instead of their indexes, for comparing descriptions."""
+    if type(stored) is int:
+        return types.classes[stored].name.rpartition(".")[2]
+    return [outline(part, types) for part in stored] if type(stored) is list else stored
+
+
+def outline_of(hint: Any) -> Any:
+    """The ``outline`` of a current hint."""
+    tail = description_of(hint).tail
+    return outline(stored_types(tail).root, stored_types(tail)) if tail else None
 
 
 def is_unchanged(tail: bytes, hint: Any) -> bool:

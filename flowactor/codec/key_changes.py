@@ -4,6 +4,7 @@ A key is part of the key of a row, so it cannot be converted when its enum or na
 a lookup would not find it.
 """
 
+import typing
 from typing import Any
 
 from flowactor.codec.class_changes import match_names, member_for, names_of
@@ -30,9 +31,12 @@ def changed_keys(tail: bytes, hint: Any) -> str:
     """
     if not tail or tail == description_of(hint).tail:
         return ""
+    literals = [type(each) for each in typing.get_args(hint)]
     for old in stored_types(tail).classes:
         is_same_kind = {ENUM: is_enum, NAMED_TUPLE: is_named_tuple}.get(old.kind, lambda _: False)
-        classes = [cls for cls in classes_in(hint) if is_same_kind(cls)]
+        classes = [
+            cls for cls in dict.fromkeys((*classes_in(hint), *literals)) if is_same_kind(cls)
+        ]
         named = [cls for cls in classes if same_name(old.name, type_name(cls))]
         for cls in named or classes[: len(classes) == 1]:
             if problem := (_of_enum if old.kind == ENUM else _of_named_tuple)(old, cls):

@@ -6,8 +6,10 @@ Several threads may use an encoder for the first time. So each fills its list of
 import collections
 import datetime as dt
 import enum
+import functools
 import math
 import pathlib
+import re
 import types
 import typing
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
@@ -610,25 +612,57 @@ def _all_fields(value: Any, layout: Layout, fields: Mapping[str, Encode], write:
 def _stored_attributes(value: Any, layout: Layout) -> list[Any]:
     """The parts of an annotation that hold the attributes which are not fields.
 
-    The constructor could give them other values the next time, so they are stored. It runs all the
-    same if it can, for attributes that cannot be stored, such as a lock, and for newer ones.
+    The reader calls the constructor if it can. That recreates locks, caches and references to the
+    fields. So only the attributes are stored that the constructor would not set to the same value.
     """
     cls, state = type(value), own_state(value, layout)
-    stored = _storable(state)
-    left = state.keys() - stored.keys()
-    if not left and is_undeclared_in_request(cls):
+    if is_undeclared_in_request(cls) and len(stored := _storable(state)) == len(state):
         return [stored]
     try:
         made = rebuild(cls, {name: getattr(value, name) for name in layout.names}, initialize=True)
     except Exception as error:  # runs users' code
-        if not left:
-            return [stored]
-        reason = f"its constructor does not accept its own fields again ({first_mismatch(error)})"
-        raise _lost_attribute(cls, min(left), reason) from error
-    for name in sorted(left) if layout.has_other_parameters else ():
-        if not _may_be_equal(state[name], vars(made).get(name)):
+        if left := state.keys() - (stored := _storable(state)).keys():
+            reason = f"its constructor does not accept its fields again ({first_mismatch(error)})"
+            raise _lost_attribute(cls, min(left), reason) from error
+        return [stored]
+    again, may_be_luck = vars(made), _draws_values(cls)
+    different = {
+        name: item
+        for name, item in state.items()
+        if name not in again
+        or (may_be_luck and type(item).__hash__ not in (None, object.__hash__))
+        or not _is_same(item, again[name])
+    }
+    stored = _storable(different)
+    for name in sorted(different.keys() - stored.keys()) if layout.has_other_parameters else ():
+        if not _may_be_equal(state[name], again.get(name)):
             raise _lost_attribute(cls, name, "its constructor needs more than the fields to set it")
-    return [None, None, stored]
+    return [None, None, stored] if stored else []
+
+
+_DRAWING: Final = re.compile(r"rand|choice|sample|secrets|^(today|now|utcnow|time)$")
+
+
+@functools.cache
+def _draws_values(cls: type) -> bool:
+    """True if the constructor seems to use randomness or the clock. Then two calls may agree by
+    luck, or only for today.
+    """
+    hooks = ("__init__", "__post_init__", "__attrs_post_init__")
+    methods = (vars(base).get(hook) for base in cls.__mro__ for hook in hooks)
+    codes = (getattr(method, "__code__", None) for method in methods)
+    return any(_DRAWING.search(name) for code in codes if code for name in code.co_names)
+
+
+def _is_same(first: Any, second: Any) -> bool:
+    """True if two attributes are equal, or would be stored in the same way."""
+    if type(first) is not type(second):
+        return False
+    with suppress(Exception):  # users' code; an array has no single answer
+        if first is second or first == second:
+            return True
+    forms = _storable({"first": first, "second": second})
+    return len(forms) == 2 and bool(forms["first"] == forms["second"])
 
 
 def _storable(attributes: Mapping[str, Any]) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from attrs import frozen
 
 from flowactor.codec.payload_types import (
     TypeMismatch,
+    bare,
     is_enum,
     is_fielded,
     is_model,
@@ -120,11 +121,14 @@ def descriptor_fields(cls: type) -> list[str]:
 
 def has_cattrs_overrides(cls: Any) -> bool:
     """True if an annotation tells cattrs to rename or omit a field."""
-    return is_fielded(cls) and any(
-        type(item).__module__.startswith("cattrs")
-        for hint in field_hints(cls).values()
-        for item in getattr(hint, "__metadata__", ())
-    )
+    if not is_fielded(cls):
+        return False
+    try:
+        hints = _declared_hints(cls)
+    except NameError:
+        return False
+    marks = (item for hint in hints.values() for item in getattr(hint, "__metadata__", ()))
+    return any(type(item).__module__.startswith("cattrs") for item in marks)
 
 
 def _attrs_fields(cls: Any) -> tuple[Field, ...]:
@@ -259,7 +263,7 @@ def field_hints(hint: Any) -> dict[str, Any]:
     if is_fielded(cls):
         for field in layout_of(cls).fields:
             if field.allows_none:  # ``count: int = None``
-                hints[field.name] = Optional[hints.get(field.name, Any)]  # noqa: UP045
+                hints[field.name] = Optional[bare(hints.get(field.name, Any))]  # noqa: UP045
     return hints
 
 

@@ -64,7 +64,7 @@ from flowactor.codec.payload_forms import (
 from flowactor.codec.payload_guard import from_caller
 from flowactor.codec.payload_json import from_json_form, to_json_form
 from flowactor.codec.payload_readers import reader_of
-from flowactor.codec.payload_types import TypeMismatch, bare, is_any
+from flowactor.codec.payload_types import TypeMismatch
 from flowactor.codec.payload_writers import head, writer_of
 from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, UnencodableValue, WorkflowMisuse
@@ -401,15 +401,15 @@ def with_description(data: bytes, hint: Any) -> bytes:
 
 
 def without_extra_hints(data: bytes, hints: Mapping[str, Any]) -> bytes:
-    """Remove the description from a caller's arguments if it has a type for a parameter that has no
-    hint here. That caller has its own copy of the function, and the node may lack its classes.
+    """Remove the description from a caller's arguments if it has a type for a parameter that is
+    plain here. That caller has its own copy of the function, and the node may lack its classes.
     """
     value, tail = split_description(without_context(data))
     if not tail or tail == description_of((*hints.values(),)).tail:
         return data
     with suppress(TypeMismatch):  # decoding reports it
         written = zip(argument_types(stored_types(tail)), hints.values(), strict=False)
-        if any(old is not None and is_any(bare(hint)) for old, hint in written):
+        if any(old is not None and not description_of(hint).tail for old, hint in written):
             return with_context(value, context_of(data))
     return data
 

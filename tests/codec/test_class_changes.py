@@ -1,6 +1,7 @@
 """A stored value is read with the meaning that it was written with, or not at all."""
 
 import random
+import sys
 from typing import Any
 
 import cbor2
@@ -12,7 +13,7 @@ from flowactor.codec import payloads
 from flowactor.codec.class_changes import collecting_doubts
 from flowactor.codec.description_envelope import HEAD, tail_of, without_descriptions
 from flowactor.codec.payloads import decode_payload, encode_payload
-from tests.codec.edited_classes import HEADER, deployed, edited, first_version, is_ambiguous
+from tests.codec.edited_classes import HEADER, MODULE, deployed, edited, first_version, is_ambiguous
 from tests.codec.random_classes import same, typed
 
 
@@ -256,3 +257,64 @@ def test_descriptions_can_be_removed_for_older_versions(monkeypatch):
         return payloads.with_context(data, {"tenant": "a"})
 
     assert without_descriptions(nested(7)) == nested(6) != nested(7)
+
+
+FLAG = "class Thing(enum.Flag):\n    R = 1\n    W = 2\n"
+HOLDER = "@dataclasses.dataclass\nclass Thing:\n    x: {}\n"
+KIND = "from typing import Literal\nKind = enum.Enum('Kind', '{}')\n"
+ATTRIB = "import attr\n@attr.s\nclass Thing:\n    x = attr.ib(type=Decimal)\n"
+MODEL = "class Thing(pydantic.BaseModel, use_enum_values=True):\n    x: list[Kind]"
+LITERAL = HOLDER.format("Literal[Kind.A, Kind.B] | str")
+CHANGES = {
+    "a combination grows": (
+        *(FLAG + "    ALL = 3", "Thing.ALL", FLAG + "    ADMIN = 4\n    ALL = 7"),
+        "Thing.R | Thing.W",
+    ),
+    "an alias moves": (
+        *("class Thing(enum.Enum):\n    USUAL = 1\n    LOW = 1\n    HIGH = 2", "Thing.LOW"),
+        *("class Thing(enum.Enum):\n    USUAL = 2\n    LOW = 1\n    HIGH = 2", "Thing.LOW"),
+    ),
+    "an automatic string": (
+        *("class Thing(enum.StrEnum):\n    A = enum.auto()", "Thing.A"),
+        "@fa.changed(renamed={'A': 'B'})\nclass Thing(enum.StrEnum):\n    B = enum.auto()",
+        "Thing.B",
+    ),
+    "a type outside annotations": (
+        *(ATTRIB, "Thing(Decimal(1))", ATTRIB + "    y = attr.ib(default=0)"),
+        "Thing(Decimal(1))",
+    ),
+    "a union of lists": (
+        *(HOLDER.format("list[Decimal]"), "Thing([Decimal(1)])"),
+        *(HOLDER.format("list[str] | list[Decimal]"), "Thing([Decimal(1)])"),
+    ),
+    "a literal in a union": (
+        *(KIND.format("A B") + LITERAL, "Thing(Kind.B)"),
+        *(KIND.format("N A B") + LITERAL, "Thing(Kind.B)"),
+    ),
+    "plain values in a list": (
+        *(KIND.format("A B") + MODEL, "Thing(x=[Kind.B])"),
+        *(KIND.format("N A B") + MODEL, "Thing(x=[Kind.B])"),
+    ),
+}
+
+
+@pytest.mark.parametrize("name", CHANGES)
+def test_unusual_changes_keep_the_meaning(migrate, name):
+    """Each has the old source and value, and the new source and value."""
+    *change, expected = CHANGES[name]
+    found = migrate(*change)
+    assert same(found, eval(expected, vars(sys.modules[MODULE])))
+
+
+def test_a_private_attribute_can_become_a_field(migrate):
+    """Both are matched together."""
+    old = WALLET + "\n    _seen: int = 0\n    def model_post_init(self, _): self._seen = 3"
+    new = f'@fa.changed(renamed={{"_seen": "seen"}})\n{WALLET}\n    seen: int = 0'
+    assert migrate(old, "Thing()", new).seen == 3
+
+
+def test_a_reader_may_have_a_class_of_its_own(monkeypatch):
+    """Its fields differ, although nothing has changed."""
+    shop = deployed(HEADER + HOLDER.format("int = 0"), monkeypatch)
+    data = encode_payload(shop.Line(shop.Decimal(1)), shop.Line, "value")
+    assert decode_payload(data, shop.Thing, "value") == shop.Thing()

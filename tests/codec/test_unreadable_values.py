@@ -1,6 +1,7 @@
 """Nothing is recorded that could not be read back as it was."""
 
 import dataclasses
+import random
 import threading
 import uuid
 from decimal import Decimal
@@ -146,3 +147,30 @@ def test_an_attribute_may_refer_to_its_owner():
     """The constructor sets it again."""
     found = round_trip(Tree([Tree([]) for _ in range(20)]), Tree)
     assert [child.parent for child in found.children] == [found] * 20
+
+
+@dataclasses.dataclass
+class Cart:
+    lines: list[list[int]]
+
+    def __post_init__(self):
+        self.first, self.key = self.lines[0], "a secret"
+
+
+@dataclasses.dataclass
+class Coin:
+    def __post_init__(self):
+        self.side = random.choice(["heads", "tails"])
+
+
+def test_an_attribute_that_the_constructor_recreates_is_not_stored():
+    """So it still refers to the fields, and stays out of the history."""
+    assert b"secret" not in encode_payload(Cart([[1]]), Cart, "result")
+    found = round_trip(Cart([[1]]), Cart)
+    assert found.first is found.lines[0]
+
+
+def test_a_random_attribute_does_not_depend_on_luck():
+    """A second call of the constructor often gives the same value."""
+    coins = [Coin() for _ in range(60)]
+    assert [coin.side for coin in round_trip(coins, list[Coin])] == [coin.side for coin in coins]

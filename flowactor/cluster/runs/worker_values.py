@@ -13,7 +13,7 @@ from flowactor.cluster.protocol.workers import Raised
 from flowactor.cluster.user_code.plain_types import has_plain_result
 from flowactor.codec import payloads, records
 from flowactor.codec.api_json import from_api_json, to_api_json
-from flowactor.codec.description_envelope import split_description, without_description
+from flowactor.codec.description_envelope import split_description
 from flowactor.codec.descriptions import stored_types
 from flowactor.codec.json_numbers import with_plain_floats
 from flowactor.codec.payload_context import COMPACT_VALUES, blob_advice
@@ -52,14 +52,9 @@ def checked_result(call: StepCall, result: bytes | str, worker: str) -> Outcome:
         hint = call.signature.returns
         if isinstance(result, bytes):
             _check_size(result, PAYLOAD_BYTES_MAX, where)
-            if (
-                hint is Any
-                and (tail := split_description(result)[1])
-                and stored_types(tail).root is not None
-            ):
-                result = without_description(
-                    result
-                )  # only the worker's copy of the step has a hint
+            untyped, tail = split_description(result)
+            if hint is Any and tail and stored_types(tail).root is not None:
+                result = untyped  # only the worker's copy of the step has a hint
             payloads.decode_payload(result, hint, where, keeps_type=True)
             return payloads.with_description(result, hint)
         value = from_api_json(payloads.parse_json(result, where), hint, where, "$.result")

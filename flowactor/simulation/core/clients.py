@@ -9,7 +9,7 @@ from typing import Any, Final, assert_never
 from attrs import define, evolve
 
 from flowactor.cluster.runs.replay_history import query_by_replay
-from flowactor.codec.payloads import decode_payload, encode_payload
+from flowactor.codec.payloads import at_level, decode_payload, encode_payload
 from flowactor.concurrency import Promise
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.identity import ACTOR_VERSION, RunId, SessionId, actor_of
@@ -274,7 +274,9 @@ class CoreClient:
                 checked = partial(self._checked, request, request.attempt, life.node)
                 calls.check_value(life, request.act, checked, answer)
             case _:
-                body = _sealed_by(life, self._body(life, request))
+                body = _sealed_by(
+                    life, at_level(self._body(life, request), life.group.machine.level)
+                )
                 if isinstance(request.act, Keyed) and request.act.idempotency_key:
                     body = calls.with_key(life, request.act, body)
                 if isinstance(body, UpdateRun):

@@ -16,7 +16,7 @@ from flowactor.codec.class_changes import Names, doubt, match_names, names_of
 from flowactor.codec.descriptions import description_of
 from flowactor.codec.key_changes import changed_keys
 from flowactor.errors import InvalidInput
-from flowactor.machine.actors.rows import ATTRIBUTE, HEAD, LAYOUT
+from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, LAYOUT
 from flowactor.workflow.keyed.rows import StateRows
 
 KeyHints = tuple[tuple[str, Any], ...]
@@ -75,7 +75,9 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> Layout:
         place = stored["places"].get(earlier[name], earlier[name])
         if not rows.get(HEAD + place.encode()):
             moved[name] = place
-        elif problem := changed_keys(stored["keys"].get(earlier[name], b""), hint):
+        elif (problem := changed_keys(stored["keys"].get(earlier[name], b""), hint)) and any(
+            rows.keys(ENTRY + place.encode() + b"\x00")
+        ):
             raise InvalidInput(f"the keys of {cls.__qualname__}.{name} cannot be read: {problem}")
         else:
             places[name] = place
