@@ -422,8 +422,8 @@ class _Part:
 
     def _array(self, items: Any, hint: Any) -> list[Any]:
         old = self.old
-        if is_named_tuple(hint) and self._kind(old) == NAMED_TUPLE:
-            cls = origin_of(hint)
+        cls = origin_of(hint)
+        if is_named_tuple(hint) and self._kind(old) == NAMED_TUPLE and not self._is_view(cls):
             fields = self._fields(dict(zip(old.fields, items, strict=False)), hint)
             values = {name: _Default(x) for name, x in cls._field_defaults.items()} | fields
             if missing := [name for name in cls._fields if name not in values]:
@@ -454,6 +454,12 @@ class _Part:
 
     # -- classes with fields ----------------------------------------------------------------------
 
+    def _is_view(self, cls: type) -> bool:
+        """True if a reader has a class of its own, which is not a version of the stored class."""
+        old = self.old
+        is_other_class = type(old) is StoredClass and not same_name(old.name, type_name(cls))
+        return is_other_class and not self._stored.keeps_type
+
     def _match(self, given: Mapping[Any, Any], hint: Any) -> Match:
         """Compare the stored fields with the fields of the class."""
         cls, old = origin_of(hint), self.old
@@ -480,9 +486,7 @@ class _Part:
         cls, old = origin_of(hint), self.old
         match = match or self._match(given, hint)
         match = match.only(given.__contains__, bool)  # an optional key of a TypedDict may be absent
-        # A reader with a class of its own only wants some of the fields.
-        is_other_class = type(old) is StoredClass and not same_name(old.name, type_name(cls))
-        is_view = is_other_class and not self._stored.keeps_type
+        is_view = self._is_view(cls)
         if match.is_ambiguous and not is_view:
             self._reading.refuse(match.question(cls.__qualname__))
         types = old.fields if type(old) is StoredClass else {}
