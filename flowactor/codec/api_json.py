@@ -20,10 +20,12 @@ from typing import Any, Final
 
 from cbor2 import CBORTag
 
-from flowactor.codec import model_json
+from flowactor.codec import model_json, payloads
 from flowactor.codec.cbor import load_one
 from flowactor.codec.compact_form import expanded, may_have_short_models
 from flowactor.codec.declared_classes import classes_in, declare
+from flowactor.codec.description_envelope import split_description
+from flowactor.codec.descriptions import is_unchanged
 from flowactor.codec.json_numbers import JsonNumber, numbers_for_decimals
 from flowactor.codec.merged_keys import merged_keys
 from flowactor.codec.payload_converters import CONVERTERS, has_converter
@@ -91,6 +93,20 @@ def to_api_json(data: bytes, *hints: Any, keeps_nan: bool = False) -> Any:
         raise
     except Exception as error:  # cbor2 raises errors of many types
         raise InvalidInput(f"payload: it is malformed: {error}") from error
+
+
+def result_to_api_json(data: bytes, hint: Any) -> Any:
+    """Like ``to_api_json``, for a result whose classes may have changed since it was recorded. The
+    JSON has today's field names and enum values, as the OpenAPI document does.
+    """
+    tail = split_description(data)[1]
+    if tail and not is_any(bare(hint)) and not is_unchanged(tail, hint):
+        try:
+            value = payloads.decode_payload(data, hint, "result", keeps_type=True)
+        except InvalidInput as error:
+            raise UnencodableValue(str(error)) from error
+        data = payloads.encode_exact(value, hint, "result")
+    return to_api_json(data, hint)
 
 
 def with_finite_numbers(value: Any) -> Any:

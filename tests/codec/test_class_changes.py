@@ -10,6 +10,7 @@ from hypothesis import given, settings
 
 import flowactor as fa
 from flowactor.codec import payloads
+from flowactor.codec.api_json import result_to_api_json
 from flowactor.codec.class_changes import collecting_doubts
 from flowactor.codec.description_envelope import HEAD, tail_of, without_descriptions
 from flowactor.codec.payloads import decode_payload, encode_payload
@@ -318,3 +319,13 @@ def test_a_reader_may_have_a_class_of_its_own(monkeypatch):
     shop = deployed(HEADER + HOLDER.format("int = 0"), monkeypatch)
     data = encode_payload(shop.Line(shop.Decimal(1)), shop.Line, "value")
     assert decode_payload(data, shop.Thing, "value") == shop.Thing()
+
+
+def test_the_http_api_shows_a_result_with_the_current_classes(monkeypatch):
+    """A renamed field is not shown as its default, and a member has its current number."""
+    source = "Kind = enum.IntEnum('Kind', '{}')\n{}\n    kind: Kind"
+    old = deployed(HEADER + source.format("PAID", WALLET), monkeypatch)
+    data = encode_payload(old.Thing(cents=5, kind=old.Kind.PAID), old.Thing, "value")
+    renamed = '@fa.changed(renamed={"cents": "balance"})\n' + WALLET.replace("cents", "balance")
+    new = deployed(HEADER + source.format("NEW PAID", renamed), monkeypatch)
+    assert result_to_api_json(data, new.Thing) == {"balance": 5, "kind": 2}

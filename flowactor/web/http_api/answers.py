@@ -15,7 +15,7 @@ from flowactor.client.views import runs as views
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.protocol.selection import ListPlace
 from flowactor.codec import payloads
-from flowactor.codec.api_json import to_api_json
+from flowactor.codec.api_json import result_to_api_json, to_api_json
 from flowactor.errors import InvalidInput, NotFound, Refused, UnencodableValue
 from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.interaction.promises import parse_token
@@ -58,7 +58,7 @@ async def result(versions: Sequence[WorkflowDefinition], exchange: Exchange) -> 
     shown = views.ended(view.workflow_id, attrs.evolve(ended, result=b""))
     status = HTTPStatus.ACCEPTED if ended.status.is_open else HTTPStatus.OK
     return json_response(
-        shown | {"result": to_api_json(ended.result, definition.run.returns)}, status
+        shown | {"result": result_to_api_json(ended.result, definition.run.returns)}, status
     )
 
 
@@ -98,7 +98,7 @@ async def call_handler(
     else:
         value = await calls.query(run, handler.name, arguments)
     try:
-        return json_response({"result": to_api_json(value, handler.signature.returns)})
+        return json_response({"result": result_to_api_json(value, handler.signature.returns)})
     except UnencodableValue as error:
         error.outcome_unknown = handler.kind is HandlerKind.UPDATE  # it has been applied
         raise
