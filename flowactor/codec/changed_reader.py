@@ -212,7 +212,8 @@ class _Part:
         self.plain, self.old, self.label = stored.plain, stored.type, ""
         if type(self.old) is list and self.old[0] == "union":
             self._choose_member(self.old[1:])
-        self.name, self.body, self.rest = "", self.plain, None
+        self.name, self.body = "", self.plain
+        self.rest: Any = None
         if is_annotated(self.body):
             self.name, self.body, self.rest = self.body.value
         self._tag = ""
@@ -510,10 +511,11 @@ class _Part:
         cls = origin_of(hint)
         if not (is_fielded(cls) or is_model(cls)) or has_cattrs_overrides(cls):
             return self.plain
-        first = {} if self.body is NO_FIRST_FORM else self.body
+        first: Any = {} if self.body is NO_FIRST_FORM else self.body
         if isinstance(self.rest, Mapping) and "order" in self.rest:  # it was a dict
             return self.plain
-        others, *more = self.rest or ({},)
+        parts: Any = self.rest or ({},)
+        others, *more = parts
         fields = self._fields({**first, **others}, hint, keeps_types=not is_model(cls))
         if self.rest is None or is_model(cls):
             is_other_class = self.name and not same_name(self.name, type_name(cls))

@@ -209,7 +209,8 @@ class _Describer:
             return None
         cls, index = origin_of(hint), len(self.hints)
         self.hints.append(hint)
-        self.classes.append(entry := [_kind_of(hint), type_name(cls)])
+        entry: list[Any] = [_kind_of(hint), type_name(cls)]
+        self.classes.append(entry)
         if is_enum(cls):
             fields, names = _numbers_of(cls), names_of(cls, cls.__members__)
         else:

@@ -12,7 +12,7 @@ import pathlib
 import re
 import types
 import typing
-from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import Callable, Hashable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from typing import Any, Final
 
@@ -615,7 +615,8 @@ def _stored_attributes(value: Any, layout: Layout) -> list[Any]:
     The reader calls the constructor if it can. That recreates locks, caches and references to the
     fields. So only the attributes are stored that the constructor would not set to the same value.
     """
-    cls, state = type(value), own_state(value, layout)
+    cls: type = type(value)
+    state = own_state(value, layout)
     if is_undeclared_in_request(cls) and len(stored := _storable(state)) == len(state):
         return [stored]
     try:
@@ -630,7 +631,7 @@ def _stored_attributes(value: Any, layout: Layout) -> list[Any]:
         name: item
         for name, item in state.items()
         if name not in again
-        or (may_be_luck and type(item).__hash__ not in (None, object.__hash__))
+        or (may_be_luck and isinstance(item, Hashable) and _has_own(item, "__hash__"))
         or not _is_same(item, again[name])
     }
     stored = _storable(different)
@@ -683,12 +684,16 @@ def _storable(attributes: Mapping[str, Any]) -> dict[str, Any]:
     return found
 
 
+def _has_own(value: Any, method: str) -> bool:
+    return getattr(type(value), method) is not getattr(object, method)
+
+
 def _may_be_equal(first: Any, second: Any) -> bool:
     """False if two values differ by their type, or by their own comparison."""
     if type(first) is not type(second):
         return False
     with suppress(Exception):  # users' code
-        return type(first).__eq__ is object.__eq__ or bool(first == second)
+        return not _has_own(first, "__eq__") or bool(first == second)
     return True
 
 

@@ -68,16 +68,16 @@ def _check(name: str, data: bytes, found: VariableFindings) -> None:
         types = stored_types(tail)
         hint = _hint_for(types.root, types)
         unknown = [each.name for each in types.classes if find_imported(each.name) is None]
-    try:
-        with collecting_doubts() as doubts:
+    with collecting_doubts() as doubts:
+        try:
             payloads.decode_payload(data, hint, "value", keeps_type=True)
-    except InvalidInput as error:
-        if ADVICE in str(error) or (tail and not unknown):
-            found.unreadable[name] = str(error)
-        else:
-            what = escaped(f"of the class {unknown[0]}" if unknown else f"such as {name!r}")
-            text = f"variables {what} were not checked: the app's module must import their classes"
-            found.warnings[text] = None
+        except InvalidInput as error:
+            if ADVICE in str(error) or (tail and not unknown):
+                found.unreadable[name] = str(error)
+            else:
+                what = escaped(f"of the class {unknown[0]}" if unknown else f"such as {name!r}")
+                text = f"variables {what} were not checked: import their classes in the app"
+                found.warnings[text] = None
     for text in doubts:
         found.doubts.setdefault(text, f"variable {name}")
 
