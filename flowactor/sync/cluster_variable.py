@@ -88,8 +88,8 @@ class ClusterVariable(Generic[T]):
     def delete(self) -> bool:
         """Delete the variable. Returns False if it did not exist.
 
-        If it is set again, its versions start at 1 again. So do not delete a variable while
-        others compare its version or update it: set it to None instead.
+        If it is set again, its versions continue where they stopped, so a compare-and-set with a
+        version from before the delete fails. The cluster keeps the name and version for that.
         """
         return expect(self._sender.change(WriteVariable(self.name, None)), Done).changed
 

@@ -22,18 +22,30 @@ MOVING_TILLS: Final = Workload(lambda seed: _draw(seed, Depth.NODE), Depth.NODE)
 
 
 @mutant(SignalIds.find_start, rule="key_names_one_request", workload=TILLS)
-def start_keys_are_forgotten(original: Original, *_: Any) -> None:
+def start_keys_are_forgotten(
+    original: Original, ids: SignalIds, workflow_id: str, key: str, now_ns: int
+) -> None:
     """A repeated start replaces the run that it has started."""
 
 
 @mutant(SignalIds.add, rule="key_names_one_request", workload=TILLS)
-def signal_forgets_its_fingerprint(original: Original, ids: SignalIds, *arguments: Any) -> None:
+def signal_forgets_its_fingerprint(
+    original: Original,
+    ids: SignalIds,
+    run: Any,
+    key: str,
+    name: str,
+    now_ns: int,
+    fingerprint: bytes = b"",
+) -> None:
     """A signal with a known key and other arguments is acknowledged, and never delivered."""
-    original(ids, *arguments[:-1])
+    original(ids, run, key, name, now_ns)
 
 
 @mutant(Updates.answer_of, rule="key_names_one_request", workload=TILLS)
-def answer_forgets_its_fingerprint(original: Original, updates: Updates, *ids: Any) -> Any:
+def answer_forgets_its_fingerprint(
+    original: Original, updates: Updates, run_id: str, key: str
+) -> Any:
     """An update with a known key and other arguments gets the answer to the first update."""
-    answer = original(updates, *ids)
+    answer = original(updates, run_id, key)
     return answer and evolve(answer, fingerprint=b"")

@@ -1,6 +1,6 @@
 """Mutants of the descriptions of values."""
 
-from typing import Any, Final
+from typing import Final
 
 from attrs import evolve
 
@@ -17,7 +17,7 @@ WALLETS: Final = Workload(
 
 
 @mutant(description_envelope.without_descriptions, rule="old_nodes_read_values", workload=WALLETS)
-def step_results_keep_their_description(original: Original, data: bytes, *_: Any) -> bytes:
+def step_results_keep_their_description(original: Original, data: bytes, nesting: int = 0) -> bytes:
     """What a step has produced enters the log of a group with old nodes as it is."""
     return data
 

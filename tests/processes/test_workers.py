@@ -247,10 +247,12 @@ def test_each_process_of_gunicorn_starts_its_own_worker(node, tmp_path):
 @pytest.mark.long
 @pytest.mark.processes
 def test_each_side_reads_values_with_its_own_classes(tmp_path):
-    """Unknown fields are dropped in both directions, and a missing required field is an error."""
+    """Removed fields are dropped in both directions, and a missing required field is an error."""
     ours = create_model("Scene", __module__="on_nodes", name=(str, ...), quality=(str, "low"))
     theirs = create_model("Scene", __module__="on_gpus", name=(str, ...), frames=(int, 1))
     stricter = create_model("Scene", __module__="on_new_gpus", camera=(int, ...))
+    fa.changed(removed=["quality"])(theirs)
+    fa.changed(removed=["name", "quality"])(stricter)
 
     def app_for(model):
         def echo(scene):

@@ -71,7 +71,7 @@ ORIGINAL, CHANGED = fa.App([Original]), fa.App([Changed])
 IMPROVED = fa.App([Improved])
 
 
-ASKED = "step gated with arguments ['{}'] at tests.cluster.runs.test_determinism, line {}, in {}"
+ASKED = "step gated with arguments ['{}'] at tests/cluster/runs/test_determinism.py, line {}, in {}"
 
 
 def line_of(cls: type) -> int:

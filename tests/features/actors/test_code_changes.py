@@ -13,6 +13,7 @@ from tests.features.actors.shop import TEA, Cart, Item, app
 
 
 @fa.actor(name="Cart")
+@fa.changed(removed=["customer", "notes", "orders"])
 @dataclass
 class NewCart:
     """Has a new attribute, lacks some, keeps its items in a Log, and buys in another way."""

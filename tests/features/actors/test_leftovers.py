@@ -171,7 +171,7 @@ async def test_a_large_map_is_deleted_in_pieces(autojump_clock, tmp_path, slow_s
         assert await shelf.query(Shelf.keys) == [0, 35]
         assert rows_in(c, "actor_state") > 20
         await trio.sleep(60)
-        assert (rows_in(c, "actor_state"), rows_in(c, "fresh_entries")) == (3, 0)
+        assert (rows_in(c, "actor_state"), rows_in(c, "fresh_entries")) == (4, 0)
         assert await shelf.query(Shelf.keys) == [0, 35]
         assert (await shelf.describe()).reason == "idle"
 
