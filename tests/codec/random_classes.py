@@ -139,9 +139,9 @@ def _twice(value: Any) -> Any:
 
 
 @st.composite
-def objects(draw, inner: st.SearchStrategy[Typed]) -> Typed:
+def objects(draw, inner: st.SearchStrategy[Typed], kinds: tuple[Any, ...]) -> Typed:
     """An object of a new class with up to three fields."""
-    kind = draw(st.sampled_from(KINDS))
+    kind = draw(st.sampled_from(kinds))
     fields = draw(st.lists(inner, min_size=1, max_size=3))
     return kind(draw, {f"field_{number}": field for number, field in enumerate(fields)})
 
@@ -265,13 +265,15 @@ def _root_model(draw: Any, fields: dict[str, Typed]) -> Typed:
     return _published(cls), made
 
 
-KINDS = (
-    *(_dataclass, _attrs, _model, _typed_dict, _named_tuple),
-    *(_generic, _converting, _deriving, _root_model),
-)
+def _types(*kinds: Any) -> st.SearchStrategy[Typed]:
+    return st.recursive(leaves(), lambda x: collections_of(x) | objects(x, kinds), max_leaves=6)
 
-typed = st.recursive(leaves(), lambda inner: collections_of(inner) | objects(inner), max_leaves=6)
+
+_USUAL = (_dataclass, _attrs, _model, _typed_dict, _named_tuple)
+typed = _types(*_USUAL)
 """Types with a value, several levels deep."""
+any_typed = _types(*_USUAL, _generic, _converting, _deriving, _root_model)
+"""Also classes whose objects have more than JSON can express."""
 
 
 def same(left: Any, right: Any) -> bool:

@@ -15,7 +15,7 @@ from flowactor.codec.class_changes import collecting_doubts
 from flowactor.codec.description_envelope import HEAD, tail_of, without_descriptions
 from flowactor.codec.payloads import decode_payload, encode_payload
 from tests.codec.edited_classes import HEADER, MODULE, deployed, edited, first_version, is_ambiguous
-from tests.codec.random_classes import same, typed
+from tests.codec.random_classes import any_typed, same
 
 
 def read(data: bytes, hint: Any) -> Any:
@@ -70,7 +70,7 @@ def test_random_edits_keep_the_meaning_or_are_refused(seeds, monkeypatch):
 
 @pytest.mark.long
 @settings(derandomize=True, max_examples=300)
-@given(typed)
+@given(any_typed)
 def test_a_value_keeps_its_type_when_its_hint_is_removed_or_widened(pair):
     """For random types, which also sends each of them through the reader for changed classes."""
     hint, value = pair

@@ -22,7 +22,7 @@ from flowactor.codec.payloads import (
     payload_to_json,
 )
 from flowactor.errors import InvalidInput, UnencodableValue
-from tests.codec.random_classes import Size, same, typed
+from tests.codec.random_classes import Size, any_typed, same
 from tests.codec.unusual_values import LOCAL, REFUSED, UNUSUAL, Cached, Filled, Numbers
 
 WHERE = "result of step charge_card"
@@ -70,7 +70,7 @@ def test_a_number_that_is_no_member_is_refused_when_it_is_written():
 
 @pytest.mark.long
 @settings(derandomize=True)
-@given(typed)
+@given(any_typed)
 def test_random_classes_come_back_as_they_left(pair):
     """Random values of random classes, with their type and without."""
     check_round_trip(*pair)
@@ -78,7 +78,7 @@ def test_random_classes_come_back_as_they_left(pair):
 
 @pytest.mark.long
 @settings(max_examples=3000, derandomize=True)
-@given(typed)
+@given(any_typed)
 def test_many_random_classes_come_back_as_they_left(pair):
     """The same with more examples."""
     check_round_trip(*pair)
@@ -145,7 +145,7 @@ def test_a_text_without_a_utf8_form_is_refused_with_its_path():
 
 
 @pytest.mark.long
-@given(typed)
+@given(any_typed)
 def test_the_first_form_can_be_read_without_types(pair):
     """Older runs write it directly; for others it is made from the bytes. Both are the same."""
     hint, value = pair
