@@ -14,12 +14,21 @@ import textwrap
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final, TypeVar
+from weakref import WeakSet
 
 from attrs import evolve, field, frozen
 
 from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_fields import field_names
-from flowactor.codec.payload_types import TypeMismatch, is_model
+from flowactor.codec.payload_types import (
+    BUILTIN,
+    TypeMismatch,
+    argument,
+    bare,
+    is_model,
+    is_union,
+    members_of,
+)
 from flowactor.errors import ConfigurationError
 
 C = TypeVar("C", bound=type)
@@ -29,6 +38,8 @@ ADVICE: Final = "@fa.changed("
 
 _DECLARED: Final = "__flowactor_changed__"
 """A class attribute, so that it survives decorators that create the class again."""
+_DECLARATIONS: Final[WeakSet[type]] = WeakSet()
+"""The classes with a declaration. Most programs have none."""
 _LOGGER: Final = logging.getLogger("flowactor")
 
 
@@ -81,6 +92,7 @@ def changed(
         if not isinstance(cls, type):
             raise ConfigurationError(f"fa.changed decorates a class, not {cls!r:.80}")
         setattr(cls, _DECLARED, {**vars(cls).get(_DECLARED, {}), **targets})
+        _DECLARATIONS.add(cls)
         if (current := field_names(cls)) is not None:
             check_declaration(cls, current)
         return cls
@@ -212,6 +224,30 @@ def match_names(stored: Names, now: Names) -> Match:
     )
 
 
+def with_current_names(value: Any, hint: Any) -> Any:
+    """Apply the declared renames to input that Pydantic is about to validate. It would ignore a
+    field that a caller still sends under its earlier name.
+    """
+    if not _DECLARATIONS:
+        return value
+    hint = bare(hint)
+    if is_union(hint):
+        members = [x for x in members_of(hint)[0] if x not in BUILTIN]
+        return with_current_names(value, members[0]) if len(members) == 1 else value
+    if type(value) is list:
+        return [with_current_names(item, argument(hint, 0)) for item in value]
+    if type(value) is not dict:
+        return value
+    if not is_model(hint):
+        return {key: with_current_names(item, argument(hint, 1)) for key, item in value.items()}
+    declared, fields, found = _declared(hint), hint.model_fields, {}
+    for key, item in value.items():
+        latest = _latest(key, declared)
+        name = latest if latest in fields and latest not in value else key
+        found[name] = with_current_names(item, fields[name].annotation) if name in fields else item
+    return found
+
+
 # -- values without a description -----------------------------------------------------------------
 
 
@@ -283,7 +319,7 @@ def _successor(cls: Any, value: int, members: Mapping[str, int], match: Match) -
     raise TypeMismatch(
         f"{cls.__qualname__}.{names[0]} was stored, but the enum no longer has this member. If it"
         f' was renamed, decorate the class with @fa.changed(renamed={{"{names[0]}": "{new}"}}).'
-        " Otherwise add the member again"
+        " Otherwise deploy code that has the member"
     )
 
 

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from cbor2 import CBORTag
 
+from flowactor.codec.class_changes import with_current_names
 from flowactor.codec.json_numbers import with_plain_floats
 from flowactor.codec.payload_context import CALL, DESCRIBED_VALUES, FAITHFUL_VALUES, level_in_effect
 from flowactor.codec.payload_forms import (
@@ -209,6 +210,7 @@ def model_from_input(cls: Any, value: Any) -> Any:
     declared_fields(cls)
     if cls.__pydantic_root_model__ and isinstance(value, dict) and set(value) == {"root"}:
         value = value["root"]  # as it is shown
+    value = with_current_names(value, cls)
     check_model_input(cls, value)
     try:
         try:

@@ -329,3 +329,14 @@ def test_the_http_api_shows_a_result_with_the_current_classes(monkeypatch):
     renamed = '@fa.changed(renamed={"cents": "balance"})\n' + WALLET.replace("cents", "balance")
     new = deployed(HEADER + source.format("NEW PAID", renamed), monkeypatch)
     assert result_to_api_json(data, new.Thing) == {"balance": 5, "kind": 2}
+
+
+def test_json_for_a_model_may_use_an_earlier_name(monkeypatch):
+    """Pydantic would ignore that field, also in a nested model."""
+    renamed = '@fa.changed(renamed={"cents": "balance"})\n' + WALLET.replace("cents", "balance")
+    outer = "\nclass Outer(pydantic.BaseModel):\n    things: list[Thing] | None"
+    shop = deployed(HEADER + renamed + outer, monkeypatch)
+    hints = {"thing": shop.Thing, "outer": shop.Outer}
+    data = payloads.payload_from_json('[{"cents": 5}, {"things": [{"cents": 6}]}]', hints, "input")
+    thing, outer = payloads.decode_arguments(data, hints, 2, "input")
+    assert (thing.balance, outer.things[0].balance) == (5, 6)

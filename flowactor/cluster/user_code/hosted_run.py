@@ -140,7 +140,7 @@ class HostedRun:
             self._diverged = str(error)
             return Diverged.unreadable(error)
         except UnreadableValue as error:
-            return self._diverge(error, "\nDeploy code that can read it, and the run continues.")
+            return self._diverge(error, ".\nDeploy code that can read it, and the run continues.")
 
     def _answer(self, ticket: Ticket, request: Request) -> Answer | None:
         match request:
