@@ -126,7 +126,9 @@ def test_a_process_step_in_a_notebook_says_where_it_belongs(tmp_path):
     ended = subprocess.run(
         command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
     )
-    assert "at the top level of a .py file" in ended.stderr.splitlines()[-1]
+    # The node's log line about the run may come before or after the traceback.
+    (error,) = (line for line in ended.stderr.splitlines() if "errors.WorkflowFailed" in line)
+    assert "at the top level of a .py file" in error
 
 
 @pytest.mark.processes
