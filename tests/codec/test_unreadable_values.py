@@ -99,7 +99,6 @@ REFUSED = {
     "descriptor": (lambda: Price(2), Price, "field 'amount' of .*Price is a descriptor"),
     "parametrized model": (page, Page, r"cannot find the class .*Page\[User\]"),
     "incomplete model": (User.model_construct, User, "no value for its field 'name'"),
-    "mapped dataclass": (lambda: Row(1, Decimal(2)), Row, "field 'id' of .*Row is a descriptor"),
     "undefined type": (lambda: Misspelled("a", []), Misspelled, "'line' of .*Misspelled .*'Lnie'"),
     "attribute from an InitVar": (lambda: Opener("a"), Opener, "attribute 'open' of .*Opener"),
 }
@@ -174,3 +173,14 @@ def test_a_random_attribute_does_not_depend_on_luck():
     """A second call of the constructor often gives the same value."""
     coins = [Coin() for _ in range(60)]
     assert [coin.side for coin in round_trip(coins, list[Coin])] == [coin.side for coin in coins]
+
+
+@pytest.mark.parametrize("hint", [Row, Any])
+def test_a_mapped_dataclass_comes_back_or_is_refused(hint):
+    """Which of the two happens depends on the version of SQLAlchemy."""
+    row = Row(1, Decimal(2))
+    try:
+        outcome = round_trip(row, hint)
+    except fa.UnencodableValue as error:
+        outcome = str(error)
+    assert outcome == row or f"field 'id' of {__name__}.Row is a descriptor" in outcome
