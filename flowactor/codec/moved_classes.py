@@ -17,6 +17,7 @@ _MOVES: Final = (
     ),
     ("flowactor.cluster.user_code.watch", "flowactor.cluster.user_code.watchdog", ("CodeLimits",)),
     ("flowactor.machine.filing", "flowactor.machine.retention.attributes", ("Filing", "Keep")),
+    ("flowactor.ext.sqlalchemy", "flowactor.ext.sqlalchemy.database", ("Database",)),
     (
         "flowactor.machine.fork_plan",
         "flowactor.machine.forks.plan",

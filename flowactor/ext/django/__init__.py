@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from flowactor.ext.django.assembly import make_app
 from flowactor.ext.django.conf import get_client
-from flowactor.ext.django.transactions import astart, once, start
+from flowactor.ext.django.starts import astart, start
+from flowactor.ext.django.transactions import once
 
 if TYPE_CHECKING:
     from flowactor.ext.django.backend import Backend as Backend  # a re-export

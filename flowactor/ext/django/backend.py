@@ -27,8 +27,8 @@ import flowactor as fa
 from flowactor.ext import outbox, system
 from flowactor.ext.django import conf
 from flowactor.ext.django.jobs import Job, Progress, find_task, result_of, run_task
+from flowactor.ext.django.starts import send
 from flowactor.ext.django.tables import Tables
-from flowactor.ext.django.transactions import send
 
 P = ParamSpec("P")
 R = TypeVar("R")

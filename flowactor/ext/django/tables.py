@@ -9,10 +9,9 @@ from weakref import WeakSet
 
 from asgiref.sync import sync_to_async
 from attrs import frozen
-from django.db import IntegrityError, connections, transaction
+from django.db import connections
 
-from flowactor.ext import outbox, system
-from flowactor.ext.once import OnceCall
+from flowactor.ext import outbox
 
 if TYPE_CHECKING:
     from django.db.models import QuerySet
@@ -27,7 +26,7 @@ _MIGRATED: Final[WeakSet[object]] = WeakSet()
 
 @frozen
 class Tables:
-    """Implements ``outbox.Tables``, and the queries of ``once`` and ``start``."""
+    """Implements ``outbox.Tables``, and the queries of ``start``."""
 
     alias: str
 
@@ -72,17 +71,6 @@ class Tables:
         """Return the call in the outbox row with this key, if there is such a row."""
         row = self.starts.filter(key=key).first() if self.exist() else None
         return None if row is None else bytes(row.call)
-
-    def claim(self, call: OnceCall) -> bool:
-        """Insert the row of a step. Returns False if an earlier attempt has committed it."""
-        ids = {"workflow_id": call.workflow_id, "run_id": call.run_id}
-        try:
-            with transaction.atomic(self.alias):
-                self.steps.create(**ids, key=call.key, step=call.step, at=system.now())
-        except IntegrityError:
-            self.steps.filter(key=call.key).exclude(workflow_id=call.workflow_id).update(**ids)
-            return False
-        return True
 
     def due_starts(self, now: float, limit: int) -> list[outbox.Start]:
         """See ``outbox.Tables``."""

@@ -1,32 +1,20 @@
-"""Steps and starts that commit together with the project's own rows."""
+"""Steps that commit together with the project's own rows."""
 
 import functools
 import inspect
 from collections.abc import Callable
-from datetime import timedelta
-from typing import Any, Final, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, ParamSpec, Protocol, TypeVar, overload
 
-from asgiref.sync import sync_to_async
-from attrs import evolve
-from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
-from django.utils.asyncio import async_unsafe
+from django.db import DEFAULT_DB_ALIAS, IntegrityError, transaction
 
 import flowactor as fa
-from flowactor.ext import outbox, system
-from flowactor.ext.django import conf, under_test
+from flowactor.ext import system
+from flowactor.ext.django import routing
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.once import Once, OnceCall
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-_PATIENCE_SECONDS: Final = 2
-"""How long a start outside a transaction waits for the cluster before it uses the outbox."""
-_BYPASS_SECONDS: Final = 10
-"""For this long afterwards, starts go straight to the outbox, so an outage slows few requests."""
-_LAST_OUTAGE: Final[dict[str, float]] = {}
-"""When a start last failed to reach the cluster, by its addresses."""
 
 
 class _Decorator(Protocol):
@@ -59,7 +47,7 @@ def once(function: Callable[..., Any] | None = None, /, *, using: str = DEFAULT_
 
     @functools.wraps(function)
     def call_once(*args: Any, **kwargs: Any) -> Any:
-        tables = _tables(using)
+        tables = routing.tables_of(using)
         if not _is_in_step():
             with transaction.atomic(using):
                 return function(*args, **kwargs)
@@ -97,7 +85,7 @@ def _is_in_step() -> bool:
 
 def _transact(tables: Tables, call: OnceCall, function: Callable[[], Any]) -> Any:
     with transaction.atomic(tables.alias, durable=True):
-        if tables.claim(call):
+        if _claim(tables, call):
             result = function()
             if transaction.get_rollback(tables.alias):
                 raise fa.NonRetryableError(
@@ -110,100 +98,13 @@ def _transact(tables: Tables, call: OnceCall, function: Callable[[], Any]) -> An
     return call.load(tables.steps.get(key=call.key).result)
 
 
-def start(
-    call: fa.Call,
-    *,
-    id: str,  # noqa: A002 - as in Client.start
-    delay: float | timedelta | None = None,
-    using: str | None = None,
-) -> None:
-    """Start a run. Inside ``transaction.atomic``, it starts if and only if that commits.
-
-    In a transaction, this only inserts a row, from which a node starts the run. Outside one, it
-    starts the run directly, and falls back to a row if the cluster does not answer. In Django's
-    tests, it always inserts a row.
-
-    Args:
-        call: the workflow with its arguments and options, from ``fa.call``.
-        id: the workflow id. As with ``Client.start``, the same id and input give one run.
-        delay: the run begins no earlier than this long after the call.
-        using: the database whose transaction decides. By default, it is the database with an open
-            transaction, or the first of several in the order of the option ``databases``.
-
-    Raises:
-        InvalidInput: an argument is invalid. Nothing has been written.
-        CallerError: outside a transaction, the cluster has refused the start.
-        ImproperlyConfigured: the database has no outbox.
-    """
-    send(outbox.Start.of(call, id, delay), using)
-
-
-async def astart(
-    call: fa.Call,
-    *,
-    id: str,  # noqa: A002 - as in Client.start
-    delay: float | timedelta | None = None,
-    using: str | None = None,
-) -> None:
-    """Like ``start``, for async views and steps."""
-    await sync_to_async(start)(call, id=id, delay=delay, using=using)
-
-
-@async_unsafe("start() and enqueue() would block the event loop: await astart() or aenqueue()")
-def send(row: outbox.Start, using: str | None = None) -> None:
-    """Start the run of a row, or insert the row. See ``start``."""
-    config = conf.load()
-    if using is not None:
-        _tables(using)
-    candidates = (*config.databases, *connections) if using is None else (using,)
-    alias = next(filter(_is_in_transaction, candidates), None)
-    unsent = row if alias else _send_directly(config, row)
-    if unsent is not None:
-        _tables(alias or using or config.databases[0]).add_start(unsent)
-
-
-def _is_in_transaction(alias: str) -> bool:
-    connection = connections[alias]
-    if connection.connection is None and not connection.in_atomic_block:
-        return not connection.settings_dict["AUTOCOMMIT"]
-    return connection.in_atomic_block or not connection.autocommit
-
-
-def _send_directly(config: conf.Config, row: outbox.Start) -> outbox.Start | None:
-    """Returns the row to insert if the outbox has to take over. If the start may have arrived after
-    all, the row says so, which keeps the relay from starting a second run.
-    """
-    if under_test.is_testing():
-        if config.databases:
-            return row  # only a node on the test database will find the row
-        if under_test.NODES:
-            row.send(conf.get_client())
-            return None
-    since_outage = system.now() - _LAST_OUTAGE.get(config.connect, 0)
-    if config.databases and 0 <= since_outage < _BYPASS_SECONDS:
-        return row
-    timeouts = dict.fromkeys(("connect_timeout", "request_timeout"), _PATIENCE_SECONDS)
+def _claim(tables: Tables, call: OnceCall) -> bool:
+    """Insert the row of a step. Returns False if an earlier attempt has committed it."""
+    ids = {"workflow_id": call.workflow_id, "run_id": call.run_id}
     try:
-        row.send(conf.connect(config.connect, config.tls, config.token, **timeouts))
-    except fa.WorldError as error:
-        if not config.databases:
-            raise
-        _LAST_OUTAGE[config.connect] = system.now()
-        return evolve(row, attempted=row.created) if error.outcome_unknown else row
-    return None
-
-
-def _tables(alias: str) -> Tables:
-    databases = conf.load().databases
-    if alias in databases:
-        return Tables(alias)
-    if not databases:
-        raise ImproperlyConfigured(
-            f"transactions with flowactor need its tables: add {conf.PACKAGE!r} to INSTALLED_APPS,"
-            " and run 'manage.py migrate'"
-        )
-    raise ImproperlyConfigured(
-        f"flowactor cannot take part in a transaction on the database {alias!r}, because it has"
-        f" tables only in: {', '.join(databases)}. Add the database to FLOWACTOR['databases'], and"
-        " let your routers migrate the app 'flowactor' there"
-    )
+        with transaction.atomic(tables.alias):
+            tables.steps.create(**ids, key=call.key, step=call.step, at=system.now())
+    except IntegrityError:
+        tables.steps.filter(key=call.key).exclude(workflow_id=call.workflow_id).update(**ids)
+        return False
+    return True

@@ -86,7 +86,7 @@ def test_an_interrupted_start_never_runs_twice(shop, monkeypatch):
     start(shop, fa.call(ship, 2), "retained")
     start(shop, fa.call(ship, 3, retention=fa.Retention(completed=86_400)), "lost")
     with monkeypatch.context() as patch:
-        patch.setattr("flowactor.ext.sqlalchemy._Tables.settle_starts", None)
+        patch.setattr("flowactor.ext.sqlalchemy.tables.Tables.settle_starts", None)
         assert client.start(shop.db.relay.run).wait().status is fa.RunStatus.FAILED
     for name in ("expired", "lost"):
         client.get_handle(name).result()

@@ -1,0 +1,92 @@
+"""Starts that commit together with the project's own rows."""
+
+from datetime import timedelta
+from typing import Final
+
+from asgiref.sync import sync_to_async
+from attrs import evolve
+from django.utils.asyncio import async_unsafe
+
+import flowactor as fa
+from flowactor.ext import outbox, system
+from flowactor.ext.django import conf, routing, under_test
+
+_PATIENCE_SECONDS: Final = 2
+"""How long a start outside a transaction waits for the cluster before it uses the outbox."""
+_BYPASS_SECONDS: Final = 10
+"""For this long afterwards, starts go straight to the outbox, so an outage slows few requests."""
+_LAST_OUTAGE: Final[dict[str, float]] = {}
+"""When a start last failed to reach the cluster, by its addresses."""
+
+
+def start(
+    call: fa.Call,
+    *,
+    id: str,  # noqa: A002 - as in Client.start
+    delay: float | timedelta | None = None,
+    using: str | None = None,
+) -> None:
+    """Start a run. Inside ``transaction.atomic``, it starts if and only if that commits.
+
+    In a transaction, this only inserts a row, from which a node starts the run. Outside one, it
+    starts the run directly, and falls back to a row if the cluster does not answer. In Django's
+    tests, it always inserts a row.
+
+    Args:
+        call: the workflow with its arguments and options, from ``fa.call``.
+        id: the workflow id. As with ``Client.start``, the same id and input give one run.
+        delay: the run begins no earlier than this long after the call.
+        using: the database whose transaction decides. By default, it is the database with an open
+            transaction, or the first of several in the order of the option ``databases``.
+
+    Raises:
+        InvalidInput: an argument is invalid. Nothing has been written.
+        CallerError: outside a transaction, the cluster has refused the start.
+        ImproperlyConfigured: the database has no outbox.
+    """
+    send(outbox.Start.of(call, id, delay), using)
+
+
+async def astart(
+    call: fa.Call,
+    *,
+    id: str,  # noqa: A002 - as in Client.start
+    delay: float | timedelta | None = None,
+    using: str | None = None,
+) -> None:
+    """Like ``start``, for async views and steps."""
+    await sync_to_async(start)(call, id=id, delay=delay, using=using)
+
+
+@async_unsafe("start() and enqueue() would block the event loop: await astart() or aenqueue()")
+def send(row: outbox.Start, using: str | None = None) -> None:
+    """Start the run of a row, or insert the row. See ``start``."""
+    config = conf.load()
+    alias = routing.deciding_alias(using)
+    unsent = row if alias else _send_directly(config, row)
+    if unsent is not None:
+        routing.tables_of(alias or using or config.databases[0]).add_start(unsent)
+
+
+def _send_directly(config: conf.Config, row: outbox.Start) -> outbox.Start | None:
+    """Returns the row to insert if the outbox has to take over. If the start may have arrived after
+    all, the row says so, which keeps the relay from starting a second run.
+    """
+    if under_test.is_testing():
+        if config.databases:
+            return row  # only a node on the test database will find the row
+        if under_test.NODES:
+            row.send(conf.get_client())
+            return None
+    since_outage = system.now() - _LAST_OUTAGE.get(config.connect, 0)
+    if config.databases and 0 <= since_outage < _BYPASS_SECONDS:
+        return row
+    timeouts = dict.fromkeys(("connect_timeout", "request_timeout"), _PATIENCE_SECONDS)
+    try:
+        row.send(conf.connect(config.connect, config.tls, config.token, **timeouts))
+    except fa.WorldError as error:
+        if not config.databases:
+            raise
+        _LAST_OUTAGE[config.connect] = system.now()
+        return evolve(row, attempted=row.created) if error.outcome_unknown else row
+    return None
