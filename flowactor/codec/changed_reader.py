@@ -34,9 +34,10 @@ from flowactor.codec.descriptions import (
     outline,
     outline_of,
 )
+from flowactor.codec.payload_context import DESCRIBED_VALUES, level_in_effect
 from flowactor.codec.payload_converters import CONVERTERS, has_converter, is_converted
 from flowactor.codec.payload_decoder import Decode, Reader
-from flowactor.codec.payload_fields import has_cattrs_overrides
+from flowactor.codec.payload_fields import cattrs_overrides
 from flowactor.codec.payload_forms import (
     ARRAYS,
     LEFT_OUT_NAME,
@@ -174,8 +175,6 @@ class _ChangedReader(Reader):
         return self.read(value, Any) if type(value) is Stored else super().any(value)
 
     def lazy_hints(self, hint: Any) -> dict[str, Any]:
-        if has_cattrs_overrides(origin_of(hint)):
-            return super().lazy_hints(hint)
         return hints_by_field(hint)
 
     def read(self, stored: Stored, hint: Any) -> Any:
@@ -303,7 +302,11 @@ class _Part:
                 or [x for x, own in zip(members, names, strict=True) if same_name(name, own)]
                 or [x for x in members if is_any(x) and self._reading.types]
             )
-        if self.old is None and (self._reading.types is None or self.name or self.label):
+        if self.old is None and self._reading.types is None:
+            # From level 7 on, a value without a description had a type that needs none.
+            is_plain = level_in_effect(0) >= DESCRIBED_VALUES and type(self.body) is not CBORTag
+            members = [x for x in members if is_plain and outline_of(x) is None]
+        elif self.old is None and (self.name or self.label):
             return []
         if isinstance(self.body, Mapping):
             own = getattr(self.old, "name", "")
@@ -509,14 +512,19 @@ class _Part:
 
     def _object(self, hint: Any) -> Any:
         cls = origin_of(hint)
-        if not (is_fielded(cls) or is_model(cls)) or has_cattrs_overrides(cls):
+        if not (is_fielded(cls) or is_model(cls)):
             return self.plain
         first: Any = {} if self.body is NO_FIRST_FORM else self.body
         if isinstance(self.rest, Mapping) and "order" in self.rest:  # it was a dict
             return self.plain
         parts: Any = self.rest or ({},)
         others, *more = parts
-        fields = self._fields({**first, **others}, hint, keeps_types=not is_model(cls))
+        marks = cattrs_overrides(cls) if self.rest is None else {}
+        names = {mark.rename: name for name, mark in marks.items() if mark.rename}
+        given = {names.get(key, key): item for key, item in {**first, **others}.items()}
+        fields = self._fields(given, hint, keeps_types=not is_model(cls))
+        if marks:
+            fields = dict(_overridden(name, item, marks.get(name)) for name, item in fields.items())
         if self.rest is None or is_model(cls):
             is_other_class = self.name and not same_name(self.name, type_name(cls))
             return CBORTag(OBJECT_TAG, (self.name, fields)) if is_other_class else fields
@@ -553,6 +561,13 @@ class _Part:
             private if private or self.rest[-1] is not None else None,
         ]
         return annotated(self.name, NO_FIRST_FORM, parts)
+
+
+def _overridden(name: str, item: Any, mark: Any) -> tuple[str, Any]:
+    """The key and the value of a field in the form that its ``cattrs.override`` expects."""
+    if mark is None:
+        return name, item
+    return mark.rename or name, item.plain if mark.struct_hook and type(item) is Stored else item
 
 
 def _as_dict(plain: Any) -> dict[Any, Any]:

@@ -13,6 +13,7 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
 
+import attrs
 import cattrs
 from cattrs.gen import make_dict_structure_fn, override
 from cbor2 import CBORTag
@@ -36,7 +37,13 @@ from flowactor.codec.payload_converters import (
     has_converter,
     is_converted,
 )
-from flowactor.codec.payload_fields import field_hints, layout_of, rebuild, text_hints
+from flowactor.codec.payload_fields import (
+    cattrs_overrides,
+    field_hints,
+    layout_of,
+    rebuild,
+    text_hints,
+)
 from flowactor.codec.payload_forms import (
     ARRAYS,
     NO_FIRST_FORM,
@@ -375,8 +382,12 @@ class Reader:
         # Shown as JSON, an object has the fields that are no parameters, too.
         others = {field.name for field in layout_of(cls).fields if not field.is_parameter}
         others_hints = field_hints(hint) if others else {}
-        texts = self.lazy_hints(hint)
-        lazy: Any = {name: override(struct_hook=self.lazily(x)) for name, x in texts.items()}
+        marks = cattrs_overrides(cls)
+        lazy: Any = {
+            name: attrs.evolve(mark, struct_hook=mark.struct_hook or self.lazily(x))
+            for name, x in self.lazy_hints(hint).items()
+            for mark in [marks.get(name, override())]
+        }
         read = make_dict_structure_fn(
             hint,
             self.converter,

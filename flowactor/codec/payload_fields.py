@@ -121,14 +121,23 @@ def descriptor_fields(cls: type) -> list[str]:
 
 def has_cattrs_overrides(cls: Any) -> bool:
     """True if an annotation tells cattrs to rename or omit a field."""
+    return bool(cattrs_overrides(cls))
+
+
+def cattrs_overrides(cls: Any) -> dict[str, Any]:
+    """The ``cattrs.override`` in the annotation of each field that has one."""
     if not is_fielded(cls):
-        return False
+        return {}
     try:
         hints = _declared_hints(cls)
     except NameError:
-        return False
-    marks = (item for hint in hints.values() for item in getattr(hint, "__metadata__", ()))
-    return any(type(item).__module__.startswith("cattrs") for item in marks)
+        return {}
+    return {
+        name: mark
+        for name, hint in hints.items()
+        for mark in reversed(getattr(hint, "__metadata__", ()))
+        if type(mark).__module__.startswith("cattrs")
+    }
 
 
 def _attrs_fields(cls: Any) -> tuple[Field, ...]:

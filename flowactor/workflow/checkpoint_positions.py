@@ -119,6 +119,15 @@ def resumed_index(
     return passed
 
 
+def is_ambiguous(saved: Position, name: str, recorded: Sequence[Origin], digest: bytes) -> bool:
+    """True if the first call of a resumed attempt may be the loop's first call again, or a later
+    call with equal arguments. ``resumed_index`` assumes the former.
+    """
+    first, *later = recorded
+    is_iteration = 1 < len(recorded) == saved.counts.get(name) and first.beat < later[0].beat
+    return is_iteration and bool(digest) and first.digest == digest
+
+
 def digest_of(inputs: tuple[Any, ...]) -> bytes:
     """A digest of those arguments that identify a call, or no bytes if there are none. Objects such
     as clients are left out, and so are floats and times, which are often timestamps.

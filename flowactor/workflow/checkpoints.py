@@ -7,6 +7,7 @@ counts of that heartbeat (``checkpoint_positions``).
 """
 
 import inspect
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -30,6 +31,7 @@ from flowactor.workflow.graph_tasks import graph_task
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.step_calls import StepInfo, current_step, described_by, outside_a_step
 
+_LOGGER: Final = logging.getLogger("flowactor")
 _ESCAPES: Final = str.maketrans({"%": "%25", "/": "%2F", "#": "%23"})
 _NAME_BYTES: Final = 16
 """What a count takes in a position, beside its name."""
@@ -318,6 +320,14 @@ def _skip(
             calls.recorded.append(positions.origin_in(data))
     if calls.count < len(calls.recorded):
         calls.count = positions.resumed_index(saved, name, calls.count, calls.recorded, digest)
+        if not calls.count and positions.is_ambiguous(saved, name, calls.recorded, digest):
+            _LOGGER.warning(
+                "A step has read its last heartbeat, and then called fa.compute(%r, ...) with the"
+                " arguments of its first call, so it gets the result of that call. If it has"
+                " resumed at a later item with equal arguments, that result is wrong. To tell the"
+                " calls apart, put the number of the item into the name",
+                name,
+            )
 
 
 async def compute_in_step(name: str, function: object, args: tuple[Any, ...], retry: object) -> Any:

@@ -113,6 +113,7 @@ async def _child(
     is_run = scheduler.info.version != ACTOR_VERSION
     is_typed = isinstance(workflow, Call) and is_run and scheduler.level >= LONG_LIVES
     returns = workflow.result_type if is_typed else call.returns
+    keeps_type = call.signature is not None
     outbox, given = scheduler.outbox, options.get("id")
     key = outbox.key(task, f"start {call.name}")
     run_id = id_of_message(scheduler.info.run_id, key)
@@ -123,7 +124,7 @@ async def _child(
     await outbox.send(task, key, to, start, sent, Wanted.REFUSAL if to_end else Wanted.ANY)
     try:
         if to_end:
-            return result_of(await reply_to(sent), returns)
+            return result_of(await reply_to(sent), returns, keeps_type)
         answer = await answer_to(sent)
     except Cancelled:
         # The code has no handle with which it could cancel the child.
@@ -133,7 +134,7 @@ async def _child(
         raise
     if start.if_closed is not IfTaken.BY_INPUT:  # it may be an earlier run, whose reply came first
         run_id = sent.reply.run_id if sent.reply else RunId(answer.run_id or run_id)
-    return RunHandle(name, run_id, returns, None if start.on_end else sent)
+    return RunHandle(name, run_id, returns, None if start.on_end else sent, keeps_type=keeps_type)
 
 
 def _start_of(

@@ -60,12 +60,19 @@ class RunHandle(Generic[R]):
     """
 
     def __init__(
-        self, workflow_id: str, run_id: str, result_type: Any, start: Sent | None = None
+        self,
+        workflow_id: str,
+        run_id: str,
+        result_type: Any,
+        start: Sent | None = None,
+        *,
+        keeps_type: bool = False,
     ) -> None:
         self.id: Final = workflow_id
         self.run_id: Final = run_id
         self._to: Final = (workflow_id, run_id)
         self._result_type: Final = result_type
+        self._keeps_type: Final = keeps_type
         self._start: Final = start
 
     def __repr__(self) -> str:
@@ -181,7 +188,7 @@ class RunHandle(Generic[R]):
         if sent is None or isinstance(sent.answer, Rejected):
             sent = ends[self._to] = await send(self._to, AwaitEnd(scheduler.era), has_reply=True)
         try:
-            result: R = result_of(await reply_to(sent), self._result_type)
+            result: R = result_of(await reply_to(sent), self._result_type, self._keeps_type)
         finally:
             if sent.reply is not None or isinstance(sent.answer, Rejected):
                 ends.pop(self._to, None)
@@ -202,7 +209,7 @@ async def call_handler(
     message = SendUpdate(call.name, call.arguments, given)
     end = (await reply_to(await send(to, message, call.signature, has_reply=True))).outcome
     answer = AnswerUpdate(given, end.result, end.failure, end.refused)
-    return updates.result_of(answer, call.name, call.returns)
+    return updates.result_of(answer, call.name, call.returns, keeps_type=call.signature is not None)
 
 
 def _checked(reason: object) -> str:
@@ -211,11 +218,14 @@ def _checked(reason: object) -> str:
     return shortened(reason, TEXT_BYTES_MAX)
 
 
-def result_of(end: ReplyReceived, result_type: Any) -> Any:
-    """Return the result of another run, or raise how it ended."""
+def result_of(end: ReplyReceived, result_type: Any, keeps_type: bool) -> Any:
+    """Return the result of another run, or raise how it ended. ``keeps_type`` is true if
+    ``result_type`` comes from that run's own workflow; see ``decode_payload``.
+    """
     outcome, name = end.outcome, f"run {end.workflow_id!r}"
     if outcome.status is RunStatus.COMPLETED:
-        return payloads.decode_payload(outcome.result, result_type, f"result of {name}")
+        where = f"result of {name}"
+        return payloads.decode_payload(outcome.result, result_type, where, keeps_type=keeps_type)
     kind, verb = _ENDS[outcome.status]
     why = outcome.reason if outcome.failure is None else summary(outcome.failure)
     error = kind(f"{name} {verb}: {why}" if why else f"{name} {verb}")
@@ -240,6 +250,8 @@ def get_handle(id: str, *, run_id: str = "", workflow: Any = None) -> RunHandle[
         raise WorkflowMisuse("fa.get_handle works only in workflow code: use client.get_handle")
     returns = Any if workflow is None else definition_of(workflow).run.returns
     run_id = checked_name(run_id, "run") if run_id else ""
-    handle: RunHandle[Any] = RunHandle(checked_name(id, "run (its id)"), run_id, returns)
+    handle: RunHandle[Any] = RunHandle(
+        checked_name(id, "run (its id)"), run_id, returns, keeps_type=workflow is not None
+    )
     refuse_await("fa.get_handle")
     return handle

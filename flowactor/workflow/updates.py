@@ -100,14 +100,18 @@ def result_of(
     name: str,
     result_type: Any,
     file_of: Callable[[Frame], str] = lambda frame: frame.file,
+    *,
+    keeps_type: bool = False,
 ) -> Any:
-    """The value that an update returned. ``file_of`` is for ``decode_failure``.
+    """The value that an update returned. ``file_of`` is for ``decode_failure``, and ``keeps_type``
+    for ``decode_payload``.
 
     Raises:
         UpdateFailed: it has none.
     """
     if answer.failure is None:
-        return payloads.decode_payload(answer.result, result_type, f"result of update {name}")
+        where = f"result of update {name}"
+        return payloads.decode_payload(answer.result, result_type, where, keeps_type=keeps_type)
     how = "was refused" if answer.refused else "failed"
     error = UpdateFailed(f"update {name} {how}: {summary(answer.failure)}", answer.refused)
     raise error from decode_failure(answer.failure, file_of)

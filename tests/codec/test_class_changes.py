@@ -340,3 +340,22 @@ def test_json_for_a_model_may_use_an_earlier_name(monkeypatch):
     data = payloads.payload_from_json('[{"cents": 5}, {"things": [{"cents": 6}]}]', hints, "input")
     thing, outer = payloads.decode_arguments(data, hints, 2, "input")
     assert (thing.balance, outer.things[0].balance) == (5, 6)
+
+
+def test_a_class_with_a_cattrs_override_follows_changes(migrate):
+    """Its enums keep their names, and a renamed field needs a declaration like any other."""
+    old = """
+import cattrs, typing
+Status = enum.IntEnum("Status", "NEW PAID")
+@dataclasses.dataclass
+class Thing:
+    status: typing.Annotated[Status, cattrs.override(rename="s")]
+    cents: int = 0
+"""
+    new, value = old.replace("NEW", "NEW LOST"), "Thing(Status.PAID, 5000)"
+    assert migrate(old, value, new).status.name == "PAID"
+    new = new.replace("cents", "balance")
+    with pytest.raises(fa.InvalidInput, match=r"@fa\.changed\("):
+        migrate(old, value, new)
+    new = new.replace("@data", '@fa.changed(renamed={"cents": "balance"})\n@data')
+    assert migrate(old, value, new).balance == 5000

@@ -1,6 +1,7 @@
 """Steps do not see the context variables of the request that starts their node or worker."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager
 from contextvars import ContextVar, copy_context
 
@@ -104,3 +105,10 @@ def test_a_request_starts_a_worker(config, kind):
         else:
             stack.callback(as_user("ann", worker.start).stop)
             assert node.client.execute(on_worker.run) == "program"
+
+
+def test_a_thread_of_a_server_passes_on_nothing():
+    """A view may create the node too, or import the module that creates it."""
+    with ThreadPoolExecutor(1) as threads:
+        inherited = threads.submit(as_user, "ann", InheritedContext).result()
+    assert WHO not in inherited.for_start()

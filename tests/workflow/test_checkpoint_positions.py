@@ -142,3 +142,15 @@ async def test_heartbeats_stay_small_and_readable():
     assert len(many) < 50
     assert len(most) < POSITION_BYTES_MAX
     assert payloads.payload_to_json(many) == 300
+
+
+@pytest.mark.parametrize(("third", "warns"), [("tea", True), ("rye", False)])
+async def test_a_call_that_could_be_either_is_reported(caplog, third, warns):
+    """A loop that resumes at an item equal to its first one looks like a loop that starts over."""
+    with step_attempt() as attempt:
+        for at, item in enumerate(["tea", "jam"], fa.last_heartbeat(int) or 0):
+            await fa.compute("buy", str, item)
+            fa.heartbeat(at + 1)
+    with step_attempt(checkpoints=attempt.checkpoints, last_heartbeat=2):
+        await fa.compute("buy", str, ["tea", "jam", third][fa.last_heartbeat(int)])
+    assert ("put the number of the item into the name" in caplog.text) == warns

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
+from threading import current_thread, main_thread
 from typing import Final
 
 _MARK: Final[ContextVar[None]] = ContextVar("flowactor creator")
@@ -13,11 +14,12 @@ class InheritedContext:
     """The context variables of the code that creates this object.
 
     A node is often created at module level and started by the first web request. It then serves
-    all later requests, so it must not inherit the variables of the code that starts it.
+    all later requests, so it must not inherit the variables of the code that starts it. A thread
+    other than the main thread may be serving a request, so its variables count only for a block.
     """
 
     def __init__(self) -> None:
-        self._created: Final = copy_context()
+        self._created: Final = copy_context() if current_thread() is main_thread() else Context()
         self._token = _MARK.set(None)
 
     def for_start(self) -> Context:

@@ -223,3 +223,41 @@ async def test_values_of_level_6_open_as_before_and_are_reported(tmp_path, autoj
         client = await deploy(c, load(DECLARED_ATTRIBUTES.replace("cents", "euros")))
         assert await client.get_handle("later").result() == 0
         assert await client.get_actor("Account", "ann").update("add", 1) == [5001, 5000, 1]
+
+
+CALLERS = """
+@fa.workflow
+async def child() -> Line:
+    return Line(Decimal(1))
+
+@fa.actor
+class Till:
+    @fa.update
+    def line(self) -> Line:
+        return Line(Decimal(2))
+
+@fa.step
+async def names() -> list[str]:
+    return ["1.5"]
+
+@fa.workflow
+async def parent() -> str:
+    found = [await fa.execute_child(child), await fa.get_actor(Till, "a").update(Till.line)]
+    found.append(await names())
+    await fa.sleep(60)
+    return repr(found)
+
+app = fa.App([child, parent, Till])
+"""
+
+
+@pytest.mark.long
+async def test_results_keep_their_types_under_wider_hints(tmp_path, autojump_clock, load):
+    """The results of a child and an update, and a list that needed no description."""
+    async with cluster(tmp_path, load(CALLERS).app, 1) as c:
+        await c.client(1).start("parent", id="parent")
+        await trio.sleep(5)
+        wider = CALLERS.replace(" -> Line", "").replace("list[str]", "list[Decimal] | list[str]")
+        client = await deploy(c, load(wider))
+        expected = "[Line(price=Decimal('1')), Line(price=Decimal('2')), ['1.5']]"
+        assert await client.get_handle("parent").result() == expected
