@@ -1,16 +1,18 @@
-"""Tools for integrations that record a library's calls with ``fa.compute``."""
+"""Tools for writing integrations, such as the modules of ``flowactor.ext``."""
 
 from collections.abc import Iterator
 from typing import Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.codec import payloads
+from flowactor.errors import InvalidInput
 from flowactor.machine.level import CHECKPOINT_POSITIONS
 from flowactor.workflow.checkpoints import Checkpoints
+from flowactor.workflow.starting.calls import Call
 from flowactor.workflow.step_calls import step_info
 
-__all__ = ["CheckpointScope", "checkpoint_scope", "decode_value", "encode_value"]
+__all__ = ["CheckpointScope", "checkpoint_scope", "decode_value", "encode_value", "repeatable"]
 
 
 def encode_value(value: object, hint: Any = None, where: str = "value") -> bytes:
@@ -29,6 +31,27 @@ def decode_value(data: bytes, hint: Any = None, where: str = "value") -> Any:
         InvalidInput: the value does not fit ``hint``, or its class is unknown.
     """
     return payloads.decode_payload(data, hint, where)
+
+
+def repeatable(call: Call, key: str) -> Call:
+    """Return a call whose run is the same run whenever a client starts it with the same ``id``.
+
+    Use it for a start that you send again after the cluster was restored from a backup. The run
+    then has the same run id as before, and its steps have the same idempotency keys.
+
+    Args:
+        call: the result of ``fa.call``, for ``Client.start`` or the option ``start=``.
+        key: identifies this one start, and is never used for another. It must be hard to guess,
+            like a random UUID, because the tokens of the run's promises are derived from it.
+            ``Call.to_bytes`` does not store it.
+
+    Raises:
+        InvalidInput: ``call`` is not a call, or ``key`` is empty or not a string.
+    """
+    given: tuple[object, object] = (call, key)  # callers need not respect the annotations
+    if not (isinstance(given[0], Call) and isinstance(given[1], str) and key):
+        raise InvalidInput("repeatable takes the result of fa.call and a string that is not empty")
+    return evolve(call, start_key=key)
 
 
 @frozen

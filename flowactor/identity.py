@@ -43,6 +43,12 @@ def slot_of(name: str) -> Slot:
     return Slot(int.from_bytes(digest, "big") % SLOTS)
 
 
+def repeatable_run_id(workflow_id: str, start_key: str) -> RunId:
+    """Return the run id of a start that has a unique key. It never changes."""
+    text = f"{len(workflow_id)}:{workflow_id}{start_key}".encode(errors="surrogatepass")
+    return RunId(blake2b(text, digest_size=16, person=b"start").hexdigest())
+
+
 ACTOR_VERSION: Final = 0
 """The version of every keyed actor. Workflow versions count from 1."""
 

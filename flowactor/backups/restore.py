@@ -82,7 +82,10 @@ def restore_backup(
         for copy in backup.groups:
             _write_state(disk, copy, reader)
             add_group(disk, copy.group, copy.start, reader.entries(copy))
-        node = finish_directory(disk, cluster=cluster, disk_id=disk_id, address=address)
+        source = (backup.cluster, backup.time_ns)
+        node = finish_directory(
+            disk, cluster=cluster, disk_id=disk_id, address=address, source=source
+        )
     except BaseException:
         with suppress(StorageError):
             _empty(disk)

@@ -184,9 +184,10 @@ class Client:
 
     def _start_request(self, call: Call, workflow_id: str | None, fields: Any) -> StartRun:
         entropy = self._sender.entropy
+        workflow_id = entropy.token_hex(16) if workflow_id is None else workflow_id
         return StartRun(
-            workflow_id=entropy.token_hex(16) if workflow_id is None else workflow_id,
-            run_id=RunId(entropy.token_hex(16)),
+            workflow_id=workflow_id,
+            run_id=typed_calls.new_run_id(call, workflow_id, entropy),
             arguments=call.arguments,
             origin=NodeId(0),
             **fields,

@@ -9,7 +9,7 @@ from typing import Any, TypeVarTuple, Unpack, overload
 
 from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
-from flowactor.identity import NodeId, RunId
+from flowactor.identity import NodeId, RunId, repeatable_run_id
 from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
@@ -60,6 +60,13 @@ def call(  # type: ignore[misc]  # mypy compares *Ts with *Any
     return workflow_call(workflow, args).with_options(options)
 
 
+def new_run_id(given: Call, workflow_id: str, entropy: Entropy) -> RunId:
+    """The id of the run that a start of this call creates."""
+    if given.start_key:
+        return repeatable_run_id(workflow_id, given.start_key)
+    return RunId(entropy.token_hex(16))
+
+
 def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | None:
     """The request for the option ``start``.
 
@@ -70,10 +77,9 @@ def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | No
         return None
     if not isinstance(given, Call):
         raise InvalidInput(f"start is {given!r:.80}: write start=fa.call(Workflow.run, arguments)")
-    run_id = RunId(entropy.token_hex(16))
     return StartRun(
         workflow_id,
-        run_id,
+        new_run_id(given, workflow_id, entropy),
         given.name,
         given.version,
         attach_context(given.arguments),

@@ -35,6 +35,7 @@ from flowactor.cluster.stored_group import StoredGroup, end_of, make_only_member
 from flowactor.errors import ConfigurationError, StorageCorrupt
 from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.placement import MANAGEMENT_GROUP, NodeRecord, Topology
+from flowactor.placement.restoring import note_restore
 from flowactor.ports import Disk
 from flowactor.raft import Configuration
 from flowactor.storage import (
@@ -363,7 +364,11 @@ def _change_groups(disks: Mapping[NodeId, Disk], plan: Plan, nodes: Sequence[Nod
             )
         management = groups.pop(MANAGEMENT_GROUP)
         topology: Topology = management.machine.topology
+        # The directories may end at different times, and the earliest one counts.
+        time_ns = min((each.machine.clock_ns for each in groups.values()), default=0)
         lost_slots = settle_slots(topology, groups)
+        old_cluster = _identity_of(disks[plan.sources[MANAGEMENT_GROUP]]).cluster
+        note_restore(topology, old_cluster, 0 if lost_slots else time_ns)
         management.replace_members(nodes, plan.sources, plan.term)
         for stored in (*groups.values(), management):
             stored.save()

@@ -19,6 +19,7 @@ from flowactor.cluster.stored_group import (
 from flowactor.errors import ConfigurationError
 from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.placement import MANAGEMENT_GROUP, NodeRecord, Topology
+from flowactor.placement.restoring import note_restore
 from flowactor.ports import Disk
 from flowactor.raft import Entry, HardState, LogWrite, Snapshot
 from flowactor.raft.log import size_bytes
@@ -84,7 +85,9 @@ def _slices(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
         yield some
 
 
-def finish_directory(disk: Disk, *, cluster: ClusterId, disk_id: str, address: str) -> NodeId:
+def finish_directory(
+    disk: Disk, *, cluster: ClusterId, disk_id: str, address: str, source: tuple[ClusterId, int]
+) -> NodeId:
     """Make a new node the only member of all groups, and return its id.
 
     Args:
@@ -92,6 +95,7 @@ def finish_directory(disk: Disk, *, cluster: ClusterId, disk_id: str, address: s
         cluster: the id of the new cluster.
         disk_id: a new random id for the directory.
         address: the ``HOST:PORT`` of the new node.
+        source: the cluster that the backup was taken from, and the backup's time.
 
     Raises:
         ConfigurationError: the address is invalid, or a group with data was not added.
@@ -115,6 +119,7 @@ def finish_directory(disk: Disk, *, cluster: ClusterId, disk_id: str, address: s
             make_only_member(log, group, node, term)
             with closing(StoredGroup(disk, log, group)) as stored:
                 if group == MANAGEMENT_GROUP:
+                    note_restore(stored.machine.topology, *source)
                     stored.replace_members([NodeRecord(node, disk_id, address)], sources, term)
                 stored.save()
     identity = NodeIdentity(cluster, node, disk_id, {node: address}, disks={node: disk_id})

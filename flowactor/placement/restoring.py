@@ -78,6 +78,12 @@ def replace_members(
         assign_slots(topology, range(SLOTS), new)
 
 
+def note_restore(topology: Topology, cluster: str, time_ns: int) -> None:
+    """Record that the data comes from ``cluster``, as of this time. Repeating it has no effect."""
+    if cluster not in dict(topology.restores):
+        topology.restores += ((cluster, time_ns),)
+
+
 def _restored_group(
     topology: Topology, group: GroupId, source: NodeId, present: frozenset[NodeId]
 ) -> GroupRecord:

@@ -169,7 +169,8 @@ class Topology:
 
     ``last_node``, ``last_group`` and ``last_move`` are the highest ids ever assigned.
     ``slots_version`` counts the changes of the slot table; ``slot_versions`` holds the version at
-    which each slot last changed.
+    which each slot last changed. ``restores`` lists the clusters that this one descends from,
+    oldest first, each with the time of the data that was restored.
     """
 
     nodes: dict[NodeId, NodeRecord] = Factory(dict)
@@ -184,6 +185,14 @@ class Topology:
     last_move: int = 0
     slots_version: int = 0
     feature_level: int = 1
+    restores: tuple[tuple[str, int], ...] = ()
+
+    @property
+    def origin(self) -> str:
+        """The random id of the first node's data directory. A restore keeps it, because removed
+        nodes are never forgotten. Empty until the cluster is founded.
+        """
+        return self.nodes[min(self.nodes)].disk if self.nodes else ""
 
     @property
     def common_level(self) -> int:

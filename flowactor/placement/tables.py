@@ -112,6 +112,7 @@ TABLES: Final[tuple[Table, ...]] = (
             ("started_ns", "INTEGER"),
         ),
     ),
+    Table("restores", (("number", "INTEGER"),), (("cluster", "TEXT"), ("time_ns", "INTEGER"))),
     SESSIONS,
     SESSION_REPLIES,
 )
@@ -150,6 +151,8 @@ def rows_of(topology: Topology, clock_ns: int) -> Iterator[Row]:
         yield ("slots", (first,), tuple(values))
     for move in topology.moves_in_order():
         yield ("moves", (move.id,), _move_values(move))
+    for number, restore in enumerate(topology.restores):
+        yield ("restores", (number,), restore)
 
 
 def read_clock_ns(rows: RowReader) -> int:
@@ -179,6 +182,7 @@ def read_topology(rows: RowReader) -> Topology:
         last_move=last_move,
         slots_version=slots_version,
         feature_level=feature_level,
+        restores=tuple((cluster, time_ns) for _, cluster, time_ns in rows.scan("restores")),
     )
     for row in rows.scan("nodes"):
         node = _node_from_row(row, _read_pairs(rows, "node_labels", row[0]))

@@ -406,6 +406,7 @@ async def test_new_addresses(tmp_path, autojump_clock):
     """The nodes find each other at the given addresses, and invalid lists change nothing."""
     async with cluster(tmp_path, APP, 3) as c:
         await c.client(1).variable("x", int).set(7)
+        before = await c.client(1).cluster.view()
         await c.stop()
         for wrong in ("memory:7", "memory:7,memory:7,memory:8", "memory:7,memory:8,0.0.0.0:9"):
             assert (await restore_with_command(*folders(c), "--addresses", wrong))[0] == 4
@@ -418,6 +419,9 @@ async def test_new_addresses(tmp_path, autojump_clock):
         await c.until(lambda: len(voters(c, 9)) == 3, "the group is safe again")
         await c.stop(9)
         assert await c.client(7).variable("x", int).get() == 7
+        after = await c.client(7).cluster.view()
+        assert after.origin == before.origin != ""
+        assert [each.cluster for each in after.restores] == [before.cluster]
 
 
 @pytest.mark.long
@@ -434,13 +438,16 @@ async def test_copies_of_all_groups_become_a_new_cluster(tmp_path, autojump_cloc
         await c.start(4)
         assert "backup restore" in str(c.members[4].failure)
         with closing(InlineDisk(c.members[4].data)) as disk:
-            assert finish_directory(disk, cluster="new", disk_id="ab", address="memory:4") == 4
+            new = {"cluster": "new", "disk_id": "ab", "address": "memory:4"}
+            assert finish_directory(disk, **new, source=("old", 5)) == 4
             with open_group(disk, 1) as stored:
                 assert stored.machine.voters == (4,)
         await c.start(4)
         await grow_to_three(c, 4)
         await c.stop(4)
         await finish_runs(c.client(5))
+        (restore,) = (await c.client(5).cluster.view()).restores
+        assert (restore.cluster, restore.time_ns) == ("old", 5)
 
 
 def copy_groups(source, disk, target):

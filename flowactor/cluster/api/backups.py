@@ -106,9 +106,8 @@ class BackupService:
         if isinstance(indexes, NoCut):
             return indexes
         topology = management.machine.topology
-        origin = topology.nodes[min(topology.nodes)].disk  # the topology never forgets a node
         ends = tuple(indexes[group] for group in body.groups)
-        return Cut(self._cluster, origin, time_ns, topology.feature_level, ends)
+        return Cut(self._cluster, topology.origin, time_ns, topology.feature_level, ends)
 
     async def _ask_leader(self, request: Request, body: HoldWrites | ReleaseWrites) -> Held | NoCut:
         if body.node != self._node and not self._peers.connected(body.node):

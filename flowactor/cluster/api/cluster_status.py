@@ -21,6 +21,7 @@ from flowactor.cluster.protocol.views import (
     NodeView,
     PlacementView,
     ReplicasView,
+    RestoreView,
 )
 from flowactor.identity import ClusterId, GroupId, NodeId, describe_version
 from flowactor.machine import Machine
@@ -119,6 +120,8 @@ class ClusterStatus:
             level=topology.feature_level,
             level_supported=supported_level(topology),
             level_held=is_level_held(topology),
+            origin=topology.origin,
+            restores=tuple(RestoreView(*each) for each in topology.restores),
         )
 
 

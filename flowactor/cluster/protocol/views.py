@@ -131,6 +131,21 @@ class MoveView:
     phase: str
 
 
+@record(1640)
+@frozen
+class RestoreView:
+    """A restore that a cluster descends from.
+
+    Attributes:
+        cluster: the id of the cluster whose data was restored.
+        time_ns: the time of that data, in nanoseconds since 1970. Later changes may be lost. It is
+            0 if the data of a whole group was lost.
+    """
+
+    cluster: str
+    time_ns: int
+
+
 @record(240)
 @frozen
 class ClusterView:
@@ -149,6 +164,9 @@ class ClusterView:
         workers: the result of ``client.workers()``, which ``client.status()`` adds if the cluster's
             level has workers. Nodes leave it None.
         keys: the key ids of each node, which ``client.status()`` adds in the same way.
+        origin: a random id that is chosen when a cluster is founded, and that restores keep. It
+            tells apart clusters that were founded with the same peers, and so have the same id.
+        restores: the restores that have led to this cluster, oldest first.
     """
 
     cluster: str
@@ -166,6 +184,8 @@ class ClusterView:
     remote_groups: tuple[GroupView, ...] = since(6, default=())
     workers: WorkersView | None = since(6, default=None)  # noqa: RUF009  # a field
     keys: KeysView | None = since(6, default=None)  # noqa: RUF009  # a field
+    origin: str = since(7, default="")
+    restores: tuple[RestoreView, ...] = since(7, default=())
 
     @property
     def problems(self) -> tuple["Problem", ...]:

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 from typing import Any, TypedDict
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from flowactor.codec import records
 from flowactor.codec.description_envelope import without_descriptions
@@ -74,6 +74,8 @@ class Call:
     filing: Filing | None = None
     timeout_ns: int = 0
     place: QueuePlace | None = None
+    start_key: str = field(default="", repr=False)
+    """See ``extending.repeatable``."""
 
     def with_options(self, options: Mapping[str, Any]) -> "Call":
         """Return a copy of the call with the given ``RunOptions``. Raises ``InvalidInput`` if an
@@ -92,6 +94,7 @@ class Call:
             filing or self.filing,
             timeout_ns(get("timeout")) or self.timeout_ns,
             place_of(get("queue"), get("key"), get("priority")) or self.place,
+            self.start_key,
         )
 
     def in_current_context(self) -> "Call":
