@@ -5,6 +5,10 @@ An integration runs the step's function in one transaction, in this order:
 1. It inserts a row with ``OnceCall.key``. An overlapping attempt waits at this insert.
 2. If the key exists, it returns ``OnceCall.load`` of that row's result.
 3. Otherwise it calls the function, writes ``OnceCall.dump`` of the result to the row, and commits.
+   On PostgreSQL, this write is an upsert. An update would read the table, and at SERIALIZABLE that
+   makes all concurrent steps conflict with each other.
+4. It calls the callbacks that wait for the commit, and reports their errors with
+   ``OnceCall.callback_error``.
 """
 
 import hashlib
@@ -119,6 +123,17 @@ class OnceCall:
                 f" back: {error}"
             ) from error
         return _HEADER.pack(self._arguments, self._info.attempt) + value
+
+    def callback_error(self, error: Exception) -> fa.NonRetryableError:
+        """The error to raise if a callback has failed after the commit. A retry would return the
+        stored result without calling the callback, so it would hide the failure.
+        """
+        return fa.NonRetryableError(
+            f"step {self.step} has committed its transaction, but a callback that runs after the"
+            f" commit then raised {error!r:.200}. A retry would skip the callbacks, so do their"
+            " work by hand and fork the run. To have such work retried, move it to a step of its"
+            " own"
+        )
 
     def load(self, data: bytes | memoryview | None) -> Any:
         """Decode the result that an earlier attempt has committed.

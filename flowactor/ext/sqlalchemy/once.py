@@ -3,23 +3,24 @@
 import functools
 import inspect
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
+import anyio
 import sniffio
 import sqlalchemy as sql
+from sqlalchemy.dialects import postgresql
 from sqlalchemy.orm import Session
 
 import flowactor as fa
 from flowactor.ext import system
 from flowactor.ext.once import Once, OnceCall
+from flowactor.ext.sqlalchemy import engines
+from flowactor.ext.sqlalchemy.joining import JoinedSession, prepare
+from flowactor.ext.sqlalchemy.loan import Loan
 from flowactor.lazy_annotations import read_annotations, read_signature, set_annotations
 
 if TYPE_CHECKING:  # importing this needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine
-
-_IN_SAVEPOINT: Final[dict[str, Any]] = {"join_transaction_mode": "create_savepoint", "binds": {}}
-"""With these options, ``session.commit()`` only releases a savepoint."""
 
 
 class Transactions:
@@ -28,10 +29,16 @@ class Transactions:
     def __init__(
         self, engine: "sql.Engine | AsyncEngine", steps: sql.Table, session_factory: Any
     ) -> None:
+        if session_factory is not None and not callable(session_factory):
+            raise fa.ConfigurationError(
+                f"session_factory is {session_factory!r:.80}: pass a sessionmaker or a"
+                " scoped_session, not a session"
+            )
         self._is_async: Final = not isinstance(engine, sql.Engine)
         self._engine: Final[Any] = engine
         self._new_session: Final[Any] = session_factory or _session_class(self._is_async)
         self.steps: Final = steps
+        prepare(session_factory)
 
     def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """See ``Database.once``."""
@@ -65,14 +72,17 @@ class Transactions:
     def _plain_step(self, function: Callable[..., Any]) -> Callable[..., Any]:
         def step(*args: Any, **kwargs: Any) -> Any:
             with once.call(args, kwargs) as call, self._engine.connect() as connection:
-                if (earlier := self._claim(connection, call)) is not None:
-                    return call.load(earlier.result)
-                with self._new_session(bind=connection, **_IN_SAVEPOINT) as session:
-                    result = function(session, *args, **kwargs)
-                    data = call.dump(result)
-                    session.commit()
-                self._commit(connection, call, data)
-                return result
+                transaction = _Transaction(connection, self.steps, call)
+                try:
+                    if (earlier := transaction.claim()) is not None:
+                        return call.load(earlier.result)
+                    joined = JoinedSession(self._new_session, connection, call.step)
+                    with joined as session, session:
+                        result = function(session, *args, **kwargs)
+                        transaction.commit(joined, result)
+                    return result
+                finally:
+                    transaction.clean_up()
 
         once = Once(step)
         return step
@@ -82,44 +92,95 @@ class Transactions:
             _check_asyncio(function.__name__)
             with once.call(args, kwargs) as call:
                 async with self._engine.connect() as connection:
-                    if (earlier := await connection.run_sync(self._claim, call)) is not None:
-                        return call.load(earlier.result)
-                    async with self._new_session(bind=connection, **_IN_SAVEPOINT) as session:
-                        result = await function(session, *args, **kwargs)
-                        data = call.dump(result)
-                        await session.commit()
-                    await connection.run_sync(self._commit, call, data)
-                    return result
+                    transaction = _Transaction(connection.sync_connection, self.steps, call)
+                    run = connection.run_sync
+                    try:
+                        if (earlier := await run(lambda _: transaction.claim())) is not None:
+                            return call.load(earlier.result)
+                        with (joined := JoinedSession(self._new_session, connection, call.step)):
+                            async with joined.session as session:
+                                result = await function(session, *args, **kwargs)
+                                await run(lambda _: transaction.commit(joined, result))
+                        return result
+                    finally:
+                        with anyio.CancelScope(shield=True):
+                            await run(lambda _: transaction.clean_up())
 
         once = Once(step)
         return step
 
-    def _claim(self, connection: sql.Connection, call: OnceCall) -> sql.Row[Any] | None:
+
+class _Transaction:
+    """The transaction of one call. Call ``claim``, perhaps ``commit``, and always ``clean_up``."""
+
+    def __init__(self, connection: sql.Connection, steps: sql.Table, call: OnceCall) -> None:
+        self._connection: Final = connection
+        self._steps: Final = steps
+        self._call: Final = call
+        self._is_postgres: Final = connection.dialect.name == "postgresql"
+        self._ids: Final = {"workflow_id": call.workflow_id, "run_id": call.run_id}
+        self._row: Final = {**self._ids, "key": call.key, "step": call.step, "at": system.now()}
+        self._loan: Final = Loan(connection)
+        self._options: dict[str, Any] = {}
+
+    def claim(self) -> sql.Row[Any] | None:
         """Begin the transaction with the step's row, or return the row that already exists."""
-        _disable_autocommit(connection)
-        table = self.steps
-        ids = {"workflow_id": call.workflow_id, "run_id": call.run_id}
+        connection, table, call = self._connection, self._steps, self._call
+        self._loan.begin()
+        self._options = engines.home_options(connection.engine, table, connection)
+        is_ours = table.c.key == call.key
         try:
-            connection.execute(
-                table.insert().values(**ids, key=call.key, step=call.step, at=system.now())
-            )
+            self._execute(table.insert().values(self._row))
         except sql.exc.IntegrityError:
             connection.rollback()
-            earlier = connection.execute(sql.select(table).where(table.c.key == call.key)).one()
+            earlier = self._execute(sql.select(table).where(is_ours)).one()
             if earlier.workflow_id != call.workflow_id:
-                connection.execute(table.update().where(table.c.key == call.key).values(ids))
+                self._execute(table.update().where(is_ours).values(self._ids))
                 connection.commit()
             return earlier
+        self._loan.watch()
         return None
 
-    def _commit(self, connection: sql.Connection, call: OnceCall, result: bytes) -> None:
-        update = self.steps.update().where(self.steps.c.key == call.key).values(result=result)
-        if connection.execute(update).rowcount != 1:
-            raise fa.NonRetryableError(
-                f"step {call.step} has rolled back its connection, so nothing is committed. Call"
-                " session.rollback() instead"
-            )
-        connection.commit()
+    def commit(self, joined: JoinedSession, result: object) -> None:
+        """Commit the session's writes together with the result, and call its listeners."""
+        data, is_committed = self._call.dump(result), False
+
+        def store_and_commit() -> None:
+            nonlocal is_committed
+            if not self._store(data):
+                raise fa.NonRetryableError(
+                    f"step {self._call.step} has rolled back its connection, so nothing is"
+                    " committed. Call session.rollback() instead"
+                )
+            self._connection.commit()
+            is_committed = True
+
+        try:
+            joined.commit(store_and_commit)
+        except Exception as error:
+            if is_committed:
+                raise self._call.callback_error(error) from error
+            raise
+
+    def clean_up(self) -> None:
+        """Roll back whatever is left, and restore the connection's settings."""
+        self._loan.end()
+
+    def _store(self, result: bytes) -> bool:
+        """Write the result to the row from ``claim``. Returns False if that row is gone."""
+        table = self._steps
+        is_claim = table.c.result.is_(None)
+        if not self._is_postgres:
+            update = table.update().where(table.c.key == self._call.key, is_claim)
+            return self._execute(update.values(result=result)).rowcount == 1
+        upsert = postgresql.insert(table).values(self._row)
+        upsert = upsert.on_conflict_do_update(
+            index_elements=[table.c.key], set_={"result": result}, where=is_claim
+        )
+        return bool(self._execute(upsert.returning(table.c.result.is_not(None))).scalar())
+
+    def _execute(self, statement: sql.Executable) -> sql.CursorResult[Any]:
+        return self._connection.execute(statement, execution_options=self._options)
 
 
 def _session_class(is_async: bool) -> type:
@@ -136,12 +197,3 @@ def _check_asyncio(name: str) -> None:
             f"{name} uses an async engine, which needs asyncio: pass loop='asyncio' to fa.App or"
             " to fa.step"
         )
-
-
-def _disable_autocommit(connection: sql.Connection) -> None:
-    """An engine with ``isolation_level="AUTOCOMMIT"`` would commit each statement on its own."""
-    with suppress(NotImplementedError):  # a dialect of a third party may be unable to tell
-        driver: Any = connection.connection.dbapi_connection
-        if connection.dialect.detect_autocommit_setting(driver):
-            level = connection.dialect.get_isolation_level(driver)
-            connection.execution_options(isolation_level=level)

@@ -1,12 +1,13 @@
 """Writes to flowactor's tables in the application's own transaction."""
 
-import inspect
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, cast
 
 import sqlalchemy as sql
 
 import flowactor as fa
+from flowactor.ext.sqlalchemy import engines
 
 if TYPE_CHECKING:  # importing this needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -27,16 +28,57 @@ def insert(
         A coroutine that does the work if the session is async, otherwise None.
 
     Raises:
-        InvalidInput: ``session`` is not a session or a connection.
+        InvalidInput: ``session`` is not a session or a connection of the engine's database.
+        ConfigurationError: the relay could not find the table.
     """
-    del engine
-    if not hasattr(session, "execute"):
+    ours: Any = getattr(engine, "sync_engine", engine)
+    table: Any = statement.table
+
+    def execute(target: Any) -> None:
+        connection = _connection_to(ours, target, statement, caller)
+        options = engines.home_options(ours, table, connection)
+        connection.execute(statement, execution_options=options)
+
+    if is_scoped(session):
+        session = session()
+    if hasattr(session, "run_sync"):
+        waiting: Coroutine[Any, Any, None] = session.run_sync(execute)
+        return waiting
+    if not isinstance(session, sql.Connection) and not hasattr(session, "get_bind"):
         raise fa.InvalidInput(f"{caller} got {session!r:.80}: pass a session or a connection first")
-    if inspect.iscoroutinefunction(session.execute):
-
-        async def execute() -> None:
-            await session.execute(statement)
-
-        return execute()
-    session.execute(statement)
+    execute(session)
     return None
+
+
+def is_scoped(session: object) -> bool:
+    """True for a ``scoped_session`` and an ``async_scoped_session``."""
+    return hasattr(session, "registry") and hasattr(session, "session_factory")
+
+
+def _connection_to(
+    ours: sql.Engine, target: Any, statement: sql.Insert, caller: str
+) -> sql.Connection:
+    """Select the connection to our database among the connections that ``target`` commits."""
+    binds = [target] if isinstance(target, sql.Connection) else _binds(target, statement)
+    for bind in sorted(binds, key=lambda each: each.engine.pool is not ours.pool):
+        if engines.is_same_database(ours, bind.engine):
+            found: Any = (
+                target if bind is target else target.connection(bind_arguments={"bind": bind})
+            )
+            return cast("sql.Connection", found)
+    other = engines.name_of(binds[0].engine) if binds else "no database"
+    raise fa.InvalidInput(
+        f"{caller} got a session or a connection that is bound to {other}, but the relay of this"
+        f" Database reads {engines.name_of(ours)}. Pass a session or a connection of that"
+        " database, or create a Database for the other one"
+    )
+
+
+def _binds(session: Any, statement: sql.Insert) -> list[sql.Engine | sql.Connection]:
+    """The session's own choice for the statement, followed by the other binds that it has."""
+    chosen = []
+    with suppress(sql.exc.UnboundExecutionError):
+        chosen.append(session.get_bind(clause=statement))
+    # SQLAlchemy 2.0 has no public name for the option binds=.
+    binds = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
+    return [each for each in (*chosen, *binds.values(), session.bind) if each is not None]

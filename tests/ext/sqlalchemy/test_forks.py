@@ -71,6 +71,28 @@ def test_a_fork_with_other_arguments_fails(small_shop):
     assert small_shop.entries() == ["450 cents"]
 
 
+def test_a_forks_retry_with_other_arguments_fails_too(small_shop):
+    """Its attempt number is higher than the stored one, but it is still another call."""
+    book, texts = small_shop.once(write), ["450 cents"]
+
+    @fa.step(retry=fa.RetryPolicy(initial_interval=0.01, maximum_attempts=2))
+    def pay() -> None:
+        info = fa.step_info()
+        is_fork = info.original_key != info.idempotency_key
+        if is_fork and info.attempt == 1:
+            raise ConnectionError("before the transaction")
+        book(texts[0])
+        if not is_fork:
+            raise fa.NonRetryableError("after the commit")
+
+    run = small_shop.client(pay).start(pay.run)
+    run.wait()
+    texts[0] = "45 cents"
+    with pytest.raises(fa.WorkflowFailed, match="with other arguments"):
+        run.fork().result()
+    assert small_shop.entries() == ["450 cents"]
+
+
 def test_only_a_retry_may_pass_other_arguments(small_shop):
     """After a restore from a backup, another call can get the same key and attempt number."""
     book = small_shop.once(write)

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 import sqlalchemy as sql
@@ -91,7 +92,7 @@ def test_an_overlapping_attempt_waits_for_the_first(shop, first_commits):
         return receipt
 
     def notice_second_insert(connection, cursor, statement, *_):
-        if "INSERT INTO flowactor_steps" in statement and writing.is_set():
+        if statement.startswith("INSERT") and "flowactor_steps" in statement and writing.is_set():
             waiting.set()
 
     sql.event.listen(sql.Engine, "before_cursor_execute", notice_second_insert)
@@ -172,16 +173,20 @@ def test_ending_the_connections_transaction_is_noticed(small_shop):
 
     @small_shop.once
     def bypass(session, method: str) -> None:
-        getattr(session.get_bind(), method)()
-        if method == "commit":
+        if method == "COMMIT":
+            session.get_bind().exec_driver_sql(method)
             raise ConnectionError
+        with suppress(fa.NonRetryableError):
+            getattr(session.get_bind(), method)()
 
     with pytest.raises(fa.NonRetryableError, match="has rolled back its connection"):
         attempt(1, bypass, "rollback")
+    with pytest.raises(fa.NonRetryableError, match="tried to commit its connection"):
+        attempt(1, bypass, "commit")
     with pytest.raises(ConnectionError):
-        attempt(2, bypass, "commit")
+        attempt(2, bypass, "COMMIT")
     with pytest.raises(fa.NonRetryableError, match="only some of its writes may exist"):
-        attempt(3, bypass, "commit")
+        attempt(3, bypass, "COMMIT")
 
 
 def test_sessions_come_from_the_factory(small_shop):

@@ -1,0 +1,131 @@
+"""Tells where an engine leads: to which database, and to which schema for flowactor's tables.
+
+Each answer is looked up once for each pool, so ``engine.dispose()`` makes it look again.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+import sqlalchemy as sql
+
+import flowactor as fa
+from flowactor.ext import home
+
+_IDENTITY: Final = """
+    SELECT current_database(), extract(epoch FROM pg_postmaster_start_time())::text,
+        current_schemas(false)::text
+"""
+"""The start time tells servers apart, even if one is a copy of the other."""
+
+_HOMES: Final[WeakKeyDictionary[sql.Pool, dict[str, str]]] = WeakKeyDictionary()
+_MATCHES: Final[WeakKeyDictionary[sql.Pool, WeakKeyDictionary[sql.Pool, tuple[bool, bool]]]] = (
+    WeakKeyDictionary()
+)
+
+
+def home_options(
+    engine: sql.Engine, table: sql.Table, connection: sql.Connection
+) -> dict[str, Any]:
+    """The execution options that lead to flowactor's own tables, whichever tenant is selected.
+
+    Args:
+        engine: the engine of the ``Database``.
+        table: one of flowactor's tables. They are all in one schema.
+        connection: any connection to the same database.
+
+    Raises:
+        ConfigurationError: the table exists only in schemas that the engine does not search.
+    """
+    schemas = dict(engine.get_execution_options().get("schema_translate_map") or {})
+    if engine.dialect.name == "postgresql" and not schemas.get(table.schema, table.schema):
+        known = _HOMES.setdefault(engine.pool, {})
+        if found := known.get(table.name) or _find_home(engine, table.name, connection):
+            known[table.name] = schemas[table.schema] = found
+    return {"schema_translate_map": schemas}
+
+
+def _find_home(engine: sql.Engine, table: str, connection: sql.Connection) -> str | None:
+    def visible(fresh: sql.Connection) -> str | None:
+        return fresh.exec_driver_sql(home.VISIBLE_SCHEMA.format(table=table)).scalar()
+
+    query = home.ALL_SCHEMAS.format(table=table)
+    schemas: list[str] = list(connection.exec_driver_sql(query).scalars())
+    if not schemas:
+        return None  # the caller's statement will say that the table is missing
+    if schemas == [getattr(engine.dialect, "default_schema_name", None)]:
+        return schemas[0]
+    if found := _on_new_connection(engine, visible):
+        return str(found)
+    raise fa.ConfigurationError(
+        f"the table {table} exists in the schema {schemas[0]!r}, but the engine of the Database"
+        " does not search there, so the relay would not find it. Create flowactor's tables in the"
+        " engine's default schema as well"
+    )
+
+
+def is_same_database(ours: sql.Engine, other: sql.Engine) -> bool:
+    """True if both engines reach one database, possibly by different addresses or drivers."""
+    return _match(ours, other)[0]
+
+
+def is_interchangeable(ours: sql.Engine, other: sql.Engine) -> bool:
+    """True if both engines reach one database, and search the same schemas in it."""
+    return _match(ours, other)[1]
+
+
+def _match(ours: sql.Engine, other: sql.Engine) -> tuple[bool, bool]:
+    if ours.pool is other.pool:
+        return True, True
+    known = _MATCHES.setdefault(ours.pool, WeakKeyDictionary())
+    if other.pool not in known:
+        if ours.dialect.name == other.dialect.name == "postgresql":
+            first, second = (
+                _on_new_connection(each, lambda fresh: fresh.exec_driver_sql(_IDENTITY).one())
+                for each in (ours, other)
+            )
+            known[other.pool] = (first[:2] == second[:2], first == second)
+        else:
+            is_same = _address(ours) == _address(other)
+            known[other.pool] = (is_same, is_same)
+    return known[other.pool]
+
+
+def _address(engine: sql.Engine) -> object:
+    url = engine.url
+    if engine.dialect.name != "sqlite":
+        return engine.dialect.name, url.host, url.port, url.database
+    path = (url.database or ":memory:").removeprefix("file:")
+    is_in_memory = path == ":memory:" or url.query.get("mode") == "memory"
+    is_private = is_in_memory and url.query.get("cache") != "shared"
+    return engine.pool if is_private else os.path.realpath(path)
+
+
+def _on_new_connection(engine: sql.Engine, function: Callable[[sql.Connection], Any]) -> Any:
+    """Use a connection with the engine's listeners, but from outside its pool. The pool may be
+    exhausted, and its connections may still have the settings of a tenant.
+    """
+
+    def use(_: object = None) -> Any:
+        pool = engine.pool.recreate()
+        try:
+            with sql.Connection(engine, pool.connect()) as connection:
+                return function(connection)
+        except engine.dialect.loaded_dbapi.Error as error:
+            raise sql.exc.OperationalError(None, None, error) from error
+        finally:
+            pool.dispose()
+
+    def use_async() -> Any:
+        from sqlalchemy.ext.asyncio import AsyncSession
+
+        return asyncio.run(AsyncSession().run_sync(use))
+
+    return home.without_tenant(use_async if engine.dialect.is_async else use)
+
+
+def name_of(engine: sql.Engine) -> str:
+    """Describe an engine for an error message, without credentials."""
+    return engine.url.set(query={}).render_as_string(hide_password=True)
