@@ -19,17 +19,29 @@ def invoke_like_a_request(call: StepCall) -> bytes:
         return call.invoke_plainly()
     finally:
         _close_old_connections()
+        _leave_tenants()
 
 
 def _close_old_connections() -> None:
+    for connection in _own_connections():
+        with suppress(sys.modules["django.db"].Error):  # Django has dropped the connection anyway
+            connection.close_if_unusable_or_obsolete()
+
+
+def _leave_tenants() -> None:
+    """The next step in this thread must not inherit a tenant of django-tenants."""
+    for connection in _own_connections():
+        if hasattr(connection, "set_schema_to_public"):
+            connection.set_schema_to_public()
+
+
+def _own_connections() -> list[Any]:
     db = sys.modules.get("django.db")
-    if db is not None and hasattr(db, "close_old_connections"):  # it may be importing right now
-        settings = sys.modules["django.conf"].settings
-        if settings.configured:
-            for connection in _used_connections(db):
-                if not _is_foreign(connection):
-                    with suppress(db.Error):  # Django has dropped the connection anyway
-                        connection.close_if_unusable_or_obsolete()
+    if db is None or not hasattr(db, "close_old_connections"):  # it may be importing right now
+        return []
+    if not sys.modules["django.conf"].settings.configured:
+        return []
+    return [each for each in _used_connections(db) if not _is_foreign(each)]
 
 
 def _used_connections(db: Any) -> Any:

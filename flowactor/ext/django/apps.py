@@ -1,10 +1,17 @@
-"""The Django app that owns the two bookkeeping tables."""
+"""The Django app that owns the bookkeeping tables, and its system checks."""
+
+from collections.abc import Iterator
+from typing import Final
 
 from django.apps import AppConfig
+from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 
 from flowactor.ext.django import conf
+
+_POOL_SIZE: Final = 4
+"""The default of psycopg's ``min_size``, which is in turn the default of ``max_size``."""
 
 
 class FlowactorConfig(AppConfig):
@@ -20,7 +27,25 @@ class FlowactorConfig(AppConfig):
 
 def _check_settings(**_: object) -> list[checks.CheckMessage]:
     try:
-        conf.load()
+        config = conf.load()
     except ImproperlyConfigured as error:
         return [checks.Error(str(error), id="flowactor.E001")]
-    return []
+    return list(_check_pools(config))
+
+
+def _check_pools(config: conf.Config) -> Iterator[checks.CheckMessage]:
+    """One node may run all tasks, and each keeps its connection until it ends."""
+    tasks = sum(queue.concurrency or 0 for queue in config.queues)
+    for alias, database in settings.DATABASES.items():
+        if pool := database.get("OPTIONS", {}).get("pool"):
+            options = pool if isinstance(pool, dict) else {}
+            size = options.get("max_size") or options.get("min_size", _POOL_SIZE)
+            if tasks > size:
+                yield checks.Warning(
+                    f"The option 'concurrency' lets {tasks} tasks run at once, but the connection"
+                    f" pool of the database {alias!r} holds only {size} connections. A task that"
+                    " waits too long for a connection fails, and is not retried.",
+                    hint=f"Lower 'concurrency', or raise the pool's 'max_size' to {tasks + 1}, plus"
+                    " the number of other steps that run at once. The outbox uses one connection.",
+                    id="flowactor.W001",
+                )

@@ -10,6 +10,7 @@ from contextlib import (
     nullcontext,
     suppress,
 )
+from typing import Any
 
 import django
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
@@ -66,11 +67,12 @@ def _in_new_process(test_databases: dict[str, str]) -> OwnConnections:
 def _in_own_thread() -> Iterator[None]:
     # In a test, the step may run in the thread of a TestCase, whose transaction must survive.
     foreign = [each for each in db.connections.all(initialized_only=True) if each.in_atomic_block]
-    _borrow_connections()
-    try:
-        yield
-    finally:
-        _close_connections(foreign)
+    with _keeping_the_tests_tenant():
+        _borrow_connections()
+        try:
+            yield
+        finally:
+            _close_connections(foreign)
 
 
 @asynccontextmanager
@@ -79,13 +81,27 @@ async def _in_event_loop() -> AsyncIterator[None]:
     and one connection. The thread is created by the first call.
     """
     async with ThreadSensitiveContext():
-        try:
-            if under_test.NODES:
-                await sync_to_async(_borrow_connections)()
-            yield
-        finally:
-            if SyncToAsync.thread_sensitive_context.get() in SyncToAsync.context_to_thread_executor:
-                await sync_to_async(_close_connections)()
+        with _keeping_the_tests_tenant():
+            try:
+                if under_test.NODES:
+                    await sync_to_async(_borrow_connections)()
+                yield
+            finally:
+                context = SyncToAsync.thread_sensitive_context.get()
+                if context in SyncToAsync.context_to_thread_executor:
+                    await sync_to_async(_close_connections)()
+
+
+@contextmanager
+def _keeping_the_tests_tenant() -> Iterator[None]:
+    """Steps share the connection of a ``TestCase``, on which django-tenants stores the tenant."""
+    shared = [each for node in under_test.NODES for each in node.shared.values()]
+    tenants = [(each, each.tenant) for each in shared if hasattr(each, "set_tenant")]
+    try:
+        yield
+    finally:
+        for connection, tenant in tenants:
+            connection.set_tenant(tenant)
 
 
 def _borrow_connections() -> None:
@@ -95,12 +111,33 @@ def _borrow_connections() -> None:
 
 
 def _close_connections(foreign: Collection[object] = ()) -> None:
+    """Also forget Django's object for each connection, because it may hold the step's tenant."""
     for connection in db.connections.all(initialized_only=True):
         if connection in foreign:
             continue
-        if connection.allow_thread_sharing:  # borrowed from a test
-            del db.connections[connection.alias]
-        else:
+        if not connection.allow_thread_sharing:  # otherwise it is borrowed from a test
             connection.queries_log.clear()
             with suppress(db.Error):  # the connection is gone either way, and the step has ended
-                connection.close()
+                try:
+                    _reset_for_the_pool(connection)
+                finally:
+                    connection.close()
+            if connection.connection is not None:
+                continue  # Django never closes an in-memory database
+        del db.connections[connection.alias]
+
+
+def _reset_for_the_pool(connection: Any) -> None:
+    """Undo the step's ``SET`` statements. Django's pool would pass them on to the next step."""
+    options, driver = connection.settings_dict["OPTIONS"], connection.connection
+    if driver is None or connection.vendor != "postgresql" or not options.get("pool"):
+        return
+    with connection.wrap_database_errors:
+        driver.rollback()
+        driver.autocommit = True
+        driver.execute("RESET ALL; RESET ROLE", prepare=False)
+        # Django sets these only when the pool opens a connection.
+        initial = {"TimeZone": connection.timezone_name, "role": options.get("assume_role")}
+        for name, value in initial.items():
+            if value:
+                driver.execute("SELECT set_config(%s, %s, false)", [name, value])

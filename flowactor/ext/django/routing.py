@@ -1,5 +1,7 @@
 """Finds the database whose transaction decides about a row, and its bookkeeping tables."""
 
+from typing import Any
+
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
@@ -15,8 +17,48 @@ def deciding_alias(using: str | None) -> str | None:
     """
     if using is not None:
         tables_of(using)
-    candidates = (*conf.load().databases, *connections) if using is None else (using,)
-    return next(filter(_is_in_transaction, candidates), None)
+        return using if _is_in_transaction(using) else None
+    databases = conf.load().databases
+    for alias in (*databases, *connections):
+        if _is_in_transaction(alias) and not _is_bystander(alias, databases):
+            return alias
+    return None
+
+
+def _is_bystander(alias: str, databases: tuple[str, ...]) -> bool:
+    """True if the transaction on this database has no say about a row.
+
+    ``ATOMIC_REQUESTS`` opens a transaction on a replica too, and it may still be open while the
+    callbacks of ``on_commit`` run for the database that has decided.
+    """
+    if not databases or alias == databases[0]:
+        return False
+    connection = connections[alias]
+    if _is_replica(connection):
+        return True
+    is_of_request = (
+        connection.settings_dict["ATOMIC_REQUESTS"] and len(connection.atomic_blocks) == 1
+    )
+    return bool(
+        is_of_request and alias not in databases and any(map(_has_just_committed, databases))
+    )
+
+
+def _is_replica(connection: Any) -> bool:
+    settings = connection.settings_dict
+    if settings["TEST"]["MIRROR"]:
+        return True
+    if connection.vendor == "postgresql" and connection.connection is not None:
+        reported = connection.connection.info.parameter_status  # this needs no query
+        return "on" in map(reported, ("in_hot_standby", "default_transaction_read_only"))
+    return connection.vendor == "sqlite" and "mode=ro" in str(settings["NAME"]).partition("?")[2]
+
+
+def _has_just_committed(alias: str) -> bool:
+    """True while Django calls the callbacks of ``on_commit``. It has no public flag for this."""
+    connection = connections[alias]
+    is_calling = getattr(connection, "run_commit_hooks_on_set_autocommit_on", False)
+    return is_calling and connection.connection is not None
 
 
 def _is_in_transaction(alias: str) -> bool:
@@ -38,7 +80,8 @@ def tables_of(alias: str) -> Tables:
     if not databases:
         raise ImproperlyConfigured(
             f"transactions with flowactor need its tables: add {conf.PACKAGE!r} to INSTALLED_APPS,"
-            " and run 'manage.py migrate'"
+            " let your routers migrate it (with django-tenants, list it in SHARED_APPS), and run"
+            " 'manage.py migrate'"
         )
     raise ImproperlyConfigured(
         f"flowactor cannot take part in a transaction on the database {alias!r}, because it has"

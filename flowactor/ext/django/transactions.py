@@ -2,14 +2,16 @@
 
 import functools
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, ParamSpec, Protocol, TypeVar, overload
 
-from django.db import DEFAULT_DB_ALIAS, IntegrityError, transaction
+from django.db import DEFAULT_DB_ALIAS, Error, IntegrityError, connections, transaction
 
 import flowactor as fa
 from flowactor.ext import system
 from flowactor.ext.django import routing
+from flowactor.ext.django.schemas import at_home
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.once import Once, OnceCall
 
@@ -32,6 +34,8 @@ def once(function: Callable[..., Any] | None = None, /, *, using: str = DEFAULT_
     The function runs in a transaction, which also stores its result. A later attempt returns that
     result without calling the function. Outside a step, for example in a unit test, the decorator
     is the same as ``transaction.atomic``.
+
+    If a callback of ``transaction.on_commit`` raises an exception, the step fails without a retry.
 
     Args:
         function: a plain function, when used without parentheses.
@@ -84,27 +88,76 @@ def _is_in_step() -> bool:
 
 
 def _transact(tables: Tables, call: OnceCall, function: Callable[[], Any]) -> Any:
-    with transaction.atomic(tables.alias, durable=True):
-        if _claim(tables, call):
-            result = function()
-            if transaction.get_rollback(tables.alias):
-                raise fa.NonRetryableError(
-                    f"step {call.step} returned, but its transaction is marked for rollback, so"
-                    " nothing is committed. To catch a database error or to undo some writes, use"
-                    " an inner transaction.atomic block"
-                )
-            tables.steps.filter(key=call.key).update(result=call.dump(result))
-            return result
-    return call.load(tables.steps.get(key=call.key).result)
+    alias, commits = tables.alias, list[bool]()
+    is_in_test_case = connections[alias].in_atomic_block
+    try:
+        with _real_transaction(alias):
+            if _claim(tables, call):
+                if not is_in_test_case:  # which never commits, and may count the callbacks
+                    transaction.on_commit(lambda: commits.append(True), alias)
+                result = function()
+                _store(tables, call, result)
+                return result
+    except Exception as error:
+        if commits:
+            raise call.callback_error(error) from error
+        raise
+    with at_home(alias):
+        return call.load(tables.steps.get(key=call.key).result)
+
+
+@contextmanager
+def _real_transaction(alias: str) -> Iterator[None]:
+    """Like ``atomic``, but it also commits if autocommit is off, where ``atomic`` only makes a
+    savepoint. Django calls the callbacks of ``on_commit`` when autocommit is turned on.
+    """
+    connection = connections[alias]
+    is_manual = not connection.in_atomic_block and not connection.get_autocommit()
+    with transaction.atomic(alias, durable=True):
+        yield
+    if is_manual:
+        try:
+            connection.commit()
+        except Error:
+            connection.rollback()  # this drops the callbacks
+            raise
+        try:
+            connection.set_autocommit(True)
+        finally:
+            connection.set_autocommit(False)
+
+
+def _row_of(call: OnceCall) -> dict[str, Any]:
+    ids = {"workflow_id": call.workflow_id, "run_id": call.run_id}
+    return {**ids, "key": call.key, "step": call.step, "at": system.now()}
 
 
 def _claim(tables: Tables, call: OnceCall) -> bool:
     """Insert the row of a step. Returns False if an earlier attempt has committed it."""
-    ids = {"workflow_id": call.workflow_id, "run_id": call.run_id}
-    try:
-        with transaction.atomic(tables.alias):
-            tables.steps.create(**ids, key=call.key, step=call.step, at=system.now())
-    except IntegrityError:
-        tables.steps.filter(key=call.key).exclude(workflow_id=call.workflow_id).update(**ids)
-        return False
+    with at_home(tables.alias):
+        try:
+            with transaction.atomic(tables.alias):
+                tables.steps.create(**_row_of(call))
+        except IntegrityError:
+            others = tables.steps.filter(key=call.key).exclude(workflow_id=call.workflow_id)
+            others.update(workflow_id=call.workflow_id, run_id=call.run_id)
+            return False
     return True
+
+
+def _store(tables: Tables, call: OnceCall, result: object) -> None:
+    if transaction.get_rollback(tables.alias):
+        raise fa.NonRetryableError(
+            f"step {call.step} returned, but its transaction is marked for rollback, so"
+            " nothing is committed. To catch a database error or to undo some writes, use"
+            " an inner transaction.atomic block"
+        )
+    data, steps = call.dump(result), tables.steps
+    with at_home(tables.alias):
+        if connections[tables.alias].vendor == "postgresql":
+            row = steps.model(**_row_of(call), result=data)
+            steps.bulk_create(
+                [row], update_conflicts=True, update_fields=["result"], unique_fields=["key"]
+            )
+        else:
+            steps.filter(key=call.key).update(result=data)

@@ -48,8 +48,23 @@ def _jitter(span: Span) -> float:
     return checked_seconds("Schedule: jitter", span)
 
 
+class _DefaultZone(str):
+    """Marks the default of ``timezone``, so that it can be told from an explicit ``"UTC"``."""
+
+    __slots__ = ()
+
+
+DEFAULT_ZONE: Final[str] = _DefaultZone("UTC")
+
+
+class _Unstored:
+    """What a schedule knows besides its fields, which are stored and compared."""
+
+    __slots__ = ("_is_zone_omitted",)
+
+
 @frozen
-class Schedule:
+class Schedule(_Unstored):
     """Starts runs on a cron schedule or at a fixed interval. Each run's id is ``NAME@TIME``.
 
     ``overlap`` decides what happens when a run is due while an earlier run is still open. The
@@ -94,7 +109,7 @@ class Schedule:
     )
     cron: tuple[str, ...] = field(default=(), kw_only=True, converter=_cron)
     every: float | None = field(default=None, kw_only=True, converter=_every)
-    timezone: str = field(default="UTC", kw_only=True)
+    timezone: str = field(default=DEFAULT_ZONE, kw_only=True)
     overlap: Overlap = field(default="skip", kw_only=True)
     catch_up: float = field(default=3600, kw_only=True, converter=_catch_up)
     jitter: float = field(default=0, kw_only=True, converter=_jitter)
@@ -102,6 +117,9 @@ class Schedule:
     def __attrs_post_init__(self) -> None:
         where = f"schedule {checked_label('schedule', self.name)}"
         Call.from_bytes(self.start)
+        if isinstance(self.timezone, _DefaultZone):
+            object.__setattr__(self, "timezone", "UTC")
+            object.__setattr__(self, "_is_zone_omitted", True)
         if bool(self.cron) == bool(self.every):
             raise InvalidInput(f"{where}: give either cron='0 2 * * *' or every=SECONDS")
         if self.every and self.timezone != "UTC":
@@ -123,6 +141,11 @@ class Schedule:
         """True if the call has the attribute ``polling``, so that tests do not follow its times."""
         filing = self.call.filing
         return filing is not None and decode_attributes(filing.attributes).get("polling") is True
+
+    @property
+    def has_default_timezone(self) -> bool:
+        """True if it was created with ``cron`` but without ``timezone``, and so follows UTC."""
+        return bool(self.cron) and hasattr(self, "_is_zone_omitted")
 
     @property
     def when(self) -> str:

@@ -13,8 +13,9 @@ from django.core.management import call_command
 from django.db import connections
 
 import flowactor as fa
-from flowactor.ext.django import get_client
+from flowactor.ext.django import conf, get_client
 from tests.ext.conftest import HOST, USER, run_postgres_program
+from tests.ext.django.setups import SETUPS, disconnect
 
 SQLITE = {"ENGINE": "django.db.backends.sqlite3", "CONN_MAX_AGE": 600}
 
@@ -62,6 +63,28 @@ def databases(tmp_path_factory, postgres_port):
 @pytest.fixture(params=["default", "postgres"])
 def alias(request, databases):
     return request.param
+
+
+@pytest.fixture
+def configure(databases):
+    """``configure(alias, changes)`` changes the settings of a database for one test."""
+    with pytest.MonkeyPatch.context() as patch:
+
+        def change(alias, changes):
+            disconnect()
+            for name, value in changes.items():
+                patch.setitem(connections.settings[alias], name, value)
+            return alias
+
+        yield change
+        disconnect()
+    conf.load.cache_clear()
+
+
+@pytest.fixture(params=SETUPS)
+def setup(request, configure):
+    """The alias of a database with each set-up of ``setups.py``."""
+    return configure(*request.param)
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,5 @@
 import asyncio
+import functools
 import threading
 from dataclasses import dataclass
 from decimal import Decimal
@@ -28,7 +29,6 @@ def book(alias: str, case: str) -> Receipt:
     start(fa.call(echo.run, case), id=f"after-{case}-{fa.step_info().attempt}")
     if fa.step_info().attempt == 1:
         raise ConnectionError("before the commit")
-    transaction.on_commit(lambda: 1 / 0, using=alias)
     return Receipt(entry.id, Decimal("4.50"))
 
 
@@ -37,10 +37,21 @@ def give_up(alias: str, case: str) -> None:
     transaction.set_rollback(True, using=alias)
 
 
+def failing_after_the_commit(function):
+    @functools.wraps(function)
+    def step(*args):
+        result = function(*args)
+        if fa.step_info().attempt == 2:
+            raise ConnectionError("after the commit")
+        return result
+
+    return step
+
+
 def per_database(function):
     return {
         alias: fa.step(name=f"{function.__name__}_{alias}", retry=QUICKLY)(
-            once(using=alias)(function)
+            failing_after_the_commit(once(using=alias)(function))
         )
         for alias in ("default", "postgres")
     }

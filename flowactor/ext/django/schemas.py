@@ -1,0 +1,82 @@
+"""Leads queries to flowactor's own tables, whichever tenant is selected. See ``ext.home``."""
+
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+
+from flowactor.ext import home
+
+_HOMES: Final[dict[tuple[str, ...], str]] = {}
+"""The schemas that have been found, by alias, address of the database and table."""
+_TABLE: Final = re.compile(r'\b(FROM|INTO|UPDATE) (?="flowactor_\w+")')
+
+
+@contextmanager
+def at_home(alias: str) -> Iterator[None]:
+    """Add the schema to flowactor's tables in the queries of this block. A model cannot name a
+    schema, and django-tenants would undo a change of the ``search_path`` before each query.
+
+    Raises:
+        ImproperlyConfigured: only the schemas of tenants have the tables.
+    """
+    connection = connections[alias]
+    if connection.vendor != "postgresql" or (schema := home_of(alias)) is None:
+        yield
+        return
+    prefix = '"{}".'.format(schema.replace('"', '""').replace("%", "%%"))
+
+    def qualify(execute: Callable[..., Any], sql: str, *rest: object) -> Any:
+        return execute(_TABLE.sub(lambda found: found[0] + prefix, sql), *rest)
+
+    with connection.execute_wrapper(qualify):
+        yield
+
+
+def home_of(alias: str, table: str = "") -> str | None:
+    """Return the schema of one of flowactor's tables in a PostgreSQL database, or None if the table
+    does not exist. Raises like ``at_home``.
+    """
+    table = table or apps.get_model("flowactor", "Start")._meta.db_table  # noqa: SLF001
+    connection = connections[alias]
+    key = (alias, table, *(str(connection.settings_dict[x]) for x in ("HOST", "PORT", "NAME")))
+    if key not in _HOMES:
+        schemas = _query(connection, home.ALL_SCHEMAS.format(table=table))
+        if not schemas:
+            return None
+        _HOMES[key] = "public" if schemas == ["public"] else _visible_schema(connection, table)
+    return _HOMES[key]
+
+
+def _visible_schema(connection: Any, table: str) -> str:
+    """Ask a connection from outside Django's pool, which may be exhausted."""
+
+    def ask() -> list[str]:
+        options = {**connection.settings_dict["OPTIONS"], "pool": False}
+        settings = {**connection.settings_dict, "OPTIONS": options}
+        fresh = connections[connection.alias] = type(connection)(settings, connection.alias)
+        try:
+            with fresh.cursor():  # this is when django-tenants sets the search path
+                return _query(fresh, home.VISIBLE_SCHEMA.format(table=table))
+        finally:
+            fresh.close()
+
+    if found := home.without_tenant(ask):
+        return found[0]
+    raise ImproperlyConfigured(
+        f"a new connection to the database {connection.alias!r} does not find the table {table},"
+        " because only other schemas have it, so nodes would not find it either. Migrate the app"
+        " 'flowactor' in the default schema. With django-tenants, list it in SHARED_APPS"
+    )
+
+
+def _query(connection: Any, sql: str) -> list[str]:
+    """This bypasses Django's log of queries, where it would upset ``assertNumQueries``."""
+    connection.ensure_connection()
+    with connection.wrap_database_errors, connection.connection.cursor() as cursor:
+        cursor.execute(sql)
+        return [schema for (schema,) in cursor.fetchall()]

@@ -1,0 +1,35 @@
+"""The ways in which real projects configure a database. The fixture ``setup`` gives each."""
+
+import pytest
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.utils import CursorWrapper
+from psycopg import IsolationLevel
+
+POOL = {"OPTIONS": {"pool": {"min_size": 1}}, "CONN_MAX_AGE": 0}
+SERIALIZABLE = {"OPTIONS": {"isolation_level": IsolationLevel.SERIALIZABLE}}
+SETUPS = [
+    pytest.param(("default", {}), id="plain-sqlite"),
+    pytest.param(("postgres", {}), id="plain-postgres"),
+    pytest.param(("default", {"AUTOCOMMIT": False}), id="manual-sqlite"),
+    pytest.param(("postgres", {"AUTOCOMMIT": False}), id="manual-postgres"),
+    pytest.param(("postgres", POOL), id="pool-postgres"),
+    pytest.param(("postgres", SERIALIZABLE), id="serializable-postgres"),
+]
+
+
+def disconnect():
+    """Close this thread's connections and the pool, which a child process must not share."""
+    connections.close_all()
+    connections["postgres"].close_pool()
+
+
+def watch_statements(tick):
+    """For ``killing.is_killed``."""
+
+    def watch(cls, name):
+        original = getattr(cls, name)
+        setattr(cls, name, lambda *args, **kwargs: tick() or original(*args, **kwargs))
+
+    watch(CursorWrapper, "execute")
+    watch(BaseDatabaseWrapper, "commit")

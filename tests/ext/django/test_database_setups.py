@@ -1,0 +1,142 @@
+"""``once`` and ``start`` keep their promises however the databases are configured."""
+
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections, transaction
+from django.test import override_settings
+
+import flowactor as fa
+from flowactor.ext.django import once, routing
+from flowactor.ext.django.hook import OwnConnections
+from flowactor.testing import step_attempt
+from tests.ext.django import setups
+from tests.ext.django.shop.models import Entry
+from tests.ext.killing import is_killed
+
+pytestmark = pytest.mark.processes
+
+
+def attempt(step, *args, key, number=1):
+    hook = OwnConnections()(fa.Invocation("step", "test"))
+    with step_attempt(attempt=number, idempotency_key=key), hook:
+        return step(*args)
+
+
+def count(alias, case):
+    return attempt(Entry.objects.using(alias).filter(case=case).count, key="count")
+
+
+def test_once_is_killed_at_every_statement(setup, request):
+    """The next attempt always ends with exactly one write, and returns its result."""
+
+    @once(using=setup)
+    def write(case: str) -> int:
+        Entry.objects.using(setup).create(case=case)
+        return fa.step_info().attempt
+
+    winners = []
+    for number in itertools.count():
+        key = f"{request.node.callspec.id}-{number}"
+        setups.disconnect()
+        if not is_killed(number, lambda k=key: attempt(write, k, key=k), setups.watch_statements):
+            break
+        winners.append(attempt(write, key, key=key, number=2))
+        assert count(setup, key) == 1
+    assert (winners[0], winners[-1]) == (2, 1)
+
+
+def test_a_callback_that_fails_fails_the_step_for_good(setup, request):
+    """Callbacks run after the commit. A retry would return the result without calling them."""
+    key, seen = request.node.name[-40:], []
+
+    @once(using=setup)
+    def write() -> None:
+        Entry.objects.using(setup).create(case=key)
+        transaction.on_commit(lambda: 1 / 0, setup, robust=True)
+        transaction.on_commit(lambda: seen.append("called"), setup)
+        transaction.on_commit([].pop, setup)
+
+    with pytest.raises(fa.NonRetryableError, match=r"has committed .* IndexError"):
+        attempt(write, key=key)
+    assert (count(setup, key), seen) == (1, ["called"])
+
+
+def test_steps_do_not_conflict_at_serializable(configure):
+    """PostgreSQL scans a small table as a whole, so the steps must not read it."""
+    alias, together = configure("postgres", setups.SERIALIZABLE), threading.Barrier(4)
+    with connections[alias].cursor() as cursor:
+        cursor.execute("ANALYZE")
+
+    def meet(execute, *args):
+        """All four store their results before the first one commits."""
+        result = execute(*args)
+        together.wait(10)
+        return result
+
+    @once(using=alias)
+    def write() -> None:
+        Entry.objects.using(alias).create(case="together")
+        together.wait(10)
+        connections[alias].execute_wrappers.append(meet)
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda key: attempt(write, key=f"together-{key}"), "abcd"))
+    assert count(alias, "together") == 4
+
+
+def test_no_step_inherits_settings_through_the_pool(configure):
+    """A ``once`` step may select a schema without our tables. Django's time zone is kept."""
+    alias = configure("postgres", {**setups.POOL, "TIME_ZONE": "Asia/Tokyo"})
+
+    @once(using=alias)
+    def step(first: str) -> list:
+        with connections[alias].cursor() as cursor:
+            cursor.execute(first)
+            settings = (f"current_setting('{x}')" for x in ("search_path", "app.id", "TimeZone"))
+            cursor.execute(f"SELECT pg_backend_pid(), {', '.join(settings)}")
+            return list(cursor.fetchone())
+
+    first = attempt(step, "SET search_path TO acme; SET app.id TO 'acme'", key="pool-1")
+    assert first[1:] == ["acme", "acme", "Asia/Tokyo"]
+    second = attempt(step, "SELECT 1", key="pool-2")
+    assert second == [first[0], '"$user", public', "", "Asia/Tokyo"]
+
+
+@pytest.mark.parametrize(
+    ("replica", "changes"),
+    [
+        ("archive", {}),
+        ("legacy", {"TEST": {"MIRROR": "default"}}),
+        ("postgres", {"OPTIONS": {"options": "-c default_transaction_read_only=on"}}),
+    ],
+    ids=["unmigrated", "mirror", "read-only"],
+)
+def test_a_replica_has_no_say_in_on_commit(configure, replica, changes):
+    """``ATOMIC_REQUESTS`` still has a transaction open there."""
+    configure(replica, {"ATOMIC_REQUESTS": True, **changes})
+    found = []
+    with transaction.atomic(replica), transaction.atomic():
+        transaction.on_commit(lambda: found.append(routing.deciding_alias(None)))
+    assert found == [None]
+
+
+def test_a_request_on_a_database_without_an_outbox_still_counts(configure):
+    """Outside ``on_commit``, the view may write there and roll back."""
+    alias = configure("archive", {"ATOMIC_REQUESTS": True})
+    with transaction.atomic(alias), pytest.raises(ImproperlyConfigured, match="'archive'"):
+        routing.tables_of(routing.deciding_alias(None))
+
+
+@pytest.mark.parametrize(
+    ("pool", "warnings"), [(True, 1), ({"max_size": 10}, 1), ({"min_size": 11}, 0), (False, 0)]
+)
+def test_a_check_compares_the_concurrency_with_the_pool(configure, pool, warnings):
+    """The project's two queues run up to 11 tasks."""
+    configure("postgres", {"OPTIONS": {"pool": pool}, "CONN_MAX_AGE": 0})
+    with override_settings(FLOWACTOR={}):
+        assert [each.id for each in checks.run_checks()] == ["flowactor.W001"] * warnings
