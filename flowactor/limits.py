@@ -66,7 +66,9 @@ HANDSHAKES_MAX: Final = 256
 others: so whoever connects and says nothing does not keep others out.
 """
 CERTIFICATE_LOOK_SECONDS: Final = 2.0
-"""How often a node looks for changed files of certificates and tokens."""
+"""How often a node looks for changed files of certificates."""
+TOKEN_LOOK_SECONDS: Final = 0.25
+"""How often the token of a silent connection, or of a request that waits, is checked again."""
 CERTIFICATE_WARNING_SECONDS: Final = 21 * 86_400.0
 """A certificate is reported from three weeks before its end."""
 RECONNECT_SECONDS_MIN: Final = 0.05
@@ -607,6 +609,8 @@ WEB_LOGINS_MAX: Final = 64
 """Logins with one token on one node. A new one ends the oldest."""
 WEB_FORM_BYTES_MAX: Final = 1024 * 1024
 """The largest form that a page of the dashboard accepts. It may have the arguments of a signal."""
+WEB_FORM_FIELDS_MAX: Final = 10_000
+"""The fields of a form. The dashboard shows at most 2,000 controls, with up to four fields each."""
 WEB_LOGIN_FORM_BYTES_MAX: Final = 16 * 1024
 """The largest form that is accepted without a login. It has a token and the address of a page."""
 WEB_HEAD_BYTES_MAX: Final = 32 * 1024

@@ -15,6 +15,7 @@ from attrs import Factory, define, frozen
 from flowactor.client.bulk_forks import BulkForks
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.connection.system import SystemEntropy
+from flowactor.cluster.api.built_in_rights import role_for
 from flowactor.cluster.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
 from flowactor.cluster.protocol.calls import UpdateRunJson, UpdateState
 from flowactor.cluster.protocol.requests import Answer, Mutation, Request, SignalJson
@@ -33,6 +34,7 @@ from flowactor.identity import SessionId
 from flowactor.limits import BULK_AT_ONCE, BULK_REFUSALS_MAX, BULK_RUNS_MAX, PAGE_ITEMS_MAX
 from flowactor.machine.replies import Done
 from flowactor.machine.requests import CONTROLS, SignalRun
+from flowactor.security import Role
 from flowactor.workflow import RetryPolicy, query, step, summary, time_ns, workflow
 from flowactor.workflow.app import built_in
 
@@ -92,10 +94,15 @@ class OwnNode:
 @step(name="flowactor.list_runs", retry=_RETRY)
 async def list_runs(order: bytes, after: _Listed | None) -> list[_Listed]:
     """The next page of the selection."""
-    place = None if after is None else ListPlace(*after)
-    body = SelectRuns(records.decode(order).criteria, PAGE_ITEMS_MAX, 0, place)
-    page = expect(await RequestSender(OwnNode(), SystemEntropy()).send_read(body, 0), SelectedRuns)
-    return [(run.started_ns, run.workflow_id, run.run_id) for run in page.runs]
+    criteria, sender = records.decode(order).criteria, RequestSender(OwnNode(), SystemEntropy())
+    while True:
+        body = SelectRuns(criteria, PAGE_ITEMS_MAX, 0, None if after is None else ListPlace(*after))
+        runs = expect(await sender.send_read(body, 0), SelectedRuns).runs
+        # The caller's role was checked only for the types that the criteria name.
+        allowed = [x for x in runs if criteria.types or role_for(x.workflow_type) is Role.OPERATOR]
+        if allowed or not runs:
+            return [(run.started_ns, run.workflow_id, run.run_id) for run in allowed]
+        after = (runs[-1].started_ns, runs[-1].workflow_id, runs[-1].run_id)
 
 
 @step(name="flowactor.act_on_runs", retry=_RETRY)

@@ -10,16 +10,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+import trio
+
 from flowactor.cluster.api.access import Access
-from flowactor.cluster.api.client_connection import serve_client
+from flowactor.cluster.api.client_connection import refuse_unanswered, serve_client
+from flowactor.cluster.api.token_connection import REVOKED, TokenConnections
 from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.peers.disk_marks import OLD_COPY, DiskMarks
-from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.protocol.validation import Serve, readable_at
 from flowactor.cluster.protocol.workers import WORKER_FACT, WORKER_PROTOCOL
 from flowactor.cluster.runs.workers import WorkerPool
-from flowactor.cluster.service.context import rejection_of
-from flowactor.errors import FlowactorError, Refused, Unavailable
+from flowactor.errors import Refused
 from flowactor.identity import NodeId
 from flowactor.observability.events import AccountRefused, ForeignCluster, Observer
 from flowactor.placement import Topology
@@ -61,7 +62,7 @@ class ConnectionAcceptor:
         audits_all: bool = False,
     ) -> None:
         self._anonymous: Final = EVERYTHING if audits_all else None
-        self._tokens: Final = tokens
+        self._tokens: Final = None if tokens is None else TokenConnections(tokens)
         self._workers: Final = workers
         self._hello: Final = hello
         self._links: Final = links
@@ -91,21 +92,55 @@ class ConnectionAcceptor:
             self._links.greeted(theirs)
         if theirs.role == PEER:
             await self._links.use_incoming(NodeId(theirs.node), connection, self._serve)
-        elif theirs.role == CLIENT and WORKER_FACT in facts_of(theirs):
-            rights = partial(self._account_of, certified, theirs)
-            await self._workers.serve(connection, rights, level_of(theirs))
+        elif theirs.role == CLIENT and "token" in facts_of(theirs):
+            await self._serve_token(connection, theirs)
         elif theirs.role == CLIENT:
-            level = level_of(theirs)
-            serve = readable_at(level, self._serve)
-            if "token" in facts_of(theirs):
-                serve = partial(self._serve_token, connection.remote, theirs, serve)
-            elif not is_own_program and (account := certified or self._anonymous):
-                serve = Access(account, serve, self._observer, connection.remote).request
-            self.clients += 1
-            try:
-                await serve_client(connection, serve, self._observer, level)
-            finally:
-                self.clients -= 1
+            is_worker = WORKER_FACT in facts_of(theirs)
+            account = None if is_own_program and not is_worker else certified or self._anonymous
+            await self._serve_account(connection, theirs, account)
+
+    async def watch_tokens(self) -> None:
+        """Close the connections whose tokens are revoked. Runs as long as the node."""
+        if self._tokens is None:
+            await trio.lowlevel.checkpoint()
+        else:
+            await self._tokens.watch()
+
+    async def _serve_account(
+        self,
+        connection: Connection,
+        theirs: Hello,
+        account: Account | None,
+        unanswered: dict[int, bool] | None = None,
+    ) -> None:
+        """Serve a client or a worker. Without an account, nothing is checked or audited."""
+        level = level_of(theirs)
+        if WORKER_FACT in facts_of(theirs):
+            await self._workers.serve(connection, account or EVERYTHING, level)
+            return
+        serve = readable_at(level, self._serve)
+        if account is not None:
+            serve = Access(account, serve, self._observer, connection.remote).request
+        self.clients += 1
+        try:
+            await serve_client(connection, serve, self._observer, level, unanswered)
+        finally:
+            self.clients -= 1
+
+    async def _serve_token(self, connection: Connection, theirs: Hello) -> None:
+        """Serve a connection until its token is revoked or changed. After a change, the other side
+        connects again and repeats its requests, so the new rights decide.
+        """
+        account, reason = self._token_of(theirs), REVOKED
+        if self._tokens is not None and account and not _why_no_worker(account, theirs):
+            unanswered: dict[int, bool] = {}
+            with self._tokens.guarded(connection, facts_of(theirs)["token"], account) as guarded:
+                await self._serve_account(guarded, theirs, account, unanswered)
+            if (reason := guarded.refusal) == REVOKED:
+                await refuse_unanswered(connection, unanswered, Refused(reason))
+        name, role = (account.name, account.role.value) if account else (EVERYTHING.name, "")
+        self._observer(AccountRefused(name, role, connection.remote, "use token", "", reason))
+        await connection.aclose(reason)
 
     def _refusal_for(self, remote: str, certified: Account | None, theirs: Hello) -> str | None:
         if theirs.role == CLIENT:
@@ -124,28 +159,6 @@ class ConnectionAcceptor:
         self._observer(AccountRefused(name, role, remote, "connect", "", reason))
         return reason
 
-    async def _serve_token(
-        self, remote: str, theirs: Hello, serve: Serve, request: Request
-    ) -> Answer:
-        """Answer with the rights that the token has when the answer is ready. A request may wait
-        for a long time, and the token may be revoked or changed meanwhile.
-        """
-        account, may_be_applied = self._token_of(theirs), False
-        if account is not None:
-            answer = await Access(account, serve, self._observer, remote).request(request)
-            before, account = account, self._token_of(theirs)
-            if account == before:
-                return answer
-            may_be_applied = request.body.needs is not Role.READER
-        error: FlowactorError
-        if account is None:
-            error = Refused("this node does not know the token any more")
-            self._observer(AccountRefused(EVERYTHING.name, "", remote, "use token", "", str(error)))
-        else:  # the client retries, and the new rights decide
-            error = Unavailable("the rights of the token changed while the request was waiting")
-        error.outcome_unknown = may_be_applied
-        return rejection_of(error)
-
     def _account_of(self, certified: Account | None, theirs: Hello) -> Account | None:
         """The rights of a client or worker; None if its token is unknown."""
         return self._token_of(theirs) if "token" in facts_of(theirs) else certified or EVERYTHING
@@ -153,7 +166,7 @@ class ConnectionAcceptor:
     def _token_of(self, theirs: Hello) -> Account | None:
         """The account of the token in a hello. It replaces the certificate's account."""
         token = facts_of(theirs).get("token")
-        return None if token is None or self._tokens is None else self._tokens.find(token)
+        return None if token is None or self._tokens is None else self._tokens.tokens.find(token)
 
     def _gone(self, theirs: Hello) -> str:
         """Return why the peer can never take part again with its data directory, or ""."""

@@ -42,6 +42,12 @@ if TYPE_CHECKING:
 COMPRESS_BYTES_MIN: Final = 1024
 """Smaller values gain too little from compression to be worth the time."""
 
+KEY_LACKING: Final = (
+    "stores no values and executes no runs until it has the cluster's key: copy the key file to it"
+    " with `flowactor keys import`, run `flowactor keys use`, and start it with --keys"
+)
+"""What is said about a node for which ``Sealer.lacks_key`` is true."""
+
 HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps("fa.sealed")
 """Bytes that do not contain this have no envelope anywhere inside them."""
 
@@ -150,6 +156,8 @@ class Sealer:
 
     Attributes:
         is_on: True if it has keys or compresses. Otherwise ``seal`` need not be called.
+        peer_keys: the ids of the keys that other members of the cluster have in use. An id is empty
+            if it cannot be in this ring.
     """
 
     def __init__(
@@ -162,6 +170,7 @@ class Sealer:
         self.keys: Final = keys
         self.compress: Final = compress
         self.is_on: Final = keys is not None or compress
+        self.peer_keys: tuple[str, ...] = ()
         self._token_hex: Final = token_hex
         self._unused: Final[list[tuple[_Key, bytes, AESGCM]]] = []
         self._missed: Final[dict[str, bytes]] = {}
@@ -176,7 +185,16 @@ class Sealer:
     @property
     def encrypts(self) -> bool:
         """True if a key is in use for new values."""
-        return self.keys is not None and self.keys.ring.active is not None
+        return self.keys is not None and self._key_in_use(self.keys.ring) is not None
+
+    @property
+    def lacks_key(self) -> bool:
+        """True if other members encrypt and this node cannot, so it must not store values."""
+        return bool(self.peer_keys) and not self.encrypts
+
+    def _key_in_use(self, ring: KeyRing) -> str | None:
+        """While encryption is being turned on or off, a node follows the members that encrypt."""
+        return ring.active or next((each for each in self.peer_keys if each in ring.secrets), None)
 
     @property
     def missing(self) -> tuple[str, ...]:
@@ -204,9 +222,9 @@ class Sealer:
         if not data:
             return data
         ring = None if self.keys is None else self.keys.ring
-        if ring is None or ring.active is None:
+        if ring is None or (key_id := ring.active or self._key_in_use(ring)) is None:
             return self._compressed_only(data, is_start=is_start)
-        key = _prepared(ring.active, ring.secrets[ring.active])
+        key = _prepared(key_id, ring.secrets[key_id])
         body = data
         if self.compress and len(data) >= COMPRESS_BYTES_MIN:
             body = min(data, zlib.compress(data, _ZLIB_LEVEL), key=len)

@@ -285,6 +285,10 @@ LIBRARY_ERRORS: Final = 7
 """In runs that start at this level or a later one, validation errors and HTTP errors keep their
 contents, and an attribute of an error that was not stored is not replaced by a string.
 """
+STEP_HOLDERS: Final = 7
+"""In runs that start at this level or a later one, the log records which worker was lent a step,
+and only that worker may adopt it.
+"""
 LASTING_VERSIONS: Final = 7
 """From this level on, a deleted variable keeps its version, so no version is used twice."""
 OWN_CHILDREN: Final = 7

@@ -6,11 +6,15 @@ from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Final, TypeVar
 
+from flowactor.codec import records
 from flowactor.codec.sealing import Sealer, is_sealed, key_id_of, plain_size
 from flowactor.errors import UnsealError
 from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD
+from flowactor.machine.entries import ClientOperation
 from flowactor.machine.failures import Failure
+from flowactor.machine.interaction.heartbeats import ReportProgress
+from flowactor.machine.operations import Advance, FailAttempt, KeepResult, ParkRun
 from flowactor.machine.queues.counts import SCHEDULE_COUNTS
 from flowactor.machine.record_values import Conversion, converted
 from flowactor.machine.sealed_failures import is_sealed_failure, open_failure, seal_failure
@@ -48,6 +52,15 @@ def sealed_copy(record: T, sealer: Sealer) -> T:
     sealing = _sealing(sealer, ())
     payload, start_input = partial(once, sealing.payload), partial(once, sealing.start_input)
     return converted(record, Conversion(payload, start_input, sealing.failure))
+
+
+def has_new_values(operation: bytes) -> bool:
+    """True if an encoded operation has values that the node which proposes it would have to seal.
+    Other operations only copy what is stored already.
+    """
+    record = records.decode(operation)
+    is_new = isinstance(record, ClientOperation | Advance | ReportProgress | KeepResult)
+    return isinstance(record, FailAttempt | ParkRun) or (is_new and plain_bytes(record) > 0)
 
 
 def opened(record: T, sealer: Sealer) -> T:

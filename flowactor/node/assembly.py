@@ -54,7 +54,7 @@ from flowactor.identity import GroupId, NodeId
 from flowactor.limits import LOOK_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node.identity import identify_node
-from flowactor.node.key_checks import EncryptionMarker
+from flowactor.node.key_checks import EncryptionMarker, PeerKeys
 from flowactor.node.membership import Membership
 from flowactor.node.sealing import watch_sealing
 from flowactor.node_config import NodeConfig, World, open_inspector, open_sealer
@@ -165,7 +165,7 @@ class Assembly:
             closing.callback(self._note_end)
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
-                await self._identify(nursery, disk)
+                await self._identify(nursery, disk, marker)
                 marker.update()
                 closing.callback(marker.update)  # a key may have come into use a moment ago
                 self._open_executors(nursery, host, closing)
@@ -229,7 +229,7 @@ class Assembly:
 
     # -- creating the parts -----------------------------------------------------------------------
 
-    async def _identify(self, nursery: trio.Nursery, disk: Disk) -> None:
+    async def _identify(self, nursery: trio.Nursery, disk: Disk, marker: EncryptionMarker) -> None:
         """Bind the address, and find out which member of which cluster this node is."""
         config, world = self._config, self._world
         self.address = await nursery.start(world.transport.serve, config.listen, self._accept)
@@ -241,6 +241,7 @@ class Assembly:
             observer=self._observe,
             failure=self.failure,
             sealer=self.sealer,
+            peer_keys=PeerKeys(self.sealer, marker, self._observe),
         )
         self._clocks = WallClocks(self.node_id, world.clock, self._observe)
 
@@ -321,6 +322,7 @@ class Assembly:
         self.metrics.admission, self.metrics.workers = router.admission, self.workers
         self.metrics.attach(identity, replicas, links, acceptor, self.steps, self._code, home)
         nursery.start_soon(self.workers.run, name="workers")
+        nursery.start_soon(acceptor.watch_tokens, name="tokens")
         self._acceptor.set(acceptor)
         return home
 

@@ -2,20 +2,25 @@
 
 A node that has encrypted remembers that in its data directory. A new node, and a process that
 shares a node, compare their keys with the hello of a node that is already running. Running members
-never stop each other, because they differ while encryption is being turned on or off.
+never stop each other, which could cost the cluster its majority. Instead, a member learns from the
+hellos of its peers that they encrypt. It then uses their key, or stores no values if it lacks it.
 """
 
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from flowactor.codec.sealing import Sealer
+from flowactor.codec.sealing import KEY_LACKING, Sealer
 from flowactor.errors import ConfigurationError
+from flowactor.observability.connection_events import KeysProblem
+from flowactor.observability.events import Observer
 from flowactor.security.keys import KeyRing, fingerprint
 from flowactor.storage.directory import ENCRYPTED_FILE
 from flowactor.transport import Hello, facts_of
 
 _FACT: Final = "keys"
+_KEY_FACT: Final = "key"
 _OPTION: Final = "--keys (keys= in Python)"
 
 
@@ -30,7 +35,7 @@ class EncryptionMarker:
 
     def check(self) -> None:
         """Raise ``ConfigurationError`` if this node used to encrypt, but would not do so now."""
-        if self._path is None or self._sealer.encrypts or not self._path.exists():
+        if self._path is None or key_facts(self._sealer.ring) or not self._path.exists():
             return
         raise ConfigurationError(
             f"the values in {self._path.parent} are encrypted, but {_remedy(self._sealer.ring)}."
@@ -38,8 +43,9 @@ class EncryptionMarker:
         )
 
     def update(self) -> None:
-        """Create the marker if the node encrypts."""
-        if self._path is not None and self._sealer.encrypts and not self._path.exists():
+        """Create the marker if the node has a key in use, or needs one."""
+        needs_key = key_facts(self._sealer.ring) or self._sealer.lacks_key
+        if self._path is not None and needs_key and not self._path.exists():
             with suppress(OSError):  # a node runs even on a full disk, and the next call retries
                 self._path.touch()
 
@@ -51,9 +57,39 @@ class EncryptionMarker:
         self._path = None
 
 
+class PeerKeys:
+    """Tells a node's sealer which keys the other members had in use at their last hello."""
+
+    def __init__(self, sealer: Sealer, marker: EncryptionMarker, observer: Observer) -> None:
+        self._sealer: Final = sealer
+        self._marker: Final = marker
+        self._observer: Final = observer
+        self._keys: Final[dict[int, str]] = {}
+
+    def on_greeted(self, theirs: Hello) -> None:
+        """Must be called before any message is sent to this peer."""
+        facts, ring, lacked = facts_of(theirs), self._sealer.ring, self._sealer.lacks_key
+        self._keys.pop(theirs.node, None)
+        if _FACT in facts:
+            is_copy = ring is not None and facts[_FACT] == _family(ring)
+            self._keys[theirs.node] = facts.get(_KEY_FACT, "") if is_copy else ""
+        self._sealer.peer_keys = tuple(self._keys.values())
+        if self._sealer.lacks_key and not lacked:
+            self._marker.update()
+            self._observer(KeysProblem(f"node {theirs.node} encrypts, so this node {KEY_LACKING}"))
+
+    def forget(self, gone: Iterable[int]) -> None:
+        """Forget the nodes that have left the cluster."""
+        for node in gone:
+            self._keys.pop(node, None)
+        self._sealer.peer_keys = tuple(self._keys.values())
+
+
 def key_facts(ring: KeyRing | None) -> dict[str, str]:
-    """What a node adds to its hello: if it encrypts, the fingerprint of its key file."""
-    return {_FACT: _family(ring)} if ring and ring.active else {}
+    """What a node adds to its hello if it has a key in use: that key's id, and the fingerprint of
+    its key file.
+    """
+    return {_FACT: _family(ring), _KEY_FACT: ring.active} if ring and ring.active else {}
 
 
 def check_new_node(ring: KeyRing | None, member: Hello) -> None:

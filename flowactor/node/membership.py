@@ -18,7 +18,7 @@ from flowactor.concurrency import Promise
 from flowactor.errors import ConfigurationError, Refused, StorageError, StorageFull, StorageRefused
 from flowactor.identity import NodeId
 from flowactor.limits import RESEND_SECONDS
-from flowactor.node.key_checks import check_new_node, key_facts
+from flowactor.node.key_checks import PeerKeys, check_new_node, key_facts
 from flowactor.node_config import World
 from flowactor.observability.events import Observer, StorageFailed
 from flowactor.placement import NodeState, Topology
@@ -37,6 +37,7 @@ class Membership:
         incarnation: a random id of this start of the node.
         failure: failing this promise stops the node with that error.
         sealer: has the keys of this node.
+        peer_keys: learns which keys the other members use.
 
     Attributes:
         has_groups: set once the topology contains this node and an execution group.
@@ -58,7 +59,9 @@ class Membership:
         observer: Observer,
         failure: Promise[None],
         sealer: Sealer,
+        peer_keys: PeerKeys,
     ) -> None:
+        self._peer_keys: Final = peer_keys
         self.disk: Final = disk
         self.identity = identity
         self._incarnation: Final = incarnation
@@ -114,6 +117,7 @@ class Membership:
 
     def on_greeted(self, theirs: Hello) -> None:
         """Called when another node and this one have accepted each other."""
+        self._peer_keys.on_greeted(theirs)
         self._bootstrap.on_greeted(theirs)
         self.disk_marks.on_greeted(theirs)
 
@@ -180,6 +184,7 @@ class Membership:
         nodes = [node for node in topology.nodes_in_order() if not node.state.is_gone]
         addresses = {node.id: node.address for node in nodes}
         disks = {node.id: node.disk for node in nodes}
+        self._peer_keys.forget(node.id for node in topology.nodes.values() if node.state.is_gone)
         learned = evolve(self.identity, addresses=addresses, disks=disks)
         if learned != self.identity:
             self._bootstrap.add_disks(disks)

@@ -11,7 +11,7 @@ from flowactor.codec.sealing import Sealer
 from flowactor.errors import ConfigurationError
 from flowactor.identity import GroupId
 from flowactor.machine.level import SEALED_VALUES
-from flowactor.node.key_checks import EncryptionMarker
+from flowactor.node.key_checks import EncryptionMarker, key_facts
 from flowactor.placement import Topology
 from flowactor.placement.level_hold import is_level_held
 
@@ -36,6 +36,8 @@ async def watch_sealing(
         sealer.refresh()
         marker.update()
         if sealer.ring is not ring:
+            if bool(key_facts(ring)) != bool(key_facts(sealer.ring)):
+                links.reconnect()  # the next hello tells each peer
             ring = sealer.ring
             for runtime in runtimes.values():
                 runtime.run_actors.keys_changed()

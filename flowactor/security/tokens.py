@@ -11,6 +11,7 @@ hash, however fast the hash is. To take a token back, delete its line.
 import hmac
 import json
 import os
+import re
 from codecs import BOM_UTF16_BE
 from collections.abc import Callable
 from contextlib import suppress
@@ -28,6 +29,13 @@ PREFIX: Final = "flowactor_"
 """Programs that look for leaked secrets find tokens by it."""
 TOKEN_BYTES: Final = 32
 _FIELDS: Final = {"name", "role", "types", "sha256"}
+_SECRET: Final = re.compile(rf"{PREFIX}[0-9a-f]{{8,}}|[0-9a-f]{{32}}(_|%5[Ff])[\w%-]*")
+"""The token of an account or of a promise, even if its end is cut off."""
+
+
+def without_tokens(text: str) -> str:
+    """A caller's text, such as the path of a URL, in a form that may be logged."""
+    return _SECRET.sub("{token}", text)
 
 
 def new_token(random_hex: str) -> str:
@@ -152,13 +160,17 @@ class TokenFile:
 
     def find(self, token: str) -> Account | None:
         """The account of a token, or None. A changed file counts at once."""
+        return self.current().find(token)
+
+    def current(self) -> Tokens:
+        """The valid tokens. This is a different object after each change of the file."""
         try:
             self.refresh()
         except ConfigurationError as error:
             if str(error) != self._problem:
                 self._problem = str(error)
                 self._report(self._problem)
-        return self._read[1].find(token)
+        return self._read[1]
 
 
 def add_token(path: Path, line: str) -> None:

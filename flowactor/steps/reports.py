@@ -83,6 +83,7 @@ class AttemptReports:
         self._values: Final[deque[tuple[str, bytes]]] = deque()
         self._size = 0
         self._details = b""
+        self._holder = ""
         self._details_at = -math.inf  # when details alone are worth a report again
         self._is_signalled = False
         # Each checkpoint has the number of stream values that were sent before it.
@@ -172,7 +173,18 @@ class AttemptReports:
     @property
     def has_news(self) -> bool:
         """True if something was not taken yet."""
-        return bool(self._values or self._details) or len(self._checkpoints) > self._unconfirmed
+        has_checkpoints = len(self._checkpoints) > self._unconfirmed
+        return bool(self._values or self._details or self._holder) or has_checkpoints
+
+    def note_holder(self, holder: str) -> None:
+        """Let the next report say which worker runs the body."""
+        self._holder = holder
+        self._signal()
+
+    def take_holder(self) -> str:
+        """The holder for the next report, if any."""
+        holder, self._holder = self._holder, ""
+        return holder
 
     @property
     def has_checkpoints(self) -> bool:
@@ -247,7 +259,7 @@ class AttemptReports:
         stay: the result may yet be lost, and the next attempt would repeat these values.
         """
         if not self._values:
-            self._details = b""
+            self._details, self._holder = b"", ""
 
     def take(self) -> tuple[bytes, tuple[tuple[str, bytes], ...]]:
         """The details and the values of the next report; both empty if none is due. Details never

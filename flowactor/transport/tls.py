@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
 
 import trio
 
@@ -122,6 +123,11 @@ class TlsStream(trio.abc.Stream):
             self._incoming.write(received)
         return data
 
+    @property
+    def is_distrusted(self) -> bool:
+        """True if the other side's certificate was accepted, but is no longer valid."""
+        return hasattr(self, "certificate") and self._is_over(self.certificate)
+
     def _check_trust(self) -> None:
         if self._is_over(self.certificate):
             raise trio.BrokenResourceError("the certificate of the other side is no longer valid")
@@ -205,6 +211,7 @@ class Tls:
         self.accepts_plain: Final = accepts_plain
         self._now_ns: Final = now_ns
         self._handshakes: Final[dict[trio.CancelScope, None]] = {}
+        self._streams: Final[WeakKeyDictionary[TlsStream, None]] = WeakKeyDictionary()
         self._warned_ns = 0
         self._is_watched = False
 
@@ -275,7 +282,9 @@ class Tls:
     ) -> TlsStream:
         is_over = partial(self._is_over, self.credentials.generation)  # before the context is read
         context = self.credentials.server if is_server else self.credentials.client
-        return TlsStream(stream, context, is_server=is_server, is_over=is_over, received=received)
+        tls = TlsStream(stream, context, is_server=is_server, is_over=is_over, received=received)
+        self._streams[tls] = None
+        return tls
 
     def _is_over(self, generation: int, certificate: Certificate) -> bool:
         return (
@@ -285,7 +294,9 @@ class Tls:
         )
 
     async def keep_fresh(self, observe: "Observer") -> None:
-        """Use changed certificates, and report those that end soon. Never returns."""
+        """Use changed certificates, and report those that end soon. Close the connections that are
+        no longer trusted, even if nothing is being sent on them. Never returns.
+        """
         self._is_watched = True
         reported, problem = None, ""
         while True:
@@ -296,6 +307,9 @@ class Tls:
                 if str(error) != problem:
                     problem = str(error)
                     observe(CertificateProblem(f"{error}; the last good files stay in use"))
+            for stream in [each for each in self._streams if each.is_distrusted]:
+                del self._streams[stream]
+                await trio.aclose_forcefully(stream)
             if self.credentials.own != reported:
                 reported = self.credentials.own
                 observe(CertificateChanged(reported.account.name, reported.expires_ns))

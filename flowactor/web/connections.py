@@ -8,6 +8,7 @@ revokes certificates: so the handshake is the same as for nodes and clients.
 import logging
 import ssl
 from contextlib import suppress
+from http import HTTPStatus
 from typing import Any, Final
 
 import trio
@@ -29,13 +30,14 @@ _HANDSHAKE_SECONDS: Final = 10.0
 _SEND_SECONDS: Final = 10.0
 """A browser that takes no part of an answer for so long loses its connection."""
 _SEND_BYTES: Final = 64 * 1024
+_EVENTS: Final = (b"content-type", b"text/event-stream")
 
 
 class Connections:
     """Serves an application on each connection that it is given."""
 
     def __init__(self, site: ASGIApp, config: Config, tls: Tls | None) -> None:
-        self._site: Final = _with_small_heads(site)
+        self._site: Final = _closing(_with_small_heads(site))
         self._config: Final = config
         self._tls: Final = tls
         self._context: Final = WorkerContext(None)
@@ -129,6 +131,25 @@ def _with_small_heads(site: ASGIApp) -> ASGIApp:
         if size > WEB_HEAD_BYTES_MAX or len(headers) > WEB_HEADERS_MAX:
             answer = PlainTextResponse("The address and headers are too large.\n", 431)
         await answer(scope, receive, send)
+
+    return app
+
+
+def _closing(site: ASGIApp) -> ASGIApp:
+    """Close the connection after a refused token, and after an event stream. A stream may end
+    because its token is revoked, when it is too late to add a header.
+    """
+
+    async def app(scope: Scope, receive: Receive, send: Send) -> None:
+        async def sending(message: Message) -> None:
+            if message["type"] == "http.response.start" and (
+                message["status"] == HTTPStatus.UNAUTHORIZED
+                or _EVENTS in message.get("headers", ())
+            ):
+                message["headers"] = [*message.get("headers", ()), (b"connection", b"close")]
+            await send(message)
+
+        await site(scope, receive, sending)
 
     return app
 

@@ -1,6 +1,7 @@
 """The ASGI application: finds out who the visitor is, and lets a page answer."""
 
 import logging
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 
@@ -22,11 +23,14 @@ from flowactor.errors import (
     WorldError,
 )
 from flowactor.limits import WEB_FORM_BYTES_MAX, WEB_LOGIN_FORM_BYTES_MAX
+from flowactor.security.tokens import without_tokens
 from flowactor.web.cookies import FORM_COOKIE, set_cookie
 from flowactor.web.guard import FORM_FIELD, Guard, is_from_this_site
 from flowactor.web.proxies import BelowPrefix
+from flowactor.web.request_input import check_address, read_form
+from flowactor.web.revocation import RightsLost, while_allowed
 from flowactor.web.routes import PAGES, Page
-from flowactor.web.visit import Site, Visit, read_form
+from flowactor.web.visit import Site, Visit
 from flowactor.web.visitors import Visitors
 
 _log: Final = logging.getLogger("flowactor.web")
@@ -82,16 +86,20 @@ class _Answering:
         form_token = token or self._site.entropy.token_hex(16)
         visit = Visit(self._site, request, self._site.visitors.account_of(request), form_token)
         try:
-            response = await self._checked(visit, token)
+            answer = partial(self._checked, visit, token)
+            if self._site.visitors.logins is None:
+                response = await answer()
+            else:
+                response = await while_allowed(partial(self._has_same_rights, visit), answer)
+        except RightsLost:
+            response = _to_login(visit)
         except ClientDisconnect:
             return Response()
         except FlowactorError as error:
             response = _error_page(visit, error)
         except Exception:
-            _log.exception("the page %r failed", visit.here)
+            _log.exception("the page %r failed", without_tokens(visit.here))
             raise
-        if self._has_lost_rights(visit):  # while the page was waiting for the cluster
-            response = _to_login(visit)
         if not token:
             set_cookie(visit, response, FORM_COOKIE, form_token)
         return response
@@ -100,11 +108,12 @@ class _Answering:
         request, needs = visit.request, self._page.needs
         if visit.account is None and needs is not None:
             return _to_login(visit)
+        check_address(request)
         if self._page.method == "POST":
             bytes_max = WEB_LOGIN_FORM_BYTES_MAX if needs is None else WEB_FORM_BYTES_MAX
             visit = evolve(visit, form=await read_form(request, bytes_max))
-            if self._has_lost_rights(visit):  # while the form was arriving
-                return _to_login(visit)
+            if not self._has_same_rights(visit):  # it changed while the form was arriving
+                raise RightsLost
             if not is_from_this_site(request, token, visit.form.get(FORM_FIELD, "")):
                 await visit.report_refusal("send form", _FOREIGN_FORM)
                 raise Forbidden(_FOREIGN_FORM)
@@ -112,11 +121,10 @@ class _Answering:
             await visit.require(needs, "this page")
         return await self._page.answer(visit)
 
-    def _has_lost_rights(self, visit: Visit) -> bool:
-        """True if the visitor's token was revoked or changed since the request began."""
-        if self._page.needs is None:
-            return False
-        return self._site.visitors.account_of(visit.request) != visit.account
+    def _has_same_rights(self, visit: Visit) -> bool:
+        """False if the visitor's token was revoked or changed since the request began."""
+        is_public = self._page.needs is None
+        return is_public or self._site.visitors.account_of(visit.request) == visit.account
 
 
 def _to_login(visit: Visit) -> Response:

@@ -1,11 +1,10 @@
 """``Visit``: what each page gets."""
 
 from collections.abc import Mapping, Sequence
-from contextlib import aclosing
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final, Protocol
-from urllib.parse import parse_qsl, urlencode
+from urllib.parse import urlencode
 
 import jinja2
 from attrs import field, frozen
@@ -154,7 +153,10 @@ class Visit:
 
     def page(self, template: str, status: int = HTTPStatus.OK, **values: Any) -> Response:
         """Answer with a page."""
-        return HTMLResponse(self.render(template, **values), status)
+        # A page may quote input with half of a surrogate pair, which is shown as JSON escapes it.
+        return HTMLResponse(
+            self.render(template, **values).encode(errors="backslashreplace"), status
+        )
 
     def render(self, template: str, **values: Any) -> str:
         """A template as text."""
@@ -172,21 +174,3 @@ class Visit:
     def redirect(self, path: str, **query: object) -> Response:
         """Answer an action: the browser then gets this page."""
         return RedirectResponse(self.url(path, **query), HTTPStatus.SEE_OTHER)
-
-
-async def read_form(request: Request, bytes_max: int) -> Mapping[str, str]:
-    """The fields of the form that was sent.
-
-    Raises:
-        InvalidInput: it is too large, or no form.
-    """
-    body = bytearray()
-    async with aclosing(request.stream()) as chunks:
-        async for chunk in chunks:
-            if len(body) + len(chunk) > bytes_max:
-                raise InvalidInput(f"the form has more than {bytes_max} bytes")
-            body += chunk
-    try:
-        return dict(parse_qsl(body.decode(), keep_blank_values=True, errors="strict"))
-    except ValueError as error:
-        raise InvalidInput(f"the form cannot be read: {error}") from error

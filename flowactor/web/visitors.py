@@ -7,7 +7,7 @@ as a request from a client on the network, which also writes the audit log.
 from functools import lru_cache
 from typing import Final, Protocol
 
-from attrs import frozen
+from attrs import evolve, frozen
 from starlette.requests import Request
 
 from flowactor.client import Client
@@ -16,6 +16,7 @@ from flowactor.cluster.protocol.validation import Serve
 from flowactor.concurrency.bridge import Home
 from flowactor.observability.events import AccountActed, AccountRefused, Observer
 from flowactor.security import Account, Role
+from flowactor.security.tokens import without_tokens
 from flowactor.web.logins import Logins
 
 ANYBODY: Final = Account("anonymous", Role.ADMIN)
@@ -119,6 +120,10 @@ class NodeVisitors:
         return Client(Access(account, self._serve, self._observe, remote), home=self._home)
 
     async def report(self, event: AccountActed | AccountRefused, /) -> None:
+        if isinstance(event, AccountRefused):  # it quotes the address, which may have a token
+            what, target, reason = map(without_tokens, (event.request, event.target, event.reason))
+            event = evolve(event, request=what, target=target, reason=reason)
+
         async def observe() -> None:
             self._observe(event)
 

@@ -146,7 +146,7 @@ def test_a_worker_gets_only_the_steps_of_its_workflow_types(node):
 @pytest.mark.long
 @pytest.mark.processes
 def test_revoking_a_token_disconnects_its_worker(node, tmp_path):
-    """The node checks the token at each beat."""
+    """The worker loses its connection, and is refused when it connects again."""
     with fa.sync.Worker(app, node.address, token=TOKENS["revoked"]) as worker:
         write_tokens(tmp_path / "tokens", without="revoked")
         until(lambda: not worker.nodes)

@@ -34,16 +34,19 @@ def config(tmp_path):
     )
 
 
-def when_admitted(monkeypatch, request_name, action):
-    """Call ``action`` once, after the node has accepted the token of such a request."""
-    request, actions = Access.request, [action]
+@pytest.fixture
+def when_admitted(monkeypatch):
+    """By the name of a request, what to call once after the node has accepted its token."""
+    request, actions = Access.request, {}
 
     async def watched(access, sent):
-        if type(sent.body).__name__ == request_name and actions:
-            await actions.pop()()
+        if action := actions.pop(type(sent.body).__name__, None):
+            with trio.CancelScope(shield=True):  # the request ends with its connection
+                await action()
         return await request(access, sent)
 
     monkeypatch.setattr(Access, "request", watched)
+    return actions
 
 
 @pytest.mark.long
@@ -52,7 +55,7 @@ def when_admitted(monkeypatch, request_name, action):
     [("", fa.Refused), (line(Role.OPERATOR, ("Order",)), fa.Forbidden), (line(Role.READER), None)],
     ids=["revoked", "restricted", "still allowed"],
 )
-async def test_the_rights_at_the_end_of_a_wait_count(config, monkeypatch, tokens, error):
+async def test_the_rights_at_the_end_of_a_wait_count(config, when_admitted, tokens, error):
     """The result of a run goes only to a token that may still read it."""
     async with (
         fa.Node(fa.App([Payroll]), config) as node,
@@ -64,7 +67,7 @@ async def test_the_rights_at_the_end_of_a_wait_count(config, monkeypatch, tokens
             await trio.Path(config.tokens).write_text(tokens)
             await run.signal(Payroll.open)
 
-        when_admitted(monkeypatch, "GetResult", change_token_and_finish)
+        when_admitted["GetResult"] = change_token_and_finish
         if error is None:
             assert await client.get_handle("pay").result() == "secret"
         else:
@@ -72,13 +75,13 @@ async def test_the_rights_at_the_end_of_a_wait_count(config, monkeypatch, tokens
                 await client.get_handle("pay").result()
 
 
-async def test_a_change_in_progress_has_an_unknown_outcome(config, monkeypatch):
+async def test_a_change_in_progress_has_an_unknown_outcome(config, when_admitted):
     """It may have been applied, so the refusal must not claim otherwise."""
     async with (
         fa.Node(fa.App([Payroll]), config) as node,
         fa.connect(node.address, token="word") as client,
     ):
-        when_admitted(monkeypatch, "StartRun", lambda: trio.Path(config.tokens).write_text(""))
+        when_admitted["StartRun"] = lambda: trio.Path(config.tokens).write_text("")
         with pytest.raises(fa.Refused, match="does not know the token") as refused:
             await client.start(Payroll.run, id="pay")
         assert refused.value.outcome_unknown

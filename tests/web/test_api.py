@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import socket
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import AsyncExitStack
-from itertools import count
+from itertools import count, islice
 from queue import SimpleQueue
 from types import SimpleNamespace
 
@@ -13,6 +15,7 @@ import trio
 from fastapi import FastAPI
 
 import flowactor as fa
+from flowactor.machine.interaction.promises import token_of
 from flowactor.observability.events import AccountActed, AccountRefused
 from flowactor.security import Account, Role
 from flowactor.security.tokens import Tokens, add_token, new_token
@@ -270,16 +273,70 @@ def test_roles_are_those_of_the_client_protocol(site, http):
     assert audit >= {(AccountActed, "operator"), (AccountRefused, "reader")}
 
 
-def test_a_quiet_stream_has_comments_and_ends_with_its_token(site, http, monkeypatch):
-    """Otherwise a revoked token could read a stream until the run ends."""
+def test_a_quiet_stream_has_comments(http, monkeypatch):
+    """Proxies would otherwise close it."""
     monkeypatch.setattr("flowactor.web.http_api.events.API_KEEPALIVE_SECONDS", 0.01)
     http.post(f"{ORDER}/start", json={"items": []})
     with http.stream("GET", "/stream", params={"name": "quiet"}) as response:
         events = events_of(response)
         assert ["data" in next(events) for _ in range(3)] == [False] * 3
+
+
+def test_streams_and_waits_end_with_their_token(site, http):
+    """They end long before the next comment or the end of the wait, and so do their connections."""
+    http.post(f"{ORDER}/start", json={"items": []})
+    with (
+        http.stream("GET", "/stream", params={"name": "quiet"}, timeout=3) as stream,
+        ThreadPoolExecutor() as pool,
+    ):
+        events = events_of(stream)
+        assert "data" not in next(events)
+        waiting = pool.submit(http.get, f"{ORDER}/result", params={"wait": 60}, timeout=3)
+        assert not wait([waiting], 0.1).done
         site.tokens.write_text("")
-        [last] = [event for event in events if "data" in event]
+        [last] = islice(events, 2)
     assert (last["event"], json.loads(last["data"])["status"]) == ("error", 401)
+    assert "revoked" in problem(waiting.result(), 401, "Unauthenticated")
+    assert {each.headers["connection"] for each in (stream, waiting.result())} == {"close"}
+
+
+def test_a_made_up_webhook_token_reveals_nothing(site, http):
+    """The answer is the same for any run and any body, and comes before the body is read."""
+    http.post(f"{ORDER}/start", json={"items": []})
+    http.post("/workflows/tenant/start", json={}, params={"id": "ended"})
+    http.get("/workflows/tenant/result", params={"id": "ended", "wait": 30})
+    ids = (http.params["id"], "ended", "missing", "Counter/a", "x" * 5000)
+    tokens = ["nonsense", *(token_of(each, "ab" * 16) for each in ids)]
+    with httpx.Client(base_url=f"{site.url}/promises/", verify=False) as anybody:
+        answers = [anybody.post(token, json=body) for token in tokens for body in (1, "ann")]
+        for path in (f"{tokens[1]}/", f"../promise/{tokens[1]}"):
+            problem(anybody.post(path, json=1), 401, "Unauthenticated")
+    assert len({problem(each, 404, "NotFound") for each in answers}) == 1
+    assert b" 404 " in first_line(site, f"/api/promises/{tokens[1]}", 8_000_000)
+    assert "has ended" in problem(http.post(f"/promises/{tokens[2]}", json=1), 409, "AlreadyClosed")
+    logged = [repr(site.events.get()) for _ in range(site.events.qsize())]
+    assert any("/promise/{token}" in line for line in logged)
+    assert not any("ab" * 16 in line for line in logged)
+
+
+def first_line(site, path, length):
+    """The status of a request without a login, whose body is never sent."""
+    url = httpx.URL(site.url)
+    with socket.create_connection((url.host, url.port), 1) as wire:
+        wire.sendall(
+            f"POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+            f"Content-Length: {length}\r\n\r\n".encode()
+        )
+        return wire.recv(100)
+
+
+def test_an_id_that_is_not_utf8_is_refused(site, http):
+    """Each such byte would become U+FFFD, so different ids would reach the same actor."""
+    http.params = {}
+    for key in ("%ff", "%fe", "%ed%a0%bd"):
+        sent = http.post(f"/actors/Counter/queries/value?id={key}", json={})
+        assert "UTF-8" in problem(sent, 400, "InvalidInput")
+    assert http.post("/actors/Counter/queries/value?id=%ef%bf%bd", json={}).is_success
 
 
 def test_the_document_has_the_app_s_types(http):

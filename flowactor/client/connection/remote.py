@@ -20,7 +20,7 @@ import attrs
 import trio
 
 from flowactor.client.connection.channel import Channel
-from flowactor.cluster.protocol.requests import Answer, Request, Response
+from flowactor.cluster.protocol.requests import Answer, Read, Request, Response
 from flowactor.cluster.protocol.validation import check_level
 from flowactor.codec import records
 from flowactor.concurrency.promise import Promise
@@ -349,5 +349,9 @@ class RemoteChannel(Channel):
         if not all(isinstance(error, Refused) for error in errors):
             return None
         for pending in self._pending.values():
-            pending.answer.fail(Refused(self.describe_errors()))
+            refused = Refused(self.describe_errors())
+            refused.outcome_unknown = pending.sent > 0 and not isinstance(
+                pending.request.body, Read
+            )
+            pending.answer.fail(refused)
         return Refused(self.describe_errors())

@@ -11,9 +11,11 @@ from typing import Final
 
 import attrs
 
+from flowactor.cluster.api.built_in_rights import check_built_ins
 from flowactor.cluster.api.type_rights import TypeRights
 from flowactor.cluster.protocol import backups
 from flowactor.cluster.protocol.bulk import StartBulk
+from flowactor.cluster.protocol.calls import SettlePromiseJson
 from flowactor.cluster.protocol.requests import (
     Answer,
     BeginVariableUpdate,
@@ -23,7 +25,7 @@ from flowactor.cluster.protocol.requests import (
 from flowactor.cluster.protocol.validation import Serve
 from flowactor.cluster.service.context import rejection_of
 from flowactor.codec.truncation import shortened
-from flowactor.errors import Forbidden
+from flowactor.errors import FlowactorError, Forbidden
 from flowactor.limits import TEXT_BYTES_MAX
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
@@ -69,6 +71,8 @@ class Access:
         """Return the answer, or a ``Rejected`` that names the missing right."""
         body, account, serve = request.body, self._account, self._serve
         what = _name_of(type(body).__name__)
+        if body.needs is Role.OPERATOR and not account.may(Role.ADMIN):
+            serve = self._serve_operator
         if account.types:
             serve = TypeRights(account, serve, what).request
         if account.role is Role.READER:
@@ -91,7 +95,21 @@ class Access:
         self._acted(body, _outcome_of(answer))
         return answer
 
+    async def _serve_operator(self, request: Request) -> Answer:
+        """Like ``serve``, but raise ``Forbidden`` for a built-in workflow with a higher role."""
+        if request.body.needs is Role.OPERATOR:
+            what = _name_of(type(request.body).__name__)
+            try:
+                await check_built_ins(self._account, request, self._serve, what)
+            except Forbidden:
+                raise
+            except FlowactorError as error:
+                return rejection_of(error)
+        return await self._serve(request)
+
     def _acted(self, body: Body, outcome: str) -> None:
+        if isinstance(body, SettlePromiseJson) and not body.arguments:
+            return  # it cannot change anything, and a webhook's token is tested that way
         if body.needs is not Role.READER and not isinstance(body, _NOT_AUDITED):
             self._tell(AccountActed, body, outcome)
 

@@ -6,6 +6,8 @@ Other clients are not affected. Otherwise the node keeps reading, and refuses wh
 (see ``admission``), because a client cannot tell a node that does not read from one that is frozen.
 """
 
+from collections import deque
+from contextlib import suppress
 from typing import Any, Final
 
 import trio
@@ -15,11 +17,13 @@ from flowactor.cluster.protocol.requests import Answer, Ended, Request, Response
 from flowactor.cluster.protocol.run_views import RunView, StepView
 from flowactor.cluster.protocol.validation import Serve, respond
 from flowactor.codec.cbor import has_too_many_collections
-from flowactor.errors import MalformedDataError, Unavailable
+from flowactor.codec.records import encode
+from flowactor.errors import FlowactorError, MalformedDataError, Unavailable
 from flowactor.limits import (
     CLIENT_ANSWER_BYTES_MAX,
     CLIENT_REQUESTS_MAX,
     CLIENT_WAITS_MAX,
+    CLOSE_TIMEOUT_SECONDS,
     FRAME_BYTES_MAX,
     LEVEL,
 )
@@ -28,6 +32,7 @@ from flowactor.machine.replies import Rejected
 from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import Observer
 from flowactor.ports import Connection
+from flowactor.security import Role
 from flowactor.transport import Outbox, pump
 from flowactor.transport import message_batches as frames
 from flowactor.workflow import without_traceback
@@ -37,21 +42,41 @@ _REQUESTS_AT_ONCE: Final = 1024
 
 
 async def serve_client(
-    connection: Connection, serve: Serve, observer: Observer = ignore, level: int = LEVEL
+    connection: Connection,
+    serve: Serve,
+    observer: Observer = ignore,
+    level: int = LEVEL,
+    unanswered: dict[int, bool] | None = None,
 ) -> None:
     """Answer requests until the connection ends, which raises its error. ``level`` is the highest
-    one that the client knows.
+    one that the client knows. ``unanswered`` is kept up to date with the number of each request in
+    progress, and whether it is a change.
 
     Raises:
         MalformedDataError: the client sent data that is not a request.
     """
-    client = ClientConnection(serve, observer, level)
+    client = ClientConnection(serve, observer, level, unanswered)
     if hasattr(connection, "frames_per_pass"):  # a burst may have a frame for each request
         connection.frames_per_pass = _REQUESTS_AT_ONCE
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pump, connection, client.outbox, client.sent)
         while True:
             await _begin_all(_requests_in(await connection.receive()), client, nursery)
+
+
+async def refuse_unanswered(
+    connection: Connection, unanswered: dict[int, bool], error: FlowactorError
+) -> None:
+    """Fail the requests that ``serve_client`` has left. A client that is refused when it connects
+    again could not tell that its changes may have been applied.
+    """
+    answers = [
+        encode(Response(number, Rejected(type(error).__name__, str(error), is_change)))
+        for number, is_change in unanswered.items()
+    ]
+    with trio.move_on_after(CLOSE_TIMEOUT_SECONDS), suppress(Unavailable):
+        for frame in frames.pack(answers):
+            await connection.send(frame)
 
 
 async def _begin_all(
@@ -61,6 +86,8 @@ async def _begin_all(
     after each request would leave a burst unread until its client has given up.
     """
     for count, request in enumerate(requests, 1):
+        if client.unanswered is not None:
+            client.unanswered[request.number] = request.body.needs is not Role.READER
         if client.begin_wait(request):
             nursery.start_soon(client.wait_and_answer, request)
         else:
@@ -86,9 +113,18 @@ class ClientConnection:
     Attributes:
         capacity: acquired for each request, released when its answer is sent. A request that waits
             for something acquires it when that has happened, so that it does not delay others.
+        unanswered: see ``serve_client``.
     """
 
-    def __init__(self, serve: Serve, observer: Observer, level: int) -> None:
+    def __init__(
+        self,
+        serve: Serve,
+        observer: Observer,
+        level: int,
+        unanswered: dict[int, bool] | None = None,
+    ) -> None:
+        self.unanswered: Final = unanswered
+        self._queued: Final[deque[int]] = deque()  # the numbers of the answers in the outbox
         # The limit is checked before an answer is added, so the last answer may exceed it.
         self.outbox: Final = Outbox(CLIENT_ANSWER_BYTES_MAX + FRAME_BYTES_MAX)
         self.capacity: Final = trio.Semaphore(CLIENT_REQUESTS_MAX)
@@ -116,7 +152,7 @@ class ClientConnection:
             self._waits -= 1
         if self.capacity.value and not self.is_full:
             self.capacity.acquire_nowait()
-            self._put(answer)
+            self._put(request, answer)
             return
         # Many waits may end at once. Their answers are made again one by one, not all kept.
         del answer
@@ -138,9 +174,9 @@ class ClientConnection:
                 await self.wait_for_room()
                 answer = await self._respond(request)
                 await self.wait_for_room()
-                self._put(answer)
+                self._put(request, answer)
         else:
-            self._put(answer)
+            self._put(request, answer)
 
     async def _respond(self, request: Request) -> bytes:
         return await respond(request, self._serve, self._observer, self._readable)
@@ -161,6 +197,8 @@ class ClientConnection:
         for answer in answers:
             self._unsent_bytes -= len(answer)
             self.capacity.release()
+            if self.unanswered is not None:
+                self.unanswered.pop(self._queued.popleft(), None)
         self._waiting.unpark_all()
 
     @property
@@ -173,7 +211,9 @@ class ClientConnection:
         while self.is_full:
             await self._waiting.park()
 
-    def _put(self, answer: bytes) -> None:
+    def _put(self, request: Request, answer: bytes) -> None:
+        if self.unanswered is not None:
+            self._queued.append(request.number)
         self._unsent_bytes += len(answer)
         self.outbox.put(answer)
 

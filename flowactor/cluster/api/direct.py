@@ -33,6 +33,8 @@ def begin_change(
         FlowactorError: the change is refused, and nothing happened.
     """
     body = at_level(body, context.group.machine.level)
+    if context.group.sealer.lacks_key:
+        return None
     if context.group.sealer.is_on:
         if context.leases.awaits_sealing or len(body.value or b"") >= LARGE_BYTES_MIN:
             return None

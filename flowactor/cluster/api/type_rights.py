@@ -115,7 +115,7 @@ class TypeRights:
                 self._check(request, body.workflow_type)
             case ForkRun():
                 self._check_fork(request, body)
-            case UpdateRun(start=None) | GetUpdate() if name := _debounced(body.workflow_id):
+            case UpdateRun(start=None) | GetUpdate() if name := debounced_type(body.workflow_id):
                 self._check(request, name)
             case DescribeCluster():
                 return self._without_other_findings(await self._serve(request))
@@ -256,7 +256,7 @@ def _actor_type(workflow_id: str, missing: Answer) -> str:
     return name if key and not missing.message.endswith(NO_ACTOR_TYPE.format(name)) else ""
 
 
-def _debounced(workflow_id: str) -> str:
+def debounced_type(workflow_id: str) -> str:
     """The only type that the actor of a debounce starts. Empty for any other id."""
     actor_type, key = actor_of(workflow_id)
     return unquote(actor_of(key)[0]) if actor_type == DEBOUNCE_TYPE else ""

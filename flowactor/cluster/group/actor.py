@@ -67,6 +67,7 @@ from flowactor.limits import (
 )
 from flowactor.machine import Machine
 from flowactor.machine.operations import Advance
+from flowactor.machine.sealed_records import has_new_values
 from flowactor.observability.events import LeaderChanged, Observer, SnapshotInstalled
 from flowactor.placement import ManagementMachine
 from flowactor.ports import Clock, RowReader
@@ -484,6 +485,8 @@ class GroupActor(Generic[M]):
         Without a known leader they are dropped: the pending requests propose them again once there
         is one. A node that does not lead drops operations of other nodes, which will retry.
         """
+        if self.sealer.peer_keys and self.sealer.lacks_key:
+            batch.operations = [each for each in batch.operations if not has_new_values(each)]
         if self.is_leader:
             self._large.exchange(batch, may_send=not self._unstored.is_full)
             if self._next.paused_until_ns and self._next.pauses(batch):

@@ -288,6 +288,11 @@ class PeerConnections:
                 link = self._links[peer] = PeerConnection(peer, address)
                 self._start_dialling(link)
 
+    def reconnect(self) -> None:
+        """Close all connections, so that both sides exchange new hellos."""
+        for link in self._links.values():
+            link.scope.cancel()
+
     def _send_heartbeats(self) -> None:
         for link in self._links.values():
             if link.connection is None:

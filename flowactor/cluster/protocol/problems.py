@@ -81,7 +81,9 @@ def problems_of_keys(view: KeysView) -> Iterator[Problem]:
         yield Problem("keys_differ", "", 1, summary, advice)
     yield from _differences(with_file)
     if unused := [each.node for each in with_file if not each.in_use]:
-        summary = f"no key is in use on {named(unused)}, so new values are stored unencrypted"
+        summary = f"no key is in use on {named(unused)}"
+        if len(unused) == len(with_file):
+            summary += ", so new values are stored unencrypted"
         advice = "Once all nodes have the key file, run `flowactor keys use` on each of them."
         yield Problem("not_encrypting", "", 1, summary, advice)
 

@@ -130,7 +130,11 @@ class OwnerLeases:
         """Propose all operations that are due."""
         if not self._group.leader:
             return
-        if self._must_declare:
+        if self._group.sealer.lacks_key:
+            self._registered.set(None)  # it serves reads, and refuses changes with a reason
+            if self._may_own_runs:
+                self._propose(self._node, encode(ReassignRuns(self._node, self._group.status.term)))
+        elif self._must_declare:
             self._propose(_RETENTION_KEY, encode(DeclareRetention(self._node, self._keep)))
         elif undeclared := self._undeclared:
             self._propose(_DECLARATIONS_KEY, encode(undeclared))
@@ -209,9 +213,14 @@ class OwnerLeases:
     @property
     def is_busy(self) -> bool:
         """True if an operation is due, or will become due just by the passing of ticks."""
-        if not self._is_registered or not self._registered.done or self._must_declare:
-            return True
-        if self._undeclared:
+        if self._group.sealer.lacks_key:
+            if self._may_own_runs or not self._registered.done:
+                return True
+        elif (
+            not (self._is_registered and self._registered.done)
+            or self._must_declare
+            or self._undeclared
+        ):
             return True
         return self._group.is_leader and (self._can_raise_level or bool(self._silent_peers()))
 
@@ -249,6 +258,11 @@ class OwnerLeases:
             and known.alive
             and known.incarnation == self._announcement.incarnation
         )
+
+    @property
+    def _may_own_runs(self) -> bool:
+        known = self._group.machine.nodes.get(self._node)
+        return known is not None and known.alive
 
     @property
     def is_announced(self) -> bool:

@@ -131,11 +131,11 @@ class StepReports:
             self._proposals.settle(reports)
             reports.confirm()
             details, values = reports.take()
-            checkpoints = reports.take_checkpoints()
-            if details or values or checkpoints:
+            checkpoints, holder = reports.take_checkpoints(), reports.take_holder()
+            if details or values or checkpoints or holder:
                 sent.number += 1
                 place = (run.run_id, run.epoch, sent.step, sent.attempt, sent.number)
-                report = ReportProgress(*place, details, values, checkpoints)
+                report = ReportProgress(*place, details, values, checkpoints, holder)
                 self.record(reports, report)
             elif reports.is_over and not sent.recorded.done:
                 sent.recorded.set(None)

@@ -392,7 +392,8 @@ class StepRunner:
             run, pending = current
             step, is_once = pending.command.step, _is_at_most_once(call, pending)
             key, attempt, outcome = idempotency_key(run, step), pending.attempt, None
-            loan = workers.ask(call, key, run.workflow_type, attempt, may_adopt=not is_once)
+            holder = self._group.machine.progress.of(run.run_id, step).holder
+            loan = workers.ask(call, key, run.workflow_type, attempt, holder, may_adopt=not is_once)
             try:
                 if not await self._is_granted_in_time(loan, pending):
                     return due() and self._gave_up_waiting(call, run, pending)

@@ -90,6 +90,7 @@ class Loan:
         key: the idempotency key of the step.
         code: checks results.
         count: counts the attempt for the metrics.
+        on_begun: called when the body has been sent to a worker.
 
     Attributes:
         granted: set when a worker has room for the body, or holds it already.
@@ -98,11 +99,21 @@ class Loan:
         is_adoption: that worker holds the body.
         info: describes the attempt once it has begun.
         may_adopt: False for an at-most-once step, which can neither be adopted nor begin again.
+        holder: the identity of the only worker that may adopt the step. It is empty if the log
+            names none, and None in a run whose level does not record holders.
     """
 
     def __init__(
-        self, call: StepCall, key: str, workflow_type: str, code: UserCode, count: CountAttempt
+        self,
+        call: StepCall,
+        key: str,
+        workflow_type: str,
+        code: UserCode,
+        count: CountAttempt,
+        on_begun: "Callable[[Loan], None]",
     ) -> None:
+        self._on_begun: Final = on_begun
+        self.holder: str | None = None
         self._count: Final = count
         self.key: Final = key
         self.kind: Final = StepKind(call.on, call.name, call.slots, workflow_type)
@@ -125,6 +136,13 @@ class Loan:
         borrower.loans[number] = self
         borrower.taker.load += borrower.taker.slots_for(self.kind)
         self.granted.set(None)
+
+    def record_holder(self) -> None:
+        """Let the log name the worker that runs the body, unless the attempt has ended."""
+        if self._borrower is not None and self.info is not None:
+            reports = self.info.reporter
+            assert isinstance(reports, AttemptReports), "the runner collects reports"
+            reports.note_holder(self._borrower.taker.identity)
 
     def release(self) -> None:
         """As in ``TakenSlots``. It does nothing: the runner always ends a loan with ``close``."""
@@ -196,6 +214,8 @@ class Loan:
             taker = self._borrower.taker
             taker.send(self._begin(taker, call, info, seconds, (arguments, details)))
             info.reporter.begin()
+            if self.may_adopt and self.holder not in (None, taker.identity):
+                self._on_begun(self)
         if seconds is None:
             return await self._answer.wait()
         self._seconds = seconds + _LATE_SECONDS

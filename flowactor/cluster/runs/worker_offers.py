@@ -10,6 +10,7 @@ This module does no I/O and reads no clock. Times are the seconds of the node's 
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable
+from hashlib import blake2b
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from attrs import define, field
@@ -61,11 +62,14 @@ class Taker(Generic[A]):
         load: the slots of the open offers and running attempts that this node has given it.
         number: the highest number that an offer or attempt on its connection has had.
         level: the highest level that its version supports.
+        identity: a digest of its account's name and its own, which is the same on every node.
     """
 
     def __init__(self, join: Join, account: Account, send: Callable[[object], None]) -> None:
         self.join: Final = join
         self.account: Final = account
+        names = ascii((account.name, join.name)).encode()
+        self.identity: Final = blake2b(names, digest_size=8).hexdigest()
         self.send: Final = send
         self.is_draining = False
         self.level = LEVEL

@@ -44,7 +44,6 @@ from flowactor.errors import (
     DeadlineExceeded,
     FlowactorError,
     MalformedDataError,
-    Refused,
     Unavailable,
 )
 from flowactor.identity import NodeId
@@ -62,6 +61,7 @@ from flowactor.limits import (
     WORKER_RECONNECT_SECONDS,
     WORKER_SLOTS_MAX,
 )
+from flowactor.machine.level import STEP_HOLDERS
 from flowactor.observability.events import Observer, WorkerJoined, WorkerLeft
 from flowactor.ports import Connection
 from flowactor.security import EVERYTHING, Account
@@ -150,6 +150,8 @@ class WorkerPool:
         # Attempts that another owner may have lent, with the time since when they wait for a beat.
         self._postponed: Final[OrderedDict[Loan, float]] = OrderedDict()
         self._retries: Final[OrderedDict[str, int]] = OrderedDict()  # see ``expect_retry``
+        self._unrecorded: Final[OrderedDict[Loan, float]] = OrderedDict()  # see ``_on_begun``
+        self._begun_at = -math.inf
         self._reconnected_at = math.inf
         self._stirred = trio.Event()
         self._is_draining = False
@@ -162,7 +164,8 @@ class WorkerPool:
             await trio.sleep(WORKER_OFFER_SECONDS)
             now = trio.current_time()
             self._end_postponing(now)
-            if not self._offers.widen(now) and not self._postponed:
+            self._record_holders(now - WORKER_OFFER_SECONDS)
+            if not self._offers.widen(now) and not self._postponed and not self._unrecorded:
                 self._stirred = trio.Event()
 
     def _end_postponing(self, now: float) -> None:
@@ -171,9 +174,26 @@ class WorkerPool:
                 return
             self._queue(self._postponed.popitem(last=False)[0])
 
+    def _on_begun(self, loan: Loan) -> None:
+        """Record the holder of a body. On a busy node that waits for a moment, so that short steps
+        need no further entry in the log. Until then, a new owner would start the body again.
+        """
+        now, last = trio.current_time(), self._begun_at
+        self._begun_at = now
+        if now - last >= WORKER_OFFER_SECONDS or self._is_draining:
+            loan.record_holder()
+        else:
+            self._unrecorded[loan] = now
+            self._stirred.set()
+
+    def _record_holders(self, begun_until: float = math.inf) -> None:
+        while self._unrecorded and next(iter(self._unrecorded.values())) <= begun_until:
+            self._unrecorded.popitem(last=False)[0].record_holder()
+
     def drain(self) -> None:
         """Lend no more bodies. Those that are lent continue, and their next owner adopts them."""
         self._is_draining = True
+        self._record_holders()
         for link in self._links:
             self._stop_offering(link)
 
@@ -245,12 +265,22 @@ class WorkerPool:
         return not has_label(self._labels, call.on)
 
     def ask(
-        self, call: StepCall, key: str, workflow_type: str, attempt: int, *, may_adopt: bool
+        self,
+        call: StepCall,
+        key: str,
+        workflow_type: str,
+        attempt: int,
+        holder: str,
+        *,
+        may_adopt: bool,
     ) -> Loan:
-        """Look for a worker. The caller waits for ``Loan.granted``, and must call ``end``."""
-        loan = self._loans[key] = Loan(call, key, workflow_type, self._code, self._count)
-        loan.may_adopt = may_adopt
-        if may_adopt and attempt > 1:
+        """Look for a worker. The caller waits for ``Loan.granted``, and must call ``end``.
+        ``holder`` is the identity of the worker that the log names for the step, if any.
+        """
+        loan = Loan(call, key, workflow_type, self._code, self._count, self._on_begun)
+        self._loans[key], loan.may_adopt = loan, may_adopt
+        loan.holder = holder if call.run_level >= STEP_HOLDERS else None
+        if may_adopt and attempt > 1 and loan.holder != "":
             is_expected = self._retries.pop(key, None) == attempt
             for link in self._links:
                 if key in link.held and self._adopt(link, loan):
@@ -277,6 +307,7 @@ class WorkerPool:
             self._stop_waiting(loan)
         if self._loans.get(loan.key) is loan:
             del self._loans[loan.key]
+        self._unrecorded.pop(loan, None)
         loan.close(cancels=cancels)
 
     def _queue(self, loan: Loan) -> None:
@@ -292,7 +323,7 @@ class WorkerPool:
 
     def _adopt(self, link: _Link, loan: Loan) -> bool:
         """Send an attempt to the worker that holds its body, if that worker may have it."""
-        if not link.taker.suits(loan.kind):
+        if not link.taker.suits(loan.kind) or loan.holder not in (None, link.taker.identity):
             return False
         link.held.discard(loan.key)  # the worker is not asked again before its next beat
         self._stop_waiting(loan)
@@ -305,16 +336,15 @@ class WorkerPool:
     async def serve(
         self,
         connection: Connection,
-        account: Callable[[], Account | None] = lambda: EVERYTHING,
+        account: Account = EVERYTHING,
         level: int = LEVEL,
     ) -> None:
         """Serve a worker after the hello, until its connection ends, which raises the reason.
-        ``account`` returns its current rights, or None if it has none. ``level`` is from its hello.
+        ``account`` has its rights, and ``level`` is from its hello.
 
         Raises:
             DeadlineExceeded: the worker did not join in time. Its process may have been paused.
             MalformedDataError: it violated the protocol.
-            Refused: its rights have changed.
             Unavailable: it hung up, or was silent for its lease.
         """
         with trio.move_on_after(CONNECT_TIMEOUT_SECONDS) as waiting:
@@ -326,7 +356,7 @@ class WorkerPool:
         if not messages or not isinstance(join := messages[0], Join):
             raise MalformedDataError("a worker must send Join right after the hello")
         _check_join(join)
-        link, reason = _Link(connection, join, _rights(account, None)), "the node stops"
+        link, reason = _Link(connection, join, account), ""
         if hasattr(connection, "on_progress"):  # a large frame may take longer than a lease
             connection.on_progress = link.hear
         link.taker.is_draining, link.taker.level = self._is_draining, level
@@ -339,15 +369,17 @@ class WorkerPool:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(pump, connection, link.outbox)
                     nursery.start_soon(link.watch_lease)
-                    await self._receive(connection, link, messages[1:], account, nursery)
+                    await self._receive(connection, link, messages[1:], nursery)
         except* FlowactorError as errors:
             reason = str(errors.exceptions[0])
             raise
         finally:
+            reason = reason or getattr(connection, "refusal", "") or "the node stops"
             self._links.remove(link)
             self._offers.leave(link.taker)
             self._stirred.set()
             self._observer(WorkerLeft(join.name, len(link.loans), reason))
+            self._record_holders()  # the worker may come back for its bodies
             for loan in list(link.loans.values()):
                 loan.on_lost(reason)
 
@@ -356,13 +388,11 @@ class WorkerPool:
         connection: Connection,
         link: _Link,
         messages: list[FromWorker],
-        account: Callable[[], Account | None],
         tasks: trio.Nursery,
     ) -> None:
         while True:
             for message in messages:
                 if isinstance(message, Beat):
-                    _rights(account, link.taker.account)
                     self._on_beat(link, message)
                 else:
                     self._handle(link, message, tasks)
@@ -438,13 +468,6 @@ def _messages_in(frame: bytes) -> list[FromWorker]:
     if has_too_many_collections(frame):
         raise MalformedDataError("a frame with too many arrays and maps")
     return frames.unpack(frame, FromWorker)
-
-
-def _rights(account: Callable[[], Account | None], before: Account | None) -> Account:
-    current = account()
-    if current is None or before not in (None, current):
-        raise Refused("the token of this worker was revoked or changed")
-    return current
 
 
 def _check_join(join: Join) -> None:

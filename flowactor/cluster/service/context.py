@@ -34,6 +34,7 @@ from flowactor.cluster.service.revealing import Reveal, reveal_for
 from flowactor.cluster.user_code import UserCode, has_plain_types
 from flowactor.codec.context_envelope import has_context
 from flowactor.codec.payloads import at_level
+from flowactor.codec.sealing import KEY_LACKING
 from flowactor.concurrency.window import Window
 from flowactor.errors import (
     FlowactorError,
@@ -150,6 +151,8 @@ class RequestContext:
             await self.leases.announced()
             self.check_level(body)
         body = at_level(self.spans.with_trace(body, request), self.group.machine.level)
+        if self.group.sealer.lacks_key and plain_bytes(body):
+            raise Unavailable(f"the cluster encrypts, so node {self.node} {KEY_LACKING}")
         if self.group.sealer.is_on:
             body = await self.seal(body)
         operation = ClientOperation(request.session, request.sequence, request.acknowledged, body)

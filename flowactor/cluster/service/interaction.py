@@ -323,6 +323,9 @@ async def settle_promise(
 
     if not is_open():
         await context.barrier(request)
+        run = context.find(body.workflow_id, body.run_id)
+        if not is_open():
+            _check_was_settled(context, request, run, body.key)
     if is_open() and context.may_relay(request, run.owner):
         return await _relay_to_owner(context, request, run)
     given = (body.value, "") if isinstance(body, SettlePromise) else (b"", body.arguments)
@@ -344,6 +347,20 @@ async def settle_promise(
     return await context.change(
         request, SettlePromise(run.workflow_id, run.run_id, body.key, value)
     )
+
+
+def _check_was_settled(
+    context: RequestContext, request: Request, run: RunSummary, key: str
+) -> None:
+    """Refuse a made-up token here, so that it does not cost an entry in the log."""
+    machine = context.group.machine
+    # A repeated request may have been applied before the run continued as new.
+    is_repeated = machine.reply_to(request.session, request.sequence) is not None
+    if is_repeated or machine.promises.is_settled(run.run_id, key):
+        return
+    if not run.status.is_open:
+        raise AlreadyClosed(f"workflow {run.workflow_id!r} has ended: {run.status.value}")
+    raise NotFound(f"run {run.workflow_id!r} has no promise with this token")
 
 
 # -- streams --------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from flowactor.codec.payload_marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.interaction.streams import Streams
-from flowactor.machine.level import STEP_CHECKPOINTS
+from flowactor.machine.level import STEP_CHECKPOINTS, STEP_HOLDERS
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.tables import pack_key
 from flowactor.machine.state import RunState, StepState
@@ -28,6 +28,7 @@ class ReportProgress:
         details: the payload of the latest heartbeat; empty if there is no new one.
         values: (stream, payload), in the order in which they were sent.
         checkpoints: (key, payload) of the calls of ``fa.compute`` that have ended.
+        holder: identifies the worker that runs the attempt; empty if that is not news.
     """
 
     run_id: RunId
@@ -38,17 +39,19 @@ class ReportProgress:
     details: Payload
     values: tuple[tuple[str, Payload], ...]
     checkpoints: tuple[tuple[str, Payload], ...] = since(STEP_CHECKPOINTS, default=())
+    holder: str = since(STEP_HOLDERS, default="")
 
 
 @record(581)
 @frozen
 class Progress:
-    """The latest report of a step, with the latest details that any of its attempts has sent."""
+    """The latest report of a step, with the latest details and holder of any of its attempts."""
 
     attempt: int = 0
     number: int = 0
     details: Payload = b""
     reported_ns: int = 0
+    holder: str = since(STEP_HOLDERS, default="")
 
 
 _NONE: Final = Progress()
@@ -83,8 +86,11 @@ class StepProgress:
 
     def apply(self, report: ReportProgress, now_ns: int) -> None:
         """Record the next report of an attempt."""
-        details = report.details or self.of(report.run_id, report.step).details
-        progress = Progress(report.attempt, report.number, details, now_ns)
+        last = self.of(report.run_id, report.step)
+        details, holder = report.details or last.details, report.holder or last.holder
+        is_from_body = report.details or report.values or not report.holder
+        reported_ns = now_ns if is_from_body else last.reported_ns
+        progress = Progress(report.attempt, report.number, details, reported_ns, holder)
         self._table.put(report.run_id, _key(report.step), progress)
         self._tally["step_heartbeats",] += bool(report.details)
         for name, values in groupby(report.values, itemgetter(0)):

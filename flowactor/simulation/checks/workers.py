@@ -96,6 +96,16 @@ class WorkersChecker:
     def __init__(self) -> None:
         self.steps: frozenset[str] = frozenset()
         self._results: Final[dict[tuple[str, str], list[bytes]]] = {}
+        self._lent: Final[set[tuple[str, str]]] = set()
+
+    def lent(self, worker: WatchedWorker, begin: Begin) -> None:
+        """I101: a node asks a worker to adopt only a step that was lent to it."""
+        if begin.adopt and (worker.name, begin.key) not in self._lent:
+            raise CheckFailed(
+                "I101",
+                f"worker {worker.name} is asked to adopt {_shown(begin)}, which it never had",
+            )
+        self._lent.add((worker.name, begin.key))
 
     def began(self, worker: WatchedWorker, body: Body, begin: Begin, taken: TakenSlots) -> None:
         """I100: the bodies of a worker never need more slots than it has."""

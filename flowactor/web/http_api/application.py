@@ -2,36 +2,52 @@
 
 import logging
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import aclosing, suppress
 from functools import lru_cache, partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import anyio
 from starlette.requests import ClientDisconnect, Request
 from starlette.routing import Mount
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from flowactor.client import Client
 from flowactor.codec.payload_context import blob_advice
 from flowactor.codec.payloads import parse_json
-from flowactor.errors import FlowactorError, Forbidden, InternalError, InvalidInput, NotFound
-from flowactor.limits import API_BODY_BYTES_MAX
+from flowactor.errors import (
+    AlreadyClosed,
+    FlowactorError,
+    Forbidden,
+    InternalError,
+    InvalidInput,
+    NotFound,
+    WorldError,
+)
+from flowactor.limits import API_BODY_BYTES_MAX, NAME_BYTES_MAX
+from flowactor.machine.interaction.promises import parse_token
 from flowactor.observability.events import AccountRefused
 from flowactor.security import Account, Role
+from flowactor.security.tokens import without_tokens
 from flowactor.web.guard import has_own_origin
 from flowactor.web.http_api import problems
 from flowactor.web.http_api.document import document_of
 from flowactor.web.http_api.exchange import Exchange
 from flowactor.web.http_api.operations import PROMISE_PATH, Operation, operations_of
-from flowactor.web.http_api.parameters import CONTEXT, refuse_unknown
-from flowactor.web.visitors import TrustedVisitors, Visitors, remote_of
+from flowactor.web.http_api.parameters import CONTEXT, TOKEN, refuse_unknown
+from flowactor.web.request_input import check_address, read_body
+from flowactor.web.revocation import RightsLost, while_allowed
+from flowactor.web.visitors import ANYBODY, TrustedVisitors, Visitors, remote_of
 from flowactor.workflow import App
 from flowactor.workflow.contexts import context, current_context, in_context
+
+T = TypeVar("T")
 
 _log: Final = logging.getLogger("flowactor.web")
 _DOCUMENT_PATH: Final = "/openapi.json"
 _WEBHOOK: Final = Account("webhook", Role.OPERATOR)
 """Whoever has the token of a promise. It is used for that one route."""
+_UNKNOWN: Final = "there is no promise with this token, or its run has ended"
 _DOCUMENTS_MAX: Final = 16
 _DISCARD_SECONDS: Final = 2
 
@@ -85,9 +101,11 @@ class Api:
         except FlowactorError as error:
             response = problems.problem_response(error)
             if request.method != "GET":
-                await _discard_body(request)
+                send = _discarding(request, send)
         except Exception:  # noqa: BLE001  # it is logged
-            _log.exception("the HTTP API failed to answer %r", request.scope["path"])
+            _log.exception(
+                "the HTTP API failed to answer %r", without_tokens(request.scope["path"])
+            )
             failed = InternalError("the request failed; the server's log has the details")
             failed.outcome_unknown = True
             response = problems.problem_response(failed)
@@ -111,16 +129,53 @@ class Api:
         # Webhooks add parameters of their own, and an EventSource can send a login only that way.
         if path != PROMISE_PATH and operation.media_type == problems.JSON_TYPE:
             refuse_unknown(request, operation.parameters)
+        check_address(request)
         values = {each: each.read(request) for each in operation.parameters}
-        body = await _read_body(request) if operation.body else ""
-        check_rights = partial(self._check_unchanged, request, path, account)
-        check_rights()
         client = self._visitors.client_of(account, remote_of(request, "HTTP API"))
+        while_allowed = partial(self._while_allowed, request, path, account)
+        if account is _WEBHOOK:
+            await self._check_webhook(request, client, values[TOKEN])
+        body = await while_allowed(partial(_read_body, request)) if operation.body else ""
+        answer = partial(operation.answer, Exchange(client, values, body, while_allowed))
         with in_context(self._context_of(values.get(CONTEXT))):
-            response = await operation.answer(Exchange(client, values, body, check_rights))
-        if operation.needs is Role.READER:  # a change has happened, so its caller has to know
-            check_rights()
-        return response
+            return await while_allowed(answer, is_change=operation.needs is not Role.READER)
+
+    async def _while_allowed(
+        self,
+        request: Request,
+        path: str,
+        account: Account,
+        work: Callable[[], Awaitable[T]],
+        *,
+        is_change: bool = False,
+    ) -> T:
+        """See ``Exchange.while_allowed``. Only a token can change during a request."""
+        if self._visitors.logins is None:
+            return await work()
+        try:
+            return await while_allowed(lambda: self._caller_of(request, path) == account, work)
+        except RightsLost:
+            error = problems.Unauthenticated("the token was revoked or changed during this request")
+            error.outcome_unknown = is_change
+            raise error from None
+
+    async def _check_webhook(self, request: Request, client: Client, token: str) -> None:
+        """Raise unless the token belongs to a promise. The error is the same for all other tokens,
+        so it does not reveal which runs exist. An operator with a login gets the usual errors.
+        """
+        caller = self._visitors.caller_of(request)
+        if caller and caller is not ANYBODY and caller.may(Role.OPERATOR) and not caller.types:
+            return
+        try:
+            is_known = await _is_token_of_promise(client, token)
+        except WorldError as error:  # its message describes the cluster
+            raise type(error)("the promise cannot be resolved right now: retry later") from None
+        if not is_known:
+            remote, what = remote_of(request, "HTTP API"), f"POST {PROMISE_PATH}"
+            await self._visitors.report(
+                AccountRefused("unknown", "none", remote, what, "", _UNKNOWN)
+            )
+            raise NotFound(_UNKNOWN)
 
     def _context_of(self, header: str | None) -> Mapping[str, str]:
         """The values of the header. A service's middleware has the last word, because it may have
@@ -165,10 +220,6 @@ class Api:
             raise
         return account
 
-    def _check_unchanged(self, request: Request, path: str, account: Account) -> None:
-        if self._caller_of(request, path) != account:
-            raise problems.Unauthenticated("the token was revoked or changed during this request")
-
     def _document(self, types: tuple[str, ...]) -> dict[str, Any]:
         """The document for an account that is limited to these types, or to none."""
         operations = self._operations.values()
@@ -185,6 +236,22 @@ def mounted(api: Api) -> Mount:
     return route
 
 
+async def _is_token_of_promise(client: Client, token: str) -> bool:
+    """Try the empty string, which is not JSON and therefore never resolves a promise."""
+    try:
+        workflow_id, _ = parse_token(token)
+    except InvalidInput:
+        return False
+    if len(workflow_id.encode()) > NAME_BYTES_MAX:
+        return False
+    try:
+        with suppress(InvalidInput):  # the promise is open, so its run has checked the value
+            await client.resolve_json(token, "")
+    except (NotFound, AlreadyClosed):
+        return False
+    return True
+
+
 async def _read_body(request: Request) -> str:
     """A page of another site cannot send this content type unless the server has agreed."""
     media_type = request.headers.get("content-type", "").partition(";")[0].strip().lower()
@@ -192,26 +259,30 @@ async def _read_body(request: Request) -> str:
         raise problems.NotJson(
             f"the header Content-Type must be {problems.JSON_TYPE}, not {media_type!r:.80}"
         )
-    body = bytearray()
-    async with aclosing(request.stream()) as chunks:
-        async for chunk in chunks:
-            if len(body) + len(chunk) > API_BODY_BYTES_MAX:
-                raise problems.TooLarge(
-                    f"the body has more than {API_BODY_BYTES_MAX} bytes{blob_advice()}"
-                )
-            body += chunk
+    body = await read_body(request, API_BODY_BYTES_MAX)
+    if body is None:
+        raise problems.TooLarge(f"the body has more than {API_BODY_BYTES_MAX} bytes{blob_advice()}")
     return _text_of(body, "the body")
 
 
-async def _discard_body(request: Request) -> None:
-    """The server closes a connection whose request was not read to its end. The caller might then
-    see a reset instead of the answer.
+def _discarding(request: Request, send: Send) -> Send:
+    """Send an early answer at once, but discard the request's body before ending the answer. The
+    server closes a connection whose request was not read to its end, and the caller might then see
+    a reset instead of the answer.
     """
-    # Starlette raises RuntimeError if the body has been read.
-    with anyio.move_on_after(_DISCARD_SECONDS), suppress(ClientDisconnect, RuntimeError):
-        async with aclosing(request.stream()) as chunks:
-            async for _ in chunks:
-                pass
+
+    async def sending(message: Message) -> None:
+        if message["type"] == "http.response.body":
+            await send({**message, "more_body": True})
+            # Starlette raises RuntimeError if the body has been read.
+            with anyio.move_on_after(_DISCARD_SECONDS), suppress(ClientDisconnect, RuntimeError):
+                async with aclosing(request.stream()) as chunks:
+                    async for _ in chunks:
+                        pass
+            message = {"type": "http.response.body"}
+        await send(message)
+
+    return sending
 
 
 def _text_of(data: bytes | bytearray, where: str) -> str:

@@ -1,5 +1,6 @@
 """The stream of a run as server-sent events."""
 
+from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -50,8 +51,8 @@ async def stream(exchange: Exchange) -> ASGIApp:
                 offset += len(page.values)
                 if page.is_last or not (follows or page.values):
                     break
-                page = await exchange.calls.stream(run, name, offset, seconds)
-                exchange.check_rights()
+                read = partial(exchange.calls.stream, run, name, offset, seconds)
+                page = await exchange.while_allowed(read)
             last = _event("event: end", {"run_id": first.run_id, "closed": page.is_last})
         except FlowactorError as error:
             last = _event("event: error", problem_of(error))

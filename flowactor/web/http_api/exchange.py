@@ -1,6 +1,6 @@
 """``Exchange``: one request, as an operation sees it."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
@@ -27,13 +27,14 @@ class Exchange:
         client: has the rights of the caller.
         values: the value of each parameter of the operation.
         body: the text of the body. It is empty if there is none.
-        check_rights: raises if the caller has lost its rights since the request began.
+        while_allowed: does some work for the caller. It raises ``Unauthenticated`` instead as soon
+            as the caller has lost its rights.
     """
 
     client: Client
     values: Mapping[Parameter, Any]
     body: str
-    check_rights: Callable[[], None]
+    while_allowed: Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]]
 
     def __getitem__(self, parameter: Parameter) -> Any:
         return self.values.get(parameter)

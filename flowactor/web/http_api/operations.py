@@ -10,6 +10,7 @@ from typing import Final
 from attrs import evolve, frozen
 from starlette.types import ASGIApp
 
+from flowactor.cluster.api.built_in_rights import role_for
 from flowactor.codec.payload_schema import Schema, Schemas
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.requests import CONTROLS, RunControl
@@ -108,7 +109,7 @@ def _start_and_result(versions: Sequence[WorkflowDefinition]) -> list[Operation]
             **_ok("The run existed already.", "Started"),
         },
         _arguments_of(run),
-        Role.OPERATOR,
+        role_for(name),
     )
     result = Operation(
         "/result",

@@ -141,3 +141,57 @@ async def test_keys_need_the_level_to_be_released(nodes, autojump_clock):
         assert await restart(c, K1) is None
         assert await c.client(1).execute(SealedChild.run, SECRET) == SECRET
         assert files_with_secret(c.members[1].data) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("how", ["running", "down", "cut off"])
+async def test_a_member_without_the_key_stores_nothing(nodes, tmp_path, autojump_clock, how):
+    """It still votes and answers reads, but gives up its runs and refuses values."""
+    async with nodes(3, app=APP) as c:
+        await c.client(3).start(SealedWait.run, "before", id="w")
+        for number in (1, 2):
+            await restart(c, UNUSED, number)
+            await c.settle()
+        if how == "down":
+            await c.stop(3)
+        elif how == "cut off":
+            c.isolate(3)
+        for number in (1, 2):
+            c.members[number].keys.ring = K1
+        await trio.sleep(3)
+        if how == "down":
+            await c.start(3)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(is_refused, c.client(3).variable("v", str).set, SECRET)
+            nursery.start_soon(is_refused, c.client(3).get_handle("w").signal, "add", SECRET)
+            await trio.sleep(1)
+            c.heal()
+        with pytest.raises(fa.Unavailable, match="until it has the cluster's key"):
+            await c.client(3).start(SealedChild.run, SECRET)
+        handles = [await c.client(1).start(SealedChild.run, SECRET) for _ in range(4)]
+        await c.stop(2)
+        assert [await each.result() for each in handles] == [SECRET] * 4
+        run = c.client(1).get_handle("w")
+        for text in (SECRET, ""):
+            await run.signal(SealedWait.add, text)
+        assert await run.result() == ["before", SECRET, ""]
+        assert "--keys" in str(await restart(c, None, 3))
+        assert await restart(c, K1, 3) is None
+        assert await c.client(3).execute(SealedChild.run, SECRET) == SECRET
+        assert files_with_secret(tmp_path) == []
+
+
+async def is_refused(call, *args):
+    with pytest.raises(fa.FlowactorError):
+        await call(*args)
+
+
+@pytest.mark.long
+async def test_a_member_uses_the_key_of_the_others(nodes, tmp_path, autojump_clock):
+    """Its file has the key, but `keys use` was not run on its machine."""
+    async with nodes(2, app=APP, ring=UNUSED) as c:
+        await restart(c, UNUSED, 2)
+        c.members[1].keys.ring = K1
+        await trio.sleep(3)
+        assert await c.client(2).execute(SealedChild.run, SECRET) == SECRET
+        assert files_with_secret(tmp_path) == []

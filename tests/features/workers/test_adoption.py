@@ -2,14 +2,17 @@
 
 import pytest
 import trio
+from attrs import evolve
 
 import flowactor as fa
+from flowactor.cluster.protocol.workers import Beat, Ended, Nodes, Offer, Raised
 from flowactor.identity import slot_of
 from flowactor.worker import bodies
 from tests.cluster.harness import OUTSIDE
 from tests.features.messages.conftest import add_group
 from tests.features.workers import remote
-from tests.features.workers.remote import ENDED, job, numbers, steps_of
+from tests.features.workers.remote import ENDED, JOIN_JSON, job, numbers, ship, steps_of
+from tests.features.workers.test_protocol import PARCEL
 
 pytestmark = pytest.mark.long
 
@@ -291,3 +294,44 @@ async def test_held_results_are_bounded_in_size_and_time(sites, autojump_clock, 
         assert handles[0].run_id not in held
         await trio.sleep(10)
         assert not site.pool()._links[0].held
+
+
+@pytest.mark.parametrize("event", ["the holder fails", "the node restarts", "nobody had it"])
+async def test_a_worker_cannot_adopt_a_step_that_it_was_not_lent(sites, autojump_clock, event):
+    """Its key is easy to guess, so listing it in a beat proves nothing."""
+    async with sites() as site:
+        handle = await site.client.start(ship.run, PARCEL, id="s")
+        key = f"{handle.run_id}:/ship#0"
+        if event != "nobody had it":
+            holder = await site.raw(JOIN_JSON)
+            begin = await holder.take()
+            assert begin.key == key
+            await trio.sleep(0.1)
+        if event != "the holder fails":
+            await site.nodes.stop(1)
+            await site.nodes.start(1)
+            await site.nodes.settle()
+        other = await site.raw(evolve(JOIN_JSON, name="other"))
+        await other.send(Beat(1, (key,)))
+        if event == "the holder fails":
+            await holder.send(Ended(begin.number, Raised("TypeError", "no tape")))
+        while isinstance(message := await other.receive(), Nodes):
+            pass
+        assert isinstance(message, Offer)
+
+
+async def test_a_busy_node_records_its_holders_too(sites, autojump_clock):
+    """Only the first of many steps that begin together is recorded at once."""
+    async with sites() as site:
+        await site.start("w", slots=3)
+        handles = [await site.client.start(job, name, id=name) for name in "abc"]
+        await trio.sleep(0.2)
+        await site.start("idle")
+        site.nodes.kill(1)
+        await site.nodes.dead(1)
+        await site.nodes.start(1)
+        await trio.sleep(30)
+        for handle in handles:
+            OUTSIDE.open(handle.id)
+            assert await site.client.get_handle(handle.id).result() == "w"
+            assert OUTSIDE.count(handle.id) == 1

@@ -1,0 +1,149 @@
+"""A built-in workflow needs the role of the operation that it performs.
+
+Built-in steps send their requests with all the rights of their node. An operator who could start
+``flowactor.Backup``, directly or through a schedule, a debounce or a fork, would therefore take and
+delete backups, which needs the role ``admin``.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.cluster.api.type_rights import debounced_type
+from flowactor.cluster.protocol.bulk import BULK_TYPE, StartBulk
+from flowactor.cluster.protocol.requests import Answer, DescribeRun, PayloadAnswer, Query, Request
+from flowactor.cluster.protocol.run_views import RunView
+from flowactor.cluster.protocol.validation import Serve, checked_payload
+from flowactor.codec import decode_payload, records
+from flowactor.errors import NotFound, by_code
+from flowactor.identity import (
+    ACTOR_VERSION,
+    BACKUP_SCHEDULE,
+    BACKUP_TYPE,
+    DEBOUNCE_TYPE,
+    QUEUE_TYPE,
+    SCHEDULE_TYPE,
+    SessionId,
+    actor_of,
+)
+from flowactor.machine.commands import Send
+from flowactor.machine.messages.kinds import StartChild
+from flowactor.machine.replies import Rejected
+from flowactor.machine.requests import CONTROLS, ForkRun
+from flowactor.security import Account, Role
+from flowactor.workflow import App, Schedule, ScheduleView
+
+ROLES: Final[Mapping[str, Role]] = {
+    BACKUP_TYPE: Role.ADMIN,
+    BULK_TYPE: Role.OPERATOR,
+    DEBOUNCE_TYPE: Role.OPERATOR,
+    QUEUE_TYPE: Role.OPERATOR,
+    SCHEDULE_TYPE: Role.OPERATOR,
+}
+"""The role that is needed to start or change each built-in type. A test lists all of them."""
+
+
+def role_for(workflow_type: str) -> Role:
+    """The role that is needed to start or change a run of this type."""
+    return ROLES.get(workflow_type, Role.OPERATOR)
+
+
+async def check_built_ins(account: Account, request: Request, serve: Serve, what: str) -> None:
+    """Check a change against ``ROLES``. ``what`` names the request in errors.
+
+    Raises:
+        Forbidden: it would start or change a built-in workflow that needs a higher role.
+        FlowactorError: its target could not be looked up, or its arguments are invalid.
+    """
+    body = request.body
+    if isinstance(body, StartBulk) and SCHEDULE_TYPE in body.criteria.types:
+        account.check(Role.ADMIN, "a bulk operation on schedules")
+    if isinstance(body, ForkRun) and any(_schedule_of(send.target) for send in _repeated(body)):
+        account.check(Role.ADMIN, "a fork that repeats a message to a schedule")
+    for name in _named_types(body):
+        account.check(role_for(name), f"{what} for {name}")
+    if _needs_lookup(body):
+        for name in await _stored_types(request, serve):
+            account.check(role_for(name), f"{what} for {name}")
+
+
+def _named_types(body: Any) -> Iterator[str]:
+    """The workflow types that the request itself shows it to be about."""
+    for part in (body, getattr(body, "start", None)):
+        yield getattr(part, "workflow_type", "")
+        yield _type_of_id(getattr(part, "workflow_id", ""))
+    if isinstance(body, StartBulk):
+        yield from body.criteria.types
+    if isinstance(body, ForkRun):
+        for send in _repeated(body):
+            yield _type_of_id(send.target)
+            if isinstance(send.message, StartChild):
+                yield send.message.workflow_type
+
+
+def _repeated(fork: ForkRun) -> list[Send]:
+    """The messages that a fork sends again. They come from the client, like its whole history."""
+    again = dict(fork.plan.again)
+    return [each for each in fork.plan.commands if isinstance(each, Send) and each.key in again]
+
+
+def _type_of_id(workflow_id: str) -> str:
+    """The type for which an id is reserved, or which its actor starts. Any run with the id of a
+    scheduled backup would make the schedule skip that time.
+    """
+    if _schedule_of(workflow_id) == BACKUP_SCHEDULE or workflow_id.startswith(
+        f"{BACKUP_SCHEDULE}@"
+    ):
+        return BACKUP_TYPE
+    return debounced_type(workflow_id)
+
+
+def _schedule_of(workflow_id: str) -> str:
+    actor_type, key = actor_of(workflow_id)
+    return key if actor_type == SCHEDULE_TYPE else ""
+
+
+def _needs_lookup(body: Any) -> bool:
+    """False for most starts, signals and updates, which therefore cost no further request."""
+    if isinstance(body, CONTROLS):
+        return True
+    is_message = hasattr(body, "run_id") and hasattr(body, "name") and hasattr(body, "arguments")
+    return is_message and (not body.workflow_id or bool(_schedule_of(body.workflow_id)))
+
+
+async def _stored_types(request: Request, serve: Serve) -> list[str]:
+    """The type of the request's run. For a schedule, also the types that it starts now and that it
+    would start after the request.
+    """
+    body: Any = request.body
+    workflow_id, found = body.workflow_id, []
+
+    async def read(asked: DescribeRun | Query) -> Answer:
+        sent = Request(0, request.timeout_ms, SessionId(""), 0, 0, asked, group=request.group)
+        answer = await serve(evolve(sent, hides_values=True))  # their key may be lost
+        if isinstance(answer, Rejected) and answer.code != NotFound.__name__:
+            raise by_code(answer.code, answer.message)
+        return answer
+
+    if isinstance(run := await read(DescribeRun(workflow_id, body.run_id)), RunView):
+        workflow_id = run.workflow_id
+        found += [run.workflow_type, _type_of_id(workflow_id)]
+        if run.workflow_type == SCHEDULE_TYPE and isinstance(
+            answer := await read(Query(workflow_id, "", "view", records.join([]))), PayloadAnswer
+        ):
+            view = decode_payload(answer.payload, ScheduleView | None, "the view of a schedule")
+            found += [view.schedule.call.name] if view else []
+    if _schedule_of(workflow_id) and hasattr(body, "arguments"):
+        found += _scheduled_by(body.name, body.arguments)
+    return found
+
+
+def _scheduled_by(handler_name: str, arguments: bytes | str) -> list[str]:
+    """The types that the schedules in the arguments of a message would start."""
+    actor = App([]).get(SCHEDULE_TYPE, ACTOR_VERSION)
+    handler = actor.updates.get(handler_name) or actor.signals.get(handler_name)
+    if handler is None:
+        return []
+    args, kwargs = handler.signature.decode(checked_payload(arguments, handler.signature))
+    return [each.call.name for each in (*args, *kwargs.values()) if isinstance(each, Schedule)]
