@@ -1,10 +1,12 @@
 """Tools for writing integrations, such as the modules of ``flowactor.ext``."""
 
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
-from attrs import evolve, frozen
+from attrs import astuple, evolve, frozen
 
+from flowactor.client.messages import Message, send_message
+from flowactor.cluster.protocol import outboxes
 from flowactor.codec import payloads
 from flowactor.errors import InvalidInput
 from flowactor.machine.level import CHECKPOINT_POSITIONS
@@ -12,7 +14,23 @@ from flowactor.workflow.checkpoints import Checkpoints
 from flowactor.workflow.starting.calls import Call
 from flowactor.workflow.step_calls import step_info
 
-__all__ = ["CheckpointScope", "checkpoint_scope", "decode_value", "encode_value", "repeatable"]
+if TYPE_CHECKING:
+    from flowactor import sync
+    from flowactor.client import Client
+
+__all__ = [
+    "CheckpointScope",
+    "OutboxReport",
+    "checkpoint_scope",
+    "decode_value",
+    "deliver",
+    "encode_value",
+    "has_stopped",
+    "lineage",
+    "on_change",
+    "repeatable",
+    "report_outbox",
+]
 
 
 def encode_value(value: object, hint: Any = None, where: str = "value") -> bytes:
@@ -52,6 +70,72 @@ def repeatable(call: Call, key: str) -> Call:
     if not (isinstance(given[0], Call) and isinstance(given[1], str) and key):
         raise InvalidInput("repeatable takes the result of fa.call and a string that is not empty")
     return evolve(call, start_key=key)
+
+
+async def deliver(client: "Client", message: Message, key: str) -> None:
+    """Send a message. For 24 hours, a signal with the same ``key`` is not delivered again.
+
+    Raises:
+        FlowactorError: as for the method of the client that sends such a message.
+    """
+    await send_message(client._sender, message, key)  # noqa: SLF001  # part of the client
+
+
+async def lineage(client: "Client") -> tuple[str, str, tuple[float, ...]]:
+    """Identify the cluster of a step's client.
+
+    Returns:
+        The origin, which a restore keeps. The cluster's id, which a restore changes. The times of
+        the backups from which it and its ancestors were restored, in seconds since 1970.
+    """
+    sender = client._sender  # noqa: SLF001  # part of the client
+    if sender.lineage is None:
+        view = await client.cluster.view()
+        sender.lineage = view.origin, view.cluster, tuple(x.time_ns / 1e9 for x in view.restores)
+    return sender.lineage
+
+
+def on_change(client: "sync.Client", function: Callable[[], None]) -> None:
+    """Call ``function`` in the caller's thread whenever the client is about to change something."""
+    client._sender.on_change = function  # noqa: SLF001  # part of the client
+
+
+def has_stopped(client: "Client") -> bool:
+    """True if the node or the connection that a client belongs to has ended."""
+    return client._sender.is_closed  # noqa: SLF001  # part of the client
+
+
+@frozen
+class OutboxReport:
+    """The state of an outbox, for ``flowactor status``, the dashboard and the metrics.
+
+    Attributes:
+        waiting, oldest: the rows that are yet to be delivered, and when the oldest was written, in
+            seconds since 1970.
+        refused, example: the rows that the cluster has refused, and the error of one of them.
+        trouble, advice: why the relay cannot do its work, and what to do about it.
+    """
+
+    waiting: int = 0
+    oldest: float = 0.0
+    refused: int = 0
+    example: str = ""
+    trouble: str = ""
+    advice: str = ""
+
+
+async def report_outbox(client: "Client", name: str, report: OutboxReport, now: float) -> None:
+    """Publish the state of an outbox. It is shown for two hours, unless you replace it."""
+    variable = client.variable(outboxes.VARIABLE, outboxes.Reports)
+    entry: Any = (now, *astuple(report))
+
+    def with_entry(reports: outboxes.Reports | None) -> outboxes.Reports:
+        recent = {k: v for k, v in (reports or {}).items() if now - v[0] < outboxes.FORGET_SECONDS}
+        return {**recent, name: entry}
+
+    known = ((await variable.read()).value or {}).get(name)
+    if known is None or known[1:] != entry[1:] or now - known[0] > outboxes.REPORT_SECONDS:
+        await variable.update(with_entry)
 
 
 @frozen

@@ -66,6 +66,15 @@ groups:
         annotations:
           summary: "Actors of type {{ $labels.type }} have {{ $value }} failed messages"
           description: "flowactor list --failing shows the actors. Fix the cause, then redeliver or discard the messages."
+      - alert: FlowactorOutboxFailing
+        expr: >-
+          max by (job, outbox) (flowactor_outbox_refused_rows + flowactor_outbox_needs_attention) > 0
+          or max by (job, outbox) (flowactor_outbox_delay_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The outbox {{ $labels.outbox }} does not deliver all its rows"
+          description: "flowactor status shows the reason, and what to do about it."
       - alert: FlowactorScheduleFailing
         expr: max by (job, schedule) (flowactor_schedule_failing) > 0
         for: 1m

@@ -62,6 +62,11 @@ def print_cluster(output: Output, view: ClusterView) -> None:
     print_moves(output, view)
     if view.workers is not None and view.workers.labels:
         output.table("workers by label", LABEL_COLUMNS, map(label_row, view.workers.labels))
+    if view.outboxes:
+        rows = [
+            (x.name, x.waiting, f"{x.waited_ms / 1000:.1f} s", x.refused) for x in view.outboxes
+        ]
+        output.table("outboxes", ("name", "waiting", "longest wait", "refused"), rows)
     if view.keys is not None and any(each.family for each in view.keys.nodes):
         output.table("keys", ("node", "in use", "keys"), map(keys_row, view.keys.nodes))
     print_problems(output, view)

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from flowactor.client.connection.connect import connect
     from flowactor.client.exports import ExportedHistory
     from flowactor.client.handle import WorkflowHandle
+    from flowactor.client.messages import Message
     from flowactor.client.ranges import Range
     from flowactor.client.selection import Selection
     from flowactor.client.streams import StreamReader
@@ -43,6 +44,7 @@ __all__ = [
     "Cluster",
     "ClusterVariable",
     "ExportedHistory",
+    "Message",
     "Range",
     "Selection",
     "StreamReader",

@@ -19,7 +19,7 @@ from flowactor.client.backup_age import unprotected_since_ns
 from flowactor.cluster.acceptor import ConnectionAcceptor
 from flowactor.cluster.api.admission import Admission
 from flowactor.cluster.bootstrap import NodeIdentity
-from flowactor.cluster.group.findings import findings_of
+from flowactor.cluster.group.findings import findings_of, outboxes_of
 from flowactor.cluster.group.replicas import Replica, Replicas
 from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.protocol.findings import Cause, Finding
@@ -288,6 +288,11 @@ def _problem_readings(
             yield "flowactor_group_spare_voters", (str(group.group),), health.spare
         if isinstance(machine := group.machine, Machine):
             found += findings_of(machine, group.clock.now_ns(), group.sealer)
+            for each in outboxes_of(machine, group.clock.now_ns(), group.sealer):
+                yield "flowactor_outbox_waiting_rows", (each.name,), each.waiting
+                yield "flowactor_outbox_delay_seconds", (each.name,), each.waited_ms / 1000
+                yield "flowactor_outbox_refused_rows", (each.name,), each.refused
+                yield "flowactor_outbox_needs_attention", (each.name,), int(bool(each.trouble))
             for name, _ in machine.declarations.served_queues():
                 yield "flowactor_queue_stalled", (name,), 0
             for name in islice(machine.actors.watch.schedules().values(), METRIC_SERIES_MAX):

@@ -21,11 +21,15 @@ class BlockingSender:
         sender: returns the connection's sender, which lives in another thread. Called for each
             request.
         entropy: creates ids. The default is the randomness of the operating system.
+
+    Attributes:
+        on_change: called in the caller's thread before each request that changes something.
     """
 
     def __init__(self, sender: Callable[[], RequestSender], entropy: Entropy | None = None) -> None:
         self.entropy: Final[Entropy] = entropy or SystemEntropy()
         self._sender: Final = sender
+        self.on_change: Callable[[], None] | None = None
 
     @property
     def timeout(self) -> float:
@@ -39,6 +43,8 @@ class BlockingSender:
         **options: P.kwargs,
     ) -> T:
         """See ``RequestSender``."""
+        if self.on_change is not None and any(isinstance(each, Mutation) for each in args):
+            self.on_change()
         return self._sender().run_blocking(function, *args, **options)
 
     def read(self, body: Read, *, wait_seconds: float = 0.0) -> Answer:

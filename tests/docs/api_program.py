@@ -155,6 +155,7 @@ async def use_updates(client: fa.Client) -> None:
     refund = client.get_handle("refund-1", workflow=Refund.run)
     start: fa.Call = fa.call(Refund.run)
     token = await refund.update(Refund.claim, 450, id="request-1", start=start)
+    assert fa.Message.resolve(token, True).id == refund.id
     assert isinstance(await expect(fa.UpdateFailed, refund.update(Refund.claim, 0)), ValueError)
     assert await client.resolve(token, True)
     assert not await client.reject(token, fa.PromiseRejected("too late"))

@@ -133,6 +133,7 @@ class RequestSender:
         self._channel = channel
         self._direct = channel if isinstance(channel, DirectChannel) else None
         self.timeout = timeout_seconds
+        self.lineage: tuple[str, str, tuple[float, ...]] | None = None  # see ``extending``
         attempt_seconds = min(timeout_seconds / ATTEMPTS_PER_CALL, ATTEMPT_SECONDS_MAX)
         self._attempt_ms = math.ceil(attempt_seconds * 1000)
         self._session: ClientSession | None = None
@@ -144,6 +145,11 @@ class RequestSender:
         self._answered_changes = 0
         # A change is not sent with less time left, because its outcome would probably be unknown.
         self._reserve_seconds = attempt_seconds / 2
+
+    @property
+    def is_closed(self) -> bool:
+        """True if the event loop of the channel no longer serves this sender."""
+        return self._home is not None and self._home.is_closed
 
     async def run(
         self,

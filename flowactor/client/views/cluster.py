@@ -30,6 +30,11 @@ def cluster(view: ClusterView) -> Json:
         "settings": dict(view.settings),
         **workers(view.workers or WorkersView(), without=("silent",)),
         "keys": [keys(each) for each in (view.keys.nodes if view.keys else ()) if each.family],
+        "outboxes": [
+            {"name": each.name, "waiting": each.waiting, "refused": each.refused}
+            | {"waited_seconds": each.waited_ms / 1000}
+            for each in view.outboxes
+        ],
         "problems": [shape(each) for each in view.problems],
     }
 

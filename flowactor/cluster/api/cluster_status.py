@@ -13,7 +13,7 @@ from flowactor.cluster.api.replica_reports import (
     workflows_of,
 )
 from flowactor.cluster.group.actor import GroupActor
-from flowactor.cluster.group.findings import findings_of
+from flowactor.cluster.group.findings import findings_of, outboxes_of
 from flowactor.cluster.protocol.views import (
     ClusterView,
     GroupView,
@@ -184,6 +184,7 @@ def _group_view(group: GroupActor[Any]) -> GroupView:
         undelivered=outbox.unanswered if outbox else 0,
         waited_ms=outbox.waited_ns(group.clock.now_ns()) // 1_000_000 if outbox else 0,
         findings=findings_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
+        outboxes=outboxes_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
     )
 
 

@@ -131,14 +131,17 @@ class TypeRights:
         return await self._run_id_taken(request) or await self._serve(request)
 
     def _without_other_findings(self, answer: Answer) -> Answer:
-        """Findings about parked runs, queues and schedules may name runs of any type."""
+        """Findings about parked runs, queues, schedules and outboxes may name runs of any type."""
         if not isinstance(answer, ClusterView):
             return answer
 
         def is_own(finding: Finding) -> bool:
             return finding.cause is Cause.FAILED_MESSAGES and finding.name in self._account.types
 
-        groups = (evolve(g, findings=tuple(filter(is_own, g.findings))) for g in answer.groups)
+        groups = (
+            evolve(g, findings=tuple(filter(is_own, g.findings)), outboxes=())
+            for g in answer.groups
+        )
         return evolve(answer, groups=tuple(groups))
 
     async def _run_id_taken(self, request: Request) -> Answer | None:

@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Any, Final
 
 from flowactor.cluster.protocol.findings import Cause, Finding
+from flowactor.cluster.protocol.outboxes import VARIABLE, OutboxView, outboxes_in
 from flowactor.codec import records
 from flowactor.codec.payloads import decode_payload
 from flowactor.codec.sealing import Sealer
@@ -41,6 +42,16 @@ def findings_of(machine: Machine, now_ns: int, sealer: Sealer | None = None) -> 
         _failed_messages(machine),
     )
     return tuple(finding for kind in kinds for finding in islice(kind, FINDINGS_MAX))
+
+
+def outboxes_of(machine: Machine, now_ns: int, sealer: Sealer | None) -> tuple[OutboxView, ...]:
+    """The reports of the relays, if this group has them."""
+    if (value := machine.variable(VARIABLE).value) is None:
+        return ()
+    try:
+        return tuple(outboxes_in((sealer or Sealer()).open(value), now_ns))
+    except UnsealError:
+        return ()  # the missing key is reported anyway
 
 
 def _parked_runs(machine: Machine) -> Iterator[Finding]:

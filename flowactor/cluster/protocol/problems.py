@@ -5,7 +5,7 @@ This is the list that ``flowactor status`` and ``client.status().problems`` show
 
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Literal, assert_never
+from typing import Final, Literal, assert_never
 
 from attrs import evolve, frozen
 
@@ -16,6 +16,8 @@ from flowactor.cluster.protocol.views import ClusterView
 from flowactor.cluster.protocol.worker_views import WorkersView
 from flowactor.identity import NodeId
 
+_OUTBOX_DELAY_MS_MAX: Final = 60_000
+
 
 @frozen
 class Problem:
@@ -23,10 +25,10 @@ class Problem:
 
     Attributes:
         kind: what is wrong.
-        name: the group's number, or the name of the schedule, queue, actor type, label or key. It
-            is empty for parked runs, and for problems of whole key files.
-        count: the number of parked runs, waiting runs, waiting steps or failed messages. Otherwise
-            it is 1.
+        name: the group's number, or the name of the schedule, queue, actor type, label, key or
+            outbox. It is empty for parked runs, and for problems of whole key files.
+        count: the number of parked runs, waiting runs, waiting steps, failed messages or refused
+            rows. Otherwise it is 1.
         summary: what is wrong, as a sentence.
         advice: what to do next.
     """
@@ -44,6 +46,8 @@ class Problem:
         "key_missing",
         "key_file",
         "not_encrypting",
+        "outbox_refused",
+        "outbox_stalled",
     ]
     name: str
     count: int
@@ -57,7 +61,14 @@ def problems_of(view: ClusterView) -> tuple[Problem, ...]:
     of_workers = () if view.workers is None else problems_of_workers(view.workers)
     of_keys = () if view.keys is None else problems_of_keys(view.keys)
     found = map(_problem, _combined(view))
-    return (*_of_groups(view), *_unchecked(view), *of_keys, *found, *of_workers)
+    return (
+        *_of_groups(view),
+        *_unchecked(view),
+        *of_keys,
+        *found,
+        *of_workers,
+        *_of_outboxes(view),
+    )
 
 
 def problems_of_keys(view: KeysView) -> Iterator[Problem]:
@@ -142,6 +153,29 @@ def problems_of_workers(view: WorkersView) -> Iterator[Problem]:
                     " every node, and the right to the run's workflow type."
                 )
             yield Problem("no_worker", label.label, count, summary, advice)
+
+
+def _of_outboxes(view: ClusterView) -> Iterator[Problem]:
+    for each in view.outboxes:
+        name = each.name
+        if each.trouble:
+            summary = f"the outbox {name!r} needs attention: {each.trouble}"
+            yield Problem("outbox_stalled", name, 1, summary, each.advice)
+        if count := each.refused:
+            rows = "1 row" if count == 1 else f"{count} rows"
+            summary = f"the outbox {name!r} cannot deliver {rows}, for example to {each.example}"
+            advice = (
+                "The column `error` of flowactor's tables in your database has the reasons. Fix the"
+                " cause and set a row's `due` to 0, or delete the row."
+            )
+            yield Problem("outbox_refused", name, count, summary, advice)
+        elif each.waited_ms >= _OUTBOX_DELAY_MS_MAX and not each.trouble:
+            summary = (
+                f"the outbox {name!r} is behind: its oldest row has waited"
+                f" {each.waited_ms // 1000} s"
+            )
+            advice = f"See `flowactor schedules show {shlex.quote(name)}`, and the nodes' load."
+            yield Problem("outbox_stalled", name, 1, summary, advice)
 
 
 def _of_groups(view: ClusterView) -> Iterator[Problem]:

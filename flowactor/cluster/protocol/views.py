@@ -6,6 +6,7 @@ from attrs import frozen
 
 from flowactor.cluster.protocol.findings import Finding
 from flowactor.cluster.protocol.key_views import KeysView
+from flowactor.cluster.protocol.outboxes import OutboxView
 from flowactor.cluster.protocol.worker_views import WorkersView
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
@@ -61,6 +62,7 @@ class GroupView:
         undelivered, waited_ms: the messages that its runs have sent and that have no answer, and
             how long the oldest has waited.
         findings: what is wrong in the group. ``ClusterView.problems`` puts it into words.
+        outboxes: the reports of the relays, in the one group that stores them.
 
     A view of the whole cluster combines several replicas. Only ``role`` and the indexes are then
     taken from the answering node; the rest comes from the best informed replica. If the answering
@@ -83,6 +85,7 @@ class GroupView:
     undelivered: int = since(4, default=0)
     waited_ms: int = since(4, default=0)
     findings: tuple[Finding, ...] = since(6, default=())
+    outboxes: tuple[OutboxView, ...] = since(7, default=())
 
 
 @record(245)
@@ -186,6 +189,11 @@ class ClusterView:
     keys: KeysView | None = since(6, default=None)  # noqa: RUF009  # a field
     origin: str = since(7, default="")
     restores: tuple[RestoreView, ...] = since(7, default=())
+
+    @property
+    def outboxes(self) -> tuple[OutboxView, ...]:
+        """The outboxes of the Django and SQLAlchemy integrations."""
+        return tuple(x for group in (*self.groups, *self.remote_groups) for x in group.outboxes)
 
     @property
     def problems(self) -> tuple["Problem", ...]:

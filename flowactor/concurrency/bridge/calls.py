@@ -36,6 +36,11 @@ class Home:
         self._fork_depth: Final = FORKS.depth
         tasks.start_soon(self._calls.close_at_end, name="calls from other loops")
 
+    @property
+    def is_closed(self) -> bool:
+        """True once this home has ended."""
+        return self._calls.is_closed
+
     async def call(self, function: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
         """Return ``await function(*args)``, from a Trio or asyncio task. If the task is
         cancelled, so is the function, and the task does not wait for it.

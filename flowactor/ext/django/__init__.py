@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from flowactor.ext.django.assembly import make_app
 from flowactor.ext.django.conf import get_client
-from flowactor.ext.django.starts import astart, start
+from flowactor.ext.django.starts import asend, astart, send, start
 from flowactor.ext.django.transactions import once
 
 if TYPE_CHECKING:
@@ -24,4 +24,4 @@ else:
         return Backend
 
 
-__all__ = ["astart", "get_client", "make_app", "once", "start"]
+__all__ = ["asend", "astart", "get_client", "make_app", "once", "send", "start"]

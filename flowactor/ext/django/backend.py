@@ -27,7 +27,7 @@ import flowactor as fa
 from flowactor.ext import outbox, system
 from flowactor.ext.django import conf
 from flowactor.ext.django.jobs import Job, Progress, find_task, result_of, run_task
-from flowactor.ext.django.starts import send
+from flowactor.ext.django.starts import start_row
 from flowactor.ext.django.tables import Tables
 
 P = ParamSpec("P")
@@ -82,7 +82,9 @@ class Backend(BaseTaskBackend):
         )
         result_id = system.unique_id()
         not_before = 0.0 if job.run_after is None else job.run_after.timestamp()
-        send(attrs.evolve(outbox.Start.of(call, result_id), key=result_id, not_before=not_before))
+        start_row(
+            attrs.evolve(outbox.Start.of(call, result_id), key=result_id, not_before=not_before)
+        )
         result: Any = result_of(job, result_id, Progress())
         task_enqueued.send(type(self), task_result=result)
         return cast("TaskResult[P, R]", result)
@@ -106,8 +108,10 @@ class Backend(BaseTaskBackend):
 
 def _in_outbox(result_id: str) -> tuple[Job, Progress] | None:
     for alias in conf.load().databases:
-        if (data := Tables(alias).call_of(result_id)) is not None:
-            call = fa.Call.from_bytes(data)
+        tables = Tables(alias)
+        is_it: outbox.Condition = ("key", "exact", result_id)
+        for (data,) in tables.select("starts", ["call"], is_it) if tables.has("starts") else ():
+            call = fa.Call.from_bytes(bytes(data))
             if call.name == run_task.name:
                 return fa.decode_value(call.arguments, tuple[Job])[0], Progress()
     return None

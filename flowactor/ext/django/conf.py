@@ -1,27 +1,36 @@
 """Reads the setting ``FLOWACTOR``, and the ``OPTIONS`` of flowactor's backends in ``TASKS``."""
 
 import functools
+import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
+from inspect import currentframe
+from itertools import takewhile
 from os import PathLike, fspath
+from traceback import walk_stack
+from types import FrameType
 from typing import Any, Final
 
 import attrs
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
-from django.db import DEFAULT_DB_ALIAS, router
+from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.dispatch import receiver
 from django.utils.module_loading import import_string
 
 import flowactor as fa
 from flowactor.ext import outbox
 from flowactor.ext.django import under_test
+from flowactor.extending import on_change
 
 PACKAGE: Final = "flowactor.ext.django"
 CONCURRENCY: Final = 10
 """The default for each queue of tasks. Every running task may hold a database connection."""
+
+TIMEOUT_SECONDS: Final = 10
+"""The default for each call of ``get_client()``. Gunicorn kills a worker after 30 seconds."""
 
 _KINDS: Final[dict[str, tuple[Any, str]]] = {
     "connect": (str, 'a string such as "127.0.0.1:7400"'),
@@ -33,6 +42,7 @@ _KINDS: Final[dict[str, tuple[Any, str]]] = {
     "release": (int, "a whole number"),
     "databases": (list | tuple, "a list of aliases from DATABASES"),
     "keep": (int | float | timedelta, "seconds or a timedelta"),
+    "timeout": (int | float | timedelta, "seconds or a timedelta"),
     "concurrency": (int | Mapping, "a whole number, or a dict with a number for each queue"),
     "retention": (fa.Retention, "a fa.Retention"),
 }
@@ -58,6 +68,7 @@ class Config:
     app: str = ""
     release: int = 0
     keep: float | timedelta = outbox.KEEP
+    timeout: float | timedelta = TIMEOUT_SECONDS
     retention: fa.Retention = attrs.Factory(
         lambda: fa.Retention(completed=timedelta(days=7), failed=timedelta(days=30))
     )
@@ -85,6 +96,8 @@ def load() -> Config:
         queues = _queues(options.pop("concurrency", CONCURRENCY))
         config = Config(_databases(options.pop("databases", None)), queues, **options)
         outbox.seconds_of("keep", config.keep, may_be_infinite=True)
+        if not outbox.seconds_of("timeout", config.timeout):
+            raise ImproperlyConfigured("the option 'timeout' must be more than 0")
     except fa.InvalidInput as error:
         raise ImproperlyConfigured(f"the settings of flowactor: {error}") from None
     return config
@@ -97,14 +110,41 @@ def _forget(**_: object) -> None:
 
 def get_client() -> "fa.sync.Client":
     """Return a blocking client for the cluster in the settings. All threads share it, and it
-    connects on its first request. Do not close it.
+    connects on its first request. Do not close it. A request fails after the option ``timeout``.
+
+    Its requests do not wait for your transaction, so it issues a ``RuntimeWarning`` if it changes
+    something inside one. Use ``start`` and ``send`` there.
 
     Inside ``testing.local_node``, it is the client of the test's node.
     """
-    if under_test.NODES and (client := under_test.NODES[-1].client) is not None:
-        return client
-    config = load()
-    return connect(config.connect, config.tls, config.token)
+    client = under_test.NODES[-1].client if under_test.NODES else None
+    if client is None:
+        config = load()
+        seconds = outbox.seconds_of("timeout", config.timeout)
+        timeouts = {"connect_timeout": min(seconds, 5), "request_timeout": seconds}
+        client = connect(config.connect, config.tls, config.token, **timeouts)
+    on_change(client, _warn_in_transaction)
+    return client
+
+
+def _warn_in_transaction() -> None:
+    for connection in connections.all(initialized_only=True):
+        blocks = [x for x in connection.atomic_blocks if not getattr(x, "_from_testcase", False)]
+        if blocks or not connection.settings_dict["AUTOCOMMIT"]:
+            callers = takewhile(_is_our_frame, (frame for frame, _ in walk_stack(currentframe())))
+            warnings.warn(
+                f"get_client() is changing something inside a transaction on {connection.alias!r}."
+                " The change takes effect even if the transaction is rolled back, and may arrive"
+                " before a run that the transaction starts. Use start(...) or"
+                " send(fa.Message.signal(...)) from flowactor.ext.django instead",
+                RuntimeWarning,
+                stacklevel=len(list(callers)) + 1,
+            )
+            return
+
+
+def _is_our_frame(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).startswith("flowactor.")
 
 
 @functools.cache

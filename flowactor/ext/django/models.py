@@ -38,3 +38,64 @@ class Start(models.Model):
 
     def __str__(self) -> str:
         return f"{self.workflow_id}: {self.error or 'waiting'}"
+
+
+class Message(models.Model):
+    """A message that the relay has yet to deliver. See ``flowactor.ext.outbox.rows``."""
+
+    number = models.BigAutoField(primary_key=True)
+    key = models.CharField(max_length=32, unique=True)
+    workflow_id = models.TextField()
+    message = models.BinaryField()
+    created = models.FloatField()
+    attempted = models.FloatField(default=0)
+    refused = models.FloatField(default=0)
+    patience = models.FloatField(default=0)
+    due = models.FloatField(default=0, db_index=True)
+    error = models.TextField(default="")
+
+    class Meta:
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return f"{self.workflow_id}: {self.error or 'waiting'}"
+
+
+class Journal(models.Model):
+    """A start or a message that has been delivered. See ``flowactor.ext.outbox.journal``."""
+
+    key = models.CharField(max_length=32, primary_key=True)
+    workflow_id = models.TextField()
+    data = models.BinaryField()
+    number = models.BigIntegerField()
+    created = models.FloatField()
+    not_before = models.FloatField()
+    attempted = models.FloatField()
+    origin = models.CharField(max_length=64)
+    first = models.BigIntegerField()
+    last = models.BigIntegerField()
+    at = models.FloatField(db_index=True)
+
+    class Meta:
+        default_permissions = ()
+        indexes = (models.Index(fields=["origin", "last"], name="flowactor_journal_last"),)
+
+    def __str__(self) -> str:
+        return self.workflow_id
+
+
+class Lease(models.Model):
+    """The cluster that relays this database's outbox. See ``flowactor.ext.outbox.lease``."""
+
+    key = models.IntegerField(primary_key=True)
+    origin = models.TextField()
+    cluster = models.TextField()
+    renewed = models.FloatField()
+    usurped = models.TextField()
+    pruned = models.BigIntegerField()
+
+    class Meta:
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return self.cluster

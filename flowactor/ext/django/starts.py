@@ -1,10 +1,11 @@
-"""Starts that commit together with the project's own rows."""
+"""Starts and messages that commit together with the project's own rows."""
 
 from datetime import timedelta
 from typing import Final
 
 from asgiref.sync import sync_to_async
-from attrs import evolve
+from attrs import asdict, evolve
+from django.db import DEFAULT_DB_ALIAS
 from django.utils.asyncio import async_unsafe
 
 import flowactor as fa
@@ -44,7 +45,7 @@ def start(
         CallerError: outside a transaction, the cluster has refused the start.
         ImproperlyConfigured: the database has no outbox.
     """
-    send(outbox.Start.of(call, id, delay), using)
+    start_row(outbox.Start.of(call, id, delay), using)
 
 
 async def astart(
@@ -58,14 +59,41 @@ async def astart(
     await sync_to_async(start)(call, id=id, delay=delay, using=using)
 
 
+@async_unsafe("send() would block the event loop: await asend()")
+def send(message: fa.Message, *, using: str | None = None) -> None:
+    """Deliver a message exactly once. Inside ``transaction.atomic``, it is delivered if and only if
+    that commits. It arrives after the start of its run and after earlier messages to that run.
+
+    This only inserts a row, so it also works while the cluster is down.
+
+    Args:
+        message: a signal, an answer to a promise or a cancellation, such as
+            ``fa.Message.signal("order-1", Order.approve)``.
+        using: as for ``start``.
+
+    Raises:
+        InvalidInput: ``message`` is not a message.
+        ImproperlyConfigured: the database has no outbox.
+    """
+    values = outbox.Message.values_of(message)
+    alias = routing.deciding_alias(using) or using
+    alias = alias or next(iter(conf.load().databases), DEFAULT_DB_ALIAS)
+    routing.tables_of(alias).insert("messages", [values])
+
+
+async def asend(message: fa.Message, *, using: str | None = None) -> None:
+    """Like ``send``, for async views and steps."""
+    await sync_to_async(send)(message, using=using)
+
+
 @async_unsafe("start() and enqueue() would block the event loop: await astart() or aenqueue()")
-def send(row: outbox.Start, using: str | None = None) -> None:
+def start_row(row: outbox.Start, using: str | None = None) -> None:
     """Start the run of a row, or insert the row. See ``start``."""
     config = conf.load()
     alias = routing.deciding_alias(using)
     unsent = row if alias else _send_directly(config, row)
     if unsent is not None:
-        routing.tables_of(alias or using or config.databases[0]).add_start(unsent)
+        routing.tables_of(alias or using or config.databases[0]).insert("starts", [asdict(unsent)])
 
 
 def _send_directly(config: conf.Config, row: outbox.Start) -> outbox.Start | None:

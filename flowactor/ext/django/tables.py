@@ -1,116 +1,123 @@
-"""The queries on the bookkeeping tables of one database. They bypass the project's routers.
+"""The statements on the bookkeeping tables of one database. They bypass the project's routers."""
 
-The models are imported on first use, because Django imports this package before it can load models.
-"""
-
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
-from weakref import WeakSet
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+from weakref import WeakKeyDictionary
 
 from asgiref.sync import sync_to_async
 from attrs import frozen
-from django.db import connections
+from django.apps import apps
+from django.db import connections, transaction
 
 from flowactor.ext import outbox
 
 if TYPE_CHECKING:
     from django.db.models import QuerySet
 
-    from flowactor.ext.django import models
-
 R = TypeVar("R")
 
-_MIGRATED: Final[WeakSet[object]] = WeakSet()
-"""The connections on which the tables have been seen."""
+_MODELS: Final[dict[outbox.Table, str]] = {
+    "steps": "Step",
+    "starts": "Start",
+    "messages": "Message",
+    "journal": "Journal",
+    "lease": "Lease",
+}
+_SEEN: Final[WeakKeyDictionary[object, list[str]]] = WeakKeyDictionary()
+"""The tables that each connection has seen."""
 
 
 @frozen
 class Tables:
-    """Implements ``outbox.Tables``, and the queries of ``start``."""
+    """Implements ``outbox.Tables``.
+
+    Args:
+        alias: the database.
+        before_write: called before each statement that writes.
+    """
 
     alias: str
+    _before_write: Callable[[], None] = lambda: None
 
     @property
-    def starts(self) -> "QuerySet[models.Start]":
-        """The outbox."""
-        from flowactor.ext.django import models
-
-        return models.Start.objects.using(self.alias)
-
-    @property
-    def steps(self) -> "QuerySet[models.Step]":
+    def steps(self) -> "QuerySet[Any]":
         """The rows of ``once``."""
-        from flowactor.ext.django import models
-
-        return models.Step.objects.using(self.alias)
-
-    def exist(self) -> bool:
-        """False for a database that is never migrated, such as another system's database."""
-        connection = connections[self.alias]
-        table = self.starts.model._meta.db_table  # noqa: SLF001  # Django's public API
-        if connection not in _MIGRATED and table in connection.introspection.table_names():
-            _MIGRATED.add(connection)
-        return connection in _MIGRATED
+        return self._rows("steps")
 
     async def use(self, function: Callable[[outbox.Tables], R], /) -> R:
         """See ``outbox.UseTables``. A round of the relay keeps one thread and one connection."""
-        return await sync_to_async(function)(self)
+        return await sync_to_async(self._call)(function)
 
-    def add_start(self, row: outbox.Start) -> None:
-        """Insert a row into the outbox."""
-        self.starts.create(
-            key=row.key,
-            workflow_id=row.id,
-            call=row.call,
-            created=row.created,
-            not_before=row.not_before,
-            attempted=row.attempted,
-        )
+    def _call(self, function: Callable[[outbox.Tables], R]) -> R:
+        """The transaction begins with the first write, so that polling never locks SQLite."""
+        connection = connections[self.alias]
 
-    def call_of(self, key: str) -> bytes | None:
-        """Return the call in the outbox row with this key, if there is such a row."""
-        row = self.starts.filter(key=key).first() if self.exist() else None
-        return None if row is None else bytes(row.call)
+        def begin() -> None:
+            if not connection.in_atomic_block:
+                stack.enter_context(transaction.atomic(self.alias))
 
-    def due_starts(self, now: float, limit: int) -> list[outbox.Start]:
+        with ExitStack() as stack:
+            result = function(Tables(self.alias, begin))
+        if not (connection.in_atomic_block or connection.get_autocommit()):
+            connection.commit()
+        return result
+
+    def has(self, table: outbox.Table) -> bool:
+        """See ``outbox.Tables``. Some databases, such as another system's, are never migrated."""
+        connection = connections[self.alias]
+        name = self._rows(table).model._meta.db_table  # noqa: SLF001  # Django's public API
+        if name not in _SEEN.get(connection, ()):
+            _SEEN[connection] = connection.introspection.table_names()
+        return name in _SEEN[connection]
+
+    def select(
+        self,
+        table: outbox.Table,
+        columns: Sequence[str],
+        *where: outbox.Condition,
+        order: Sequence[str] = (),
+        limit: int | None = None,
+    ) -> Sequence[Sequence[Any]]:
         """See ``outbox.Tables``."""
-        if not self.exist():
-            return []
-        return [
-            outbox.Start(
-                row.key,
-                row.workflow_id,
-                bytes(row.call),
-                row.created,
-                row.not_before,
-                row.attempted,
-            )
-            for row in self.starts.filter(due__lte=now).order_by("due", "created")[:limit]
-        ]
+        rows = self._rows(table, where).order_by(*order)
+        return list(rows.values_list(*map(_field, columns))[:limit])
 
-    def mark_starts(self, keys: Sequence[str], now: float) -> None:
+    def count(self, table: outbox.Table, *where: outbox.Condition) -> int:
         """See ``outbox.Tables``."""
-        self.starts.filter(key__in=keys, attempted=0).update(attempted=now)
+        return self._rows(table, where).count()
 
-    def settle_starts(self, started: Sequence[str], refused: Sequence[outbox.Refusal]) -> None:
+    def insert(self, table: outbox.Table, rows: Sequence[Mapping[str, Any]]) -> None:
         """See ``outbox.Tables``."""
-        self.starts.filter(key__in=started).delete()
-        for refusal in refused:
-            self.starts.filter(key=refusal.key).update(
-                error=refusal.error, due=refusal.due, attempted=refusal.attempted
-            )
+        self._before_write()
+        target = self._rows(table)
+        fields = [{_field(name): value for name, value in row.items()} for row in rows]
+        if len(fields) == 1:  # unlike bulk_create, this needs no transaction of its own
+            target.create(**fields[0])
+        else:
+            target.bulk_create(target.model(**each) for each in fields)
 
-    def old_steps(self, before: float, limit: int) -> list[outbox.StepRow]:
+    def update(self, table: outbox.Table, *where: outbox.Condition, **values: Any) -> int:
         """See ``outbox.Tables``."""
-        if not self.exist():
-            return []
-        old = self.steps.filter(at__lt=before).order_by("at")
-        return [
-            outbox.StepRow(*row)
-            for row in old.values_list("key", "workflow_id", "run_id", "step")[:limit]
-        ]
+        self._before_write()
+        return self._rows(table, where).update(**values)
 
-    def settle_steps(self, obsolete: Sequence[str], needed: Sequence[str], now: float) -> None:
+    def delete(self, table: outbox.Table, *where: outbox.Condition) -> None:
         """See ``outbox.Tables``."""
-        self.steps.filter(key__in=obsolete).delete()
-        self.steps.filter(key__in=needed).update(at=now)
+        self._before_write()
+        self._rows(table, where).delete()
+
+    def _rows(self, table: outbox.Table, where: Sequence[outbox.Condition] = ()) -> "QuerySet[Any]":
+        model = apps.get_model("flowactor", _MODELS[table])
+        rows: QuerySet[Any] = model.objects.using(self.alias)
+        for column, how, given in where:
+            value = given
+            if isinstance(given, outbox.Subquery):
+                value = self._rows(given.table, given.where).values(_field(given.column))
+            lookup = {f"{_field(column)}__{how.removeprefix('not ')}": value}
+            rows = rows.exclude(**lookup) if how == "not in" else rows.filter(**lookup)
+        return rows
+
+
+def _field(column: str) -> str:
+    return "workflow_id" if column == "id" else column

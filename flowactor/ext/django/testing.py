@@ -1,18 +1,21 @@
 """Runs the tasks and workflows of a project in its tests."""
 
-import math
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
-from typing import Any
+from typing import Any, Final
 
 import attrs
 from django.db import connections
 
 import flowactor as fa
+from flowactor.ext import outbox
 from flowactor.ext.django import conf, under_test
 from flowactor.ext.django.tables import Tables
+from flowactor.ext.outbox.tables import load
 from flowactor.testing import SkippingClock, skipping_time
+
+_OUTBOX: Final[tuple[outbox.Table, ...]] = ("starts", "messages")
 
 
 @attrs.frozen
@@ -30,13 +33,14 @@ class LocalNode:
         hours: float = 0.0,
         days: float = 0.0,
     ) -> None:
-        """Start what is in the outbox, and wait until all runs have finished or are waiting. With
+        """Deliver what is in the outbox, and wait until all runs have finished or are waiting. With
         a duration, also move the clock forward, so that timers and retries fire. Runs that steps
         put into the outbox while the clock moves are started at the end.
 
         Raises:
             DeadlineExceeded: a step did not end within 30 seconds.
-            CallerError: the node has refused a start, for example of an unknown workflow.
+            CallerError: the node has refused a start or a message, for example of an unknown
+                workflow.
         """
         self._empty_the_outbox()
         if seconds or minutes or hours or days:
@@ -44,16 +48,35 @@ class LocalNode:
             self._empty_the_outbox()
 
     def _empty_the_outbox(self) -> None:
-        """The relay runs once in each skip. This repeats, because steps may add rows."""
+        """The relay runs once in each skip. This repeats, because steps may add rows, and a message
+        may have to wait until its run has reached a promise.
+        """
+        before = None
         while True:
             self.clock.skip_blocking()
-            tables = map(Tables, conf.load().databases)
-            left = [(each, row) for each in tables for row in each.due_starts(math.inf, 1)]
+            every = [each for each in map(Tables, conf.load().databases) if each.has("starts")]
+            left = [
+                (tables, table, key, error)
+                for tables in every
+                for table in filter(tables.has, _OUTBOX)
+                for key, error in tables.select(table, ["key", "error"], order=["created"])
+            ]
             if not left:
                 return
-            each, row = left[0]
-            each.settle_starts([row.key], [])
-            row.send(self.client)  # if the relay was refused, the test gets the error
+            if left == before:
+                self._raise_refusal(*next((row for row in left if row[3]), left[0]))
+            for tables, table, key, _ in left:
+                tables.update(table, ("key", "exact", key), due=0)
+            before = left
+
+    def _raise_refusal(self, tables: Tables, table: outbox.Table, key: str, error: str) -> None:
+        """Remove a row that the relay could not deliver, and give the test its error."""
+        is_it: outbox.Condition = ("key", "exact", key)
+        starts = load(tables, "starts", outbox.Start, is_it)
+        tables.delete(table, is_it)
+        if table == "messages":
+            raise fa.Refused(f"a message could not be delivered: {error or 'no relay has run'}")
+        starts[0].send(self.client)
 
 
 @contextmanager

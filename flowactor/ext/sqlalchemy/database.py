@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session, scoped_session
 
 import flowactor as fa
 from flowactor.ext import outbox
-from flowactor.ext.sqlalchemy import sessions, tables
+from flowactor.ext.sqlalchemy import engines, sessions, tables
 from flowactor.ext.sqlalchemy.once import Transactions
 
 if TYPE_CHECKING:  # importing these needs greenlet
@@ -33,16 +33,17 @@ class Database:
 
     Args:
         engine: a sync or an async engine.
-        metadata: gets the tables ``flowactor_steps`` and ``flowactor_starts``, so that your
-            migrations create them.
+        metadata: gets five tables whose names begin with ``flowactor_``, so that your migrations
+            create them.
         session_factory: makes the sessions for ``once``, for example your ``sessionmaker``.
-        keep: how long the row of a step is kept at least. ``math.inf`` turns pruning off.
+        keep: how long the rows of steps and the delivered rows of the outbox are kept at least. It
+            must exceed the age of any backup that you may restore. ``math.inf`` turns pruning off.
         name: the name of the relay and its schedule. Each database of an app needs its own.
 
     Attributes:
-        relay: the step that starts the runs in the outbox, and prunes old rows.
+        relay: the step that delivers the rows of the outbox, and prunes old rows.
         schedule: keeps the relay running.
-        steps, starts: the two tables.
+        steps, starts, messages: the tables of ``once``, ``start`` and ``send``.
     """
 
     def __init__(
@@ -57,8 +58,10 @@ class Database:
         _check_arguments(engine, metadata)
         self._is_async: Final = not isinstance(engine, sql.Engine)
         self._engine: Final[Any] = engine
-        self.steps: Final = tables.steps_table(metadata)
-        self.starts: Final = tables.starts_table(metadata)
+        self._tables: Final = tables.define_tables(metadata)
+        self.steps: Final = self._tables["steps"]
+        self.starts: Final = self._tables["starts"]
+        self.messages: Final = self._tables["messages"]
         self._transactions: Final = Transactions(engine, self.steps, session_factory)
         loop: Any = "asyncio" if self._is_async else None
         self.relay, self.schedule = outbox.relay_of(name, self._use_tables, keep, loop)
@@ -117,9 +120,37 @@ class Database:
         insert = self.starts.insert().values(attrs.asdict(outbox.Start.of(call, id, delay)))
         return sessions.insert("start", session, self._engine, insert)
 
+    @overload
+    def send(
+        self, session: Session | scoped_session[Any] | sql.Connection, message: fa.Message
+    ) -> None: ...
+    @overload
+    def send(
+        self,
+        session: "AsyncSession | async_scoped_session[Any] | AsyncConnection",
+        message: fa.Message,
+    ) -> Coroutine[Any, Any, None]: ...
+    def send(self, session: Any, message: fa.Message) -> Coroutine[Any, Any, None] | None:
+        """Deliver a message exactly once if, and only if, the session's transaction commits. It
+        arrives after the start of its run and after earlier messages to that run. Like ``start``,
+        this only inserts a row. With an async session, await the result.
+
+        Args:
+            session: a session or a connection of this database.
+            message: a signal, an answer to a promise or a cancellation, such as
+                ``fa.Message.signal("order-1", Order.approve)``.
+
+        Raises:
+            InvalidInput: an argument is invalid. Nothing has been written.
+        """
+        insert = self.messages.insert().values(outbox.Message.values_of(message))
+        return sessions.insert("send", session, self._engine, insert)
+
     async def _use_tables(self, function: Callable[[outbox.Tables], R], /) -> R:
         def use(connection: sql.Connection) -> R:
-            return function(tables.Tables(connection, self.steps, self.starts))
+            engine = getattr(self._engine, "sync_engine", self._engine)
+            connection.execution_options(**engines.home_options(engine, self.starts, connection))
+            return function(tables.Tables(connection, self._tables))
 
         def use_in_thread() -> R:
             with self._engine.begin() as connection:

@@ -1,7 +1,8 @@
-"""The bookkeeping tables, and the relay's queries on them."""
+"""The bookkeeping tables, and the relay's statements on them."""
 
-from collections.abc import Sequence
-from typing import Final
+import operator
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
 
 import attrs
 import sqlalchemy as sql
@@ -10,80 +11,130 @@ from flowactor.ext import outbox
 
 _PAYLOAD: Final = sql.LargeBinary(2**24)
 """The length matters only to MySQL, whose default is 64 KiB."""
+_COMPARISONS: Final[dict[str, Callable[[Any, Any], Any]]] = {
+    "exact": operator.eq,
+    "gt": operator.gt,
+    "lt": operator.lt,
+    "lte": operator.le,
+    "in": lambda column, values: column.in_(values),
+    "not in": lambda column, values: column.not_in(values),
+}
 
 
 @attrs.frozen
 class Tables:
-    """The queries of the relay. See ``outbox.Tables``."""
+    """Implements ``outbox.Tables``."""
 
-    connection: sql.Connection
-    steps: sql.Table
-    starts: sql.Table
+    _connection: sql.Connection
+    _tables: Mapping[outbox.Table, sql.Table]
 
-    def due_starts(self, now: float, limit: int) -> list[outbox.Start]:
+    def has(self, table: outbox.Table) -> bool:
+        """See ``outbox.Tables``. A database without any outbox makes the relay fail."""
+        own, connection = self._tables[table], self._connection
+        schema = connection.schema_for_object(own)
+        return table == "starts" or sql.inspect(connection).has_table(own.name, schema)
+
+    def select(
+        self,
+        table: outbox.Table,
+        columns: Sequence[str],
+        *where: outbox.Condition,
+        order: Sequence[str] = (),
+        limit: int | None = None,
+    ) -> Sequence[Sequence[Any]]:
         """See ``outbox.Tables``."""
-        columns = self.starts.c
-        query = sql.select(*(columns[name] for name in attrs.fields_dict(outbox.Start)))
-        query = query.where(columns.due <= now).order_by(columns.due, columns.created)
-        return [outbox.Start(*row) for row in self.connection.execute(query.limit(limit))]
+        own = self._tables[table].c
+        keys = [own[name[1:]].desc() if name.startswith("-") else own[name] for name in order]
+        query = sql.select(*(own[name] for name in columns)).where(*self._where(table, where))
+        return self._connection.execute(query.order_by(*keys).limit(limit)).all()
 
-    def mark_starts(self, keys: Sequence[str], now: float) -> None:
+    def count(self, table: outbox.Table, *where: outbox.Condition) -> int:
         """See ``outbox.Tables``."""
-        columns, update = self.starts.c, self.starts.update().values(attempted=now)
-        self.connection.execute(update.where(columns.key.in_(keys), columns.attempted == 0))
+        query = sql.select(sql.func.count()).select_from(self._tables[table])
+        return self._connection.execute(query.where(*self._where(table, where))).scalar_one()
 
-    def settle_starts(self, started: Sequence[str], refused: Sequence[outbox.Refusal]) -> None:
+    def insert(self, table: outbox.Table, rows: Sequence[Mapping[str, Any]]) -> None:
         """See ``outbox.Tables``."""
-        table = self.starts
-        self.connection.execute(table.delete().where(table.c.key.in_(started)))
-        for refusal in refused:
-            update = table.update().values(
-                error=refusal.error, due=refusal.due, attempted=refusal.attempted
-            )
-            self.connection.execute(update.where(table.c.key == refusal.key))
+        self._connection.execute(self._tables[table].insert(), rows)
 
-    def old_steps(self, before: float, limit: int) -> list[outbox.StepRow]:
+    def update(self, table: outbox.Table, *where: outbox.Condition, **values: Any) -> int:
         """See ``outbox.Tables``."""
-        columns = self.steps.c
-        query = sql.select(columns.key, columns.workflow_id, columns.run_id, columns.step)
-        query = query.where(columns.at < before).order_by(columns.at)
-        return [outbox.StepRow(*row) for row in self.connection.execute(query.limit(limit))]
+        statement = self._tables[table].update().where(*self._where(table, where))
+        return self._connection.execute(statement.values(values)).rowcount
 
-    def settle_steps(self, obsolete: Sequence[str], needed: Sequence[str], now: float) -> None:
+    def delete(self, table: outbox.Table, *where: outbox.Condition) -> None:
         """See ``outbox.Tables``."""
-        table = self.steps
-        self.connection.execute(table.delete().where(table.c.key.in_(obsolete)))
-        self.connection.execute(table.update().where(table.c.key.in_(needed)).values(at=now))
+        self._connection.execute(self._tables[table].delete().where(*self._where(table, where)))
+
+    def _where(self, table: outbox.Table, where: Sequence[outbox.Condition]) -> list[Any]:
+        columns = self._tables[table].c
+        return [_COMPARISONS[how](columns[name], self._value(x)) for name, how, x in where]
+
+    def _value(self, value: Any) -> Any:
+        if not isinstance(value, outbox.Subquery):
+            return value
+        column = self._tables[value.table].c[value.column]
+        return sql.select(column).where(*self._where(value.table, value.where)).correlate(None)
 
 
-def steps_table(metadata: sql.MetaData) -> sql.Table:
-    """Define the table of ``once``."""
-    return sql.Table(
-        "flowactor_steps",
-        metadata,
-        sql.Column("key", sql.String(64), primary_key=True),
-        sql.Column("workflow_id", sql.Text, nullable=False),
-        sql.Column("run_id", sql.Text, nullable=False),
-        sql.Column("step", sql.Text, nullable=False),
-        sql.Column("result", _PAYLOAD),
-        sql.Column("at", sql.Double, nullable=False, index=True),
-        keep_existing=True,  # a sync and an async Database may share the metadata
-    )
+def define_tables(metadata: sql.MetaData) -> dict[outbox.Table, sql.Table]:
+    """Add the tables to the metadata. ``outbox.tables`` describes their columns."""
 
+    def table(name: str, *parts: Any, **options: Any) -> sql.Table:
+        # A sync and an async Database may share the metadata.
+        return sql.Table(f"flowactor_{name}", metadata, *parts, keep_existing=True, **options)
 
-def starts_table(metadata: sql.MetaData) -> sql.Table:
-    """Define the outbox of starts."""
-    return sql.Table(
-        "flowactor_starts",
-        metadata,
-        sql.Column("key", sql.String(32), primary_key=True),
-        sql.Column("id", sql.Text, nullable=False),
-        sql.Column("call", _PAYLOAD, nullable=False),
-        sql.Column("created", sql.Double, nullable=False),
-        sql.Column("not_before", sql.Double, nullable=False),
-        sql.Column("attempted", sql.Double, nullable=False, default=0),
-        sql.Column("due", sql.Double, nullable=False, default=0),
-        sql.Column("error", sql.Text),
-        sql.Index("ix_flowactor_starts_due", "due", "created"),
-        keep_existing=True,
-    )
+    def required(kind: Any, *names: str, **options: Any) -> list[sql.Column[Any]]:
+        return [sql.Column(name, kind, nullable=False, **options) for name in names]
+
+    number = sql.BigInteger().with_variant(sql.Integer, "sqlite")  # only this type counts there
+    return {
+        "steps": table(
+            "steps",
+            sql.Column("key", sql.String(64), primary_key=True),
+            *required(sql.Text, "workflow_id", "run_id", "step"),
+            sql.Column("result", _PAYLOAD),
+            *required(sql.Double, "at", index=True),
+        ),
+        "starts": table(
+            "starts",
+            sql.Column("key", sql.String(32), primary_key=True),
+            *required(sql.Text, "id"),
+            *required(_PAYLOAD, "call"),
+            *required(sql.Double, "created", "not_before"),
+            *required(sql.Double, "attempted", "due", default=0),
+            sql.Column("error", sql.Text),
+            sql.Index("ix_flowactor_starts_due", "due", "created"),
+        ),
+        "messages": table(
+            "messages",
+            sql.Column("number", number, primary_key=True),
+            *required(sql.String(32), "key"),
+            *required(sql.Text, "id"),
+            *required(_PAYLOAD, "message"),
+            *required(sql.Double, "created"),
+            *required(sql.Double, "attempted", "refused", "patience", "due", default=0),
+            sql.Column("error", sql.Text),
+            sql.Index("ix_flowactor_messages_key", "key", unique=True),
+            sql.Index("ix_flowactor_messages_due", "due"),
+            sqlite_autoincrement=True,  # otherwise the numbers of deleted rows are reused
+        ),
+        "journal": table(
+            "journal",
+            sql.Column("key", sql.String(32), primary_key=True),
+            *required(sql.Text, "id"),
+            *required(_PAYLOAD, "data"),
+            *required(sql.String(64), "origin"),
+            *required(sql.BigInteger, "number", "first", "last"),
+            *required(sql.Double, "created", "not_before", "attempted", "at"),
+            sql.Index("ix_flowactor_journal_last", "origin", "last"),
+            sql.Index("ix_flowactor_journal_at", "at"),
+        ),
+        "lease": table(
+            "lease",
+            sql.Column("key", sql.Integer, primary_key=True, autoincrement=False),
+            *required(sql.Text, "origin", "cluster", "usurped"),
+            *required(sql.Double, "renewed"),
+            *required(sql.BigInteger, "pruned"),
+        ),
+    }

@@ -71,6 +71,8 @@ class StepRequests(trio.abc.Instrument):
             self.client: Final[Client] = inline_client(self._serve, entropy, tasks)
         finally:
             sniffio.thread_local.name = library
+        # The relay of an outbox asks for this, and only a management group could answer.
+        self.client._sender.lineage = ("simulated", "simulated", ())  # noqa: SLF001
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
         """See ``Instrument``."""

@@ -6,7 +6,8 @@ from typing import Any, TypedDict
 from attrs import evolve, field, frozen
 
 from flowactor.codec import records
-from flowactor.codec.description_envelope import without_descriptions
+from flowactor.codec.context_envelope import context_of, with_context, without_context
+from flowactor.codec.description_envelope import HEAD, split_description, without_descriptions
 from flowactor.codec.payload_context import DESCRIBED_VALUES
 from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES
@@ -123,6 +124,15 @@ class Call:
             start = evolve(start, arguments=without_descriptions(start.arguments))
         return records.encode(start)
 
+    def to_shared_bytes(self) -> bytes:
+        """Like ``to_bytes(described=True)``, but version 0.3.0 can start the call too. It ignores
+        the field that holds the description.
+        """
+        start = self.as_child()
+        _, description = split_description(without_context(start.arguments))
+        arguments = without_descriptions(start.arguments)
+        return records.encode(evolve(start, arguments=arguments, digest=description))
+
     @staticmethod
     def from_bytes(data: bytes) -> "Call":
         """The inverse of ``to_bytes``. The bytes are fully validated, because they may come from a
@@ -132,10 +142,13 @@ class Call:
         if not isinstance(start, StartChild) or start.workflow_type in BUILT_IN_TYPES:
             raise InvalidInput("this is no call of a workflow of an app")
         check_filing(start.filing or Filing())
-        place = start.place
+        place, arguments = start.place, start.arguments
+        if start.digest:  # see ``to_shared_bytes``
+            value = HEAD + without_context(arguments) + start.digest
+            arguments = with_context(value, context_of(arguments))
         return Call(
             checked_name(start.workflow_type, "workflow type"),
-            start.arguments,
+            arguments,
             Any,
             checked_count("version", start.version, 0, REQUEST_NUMBER_MAX),
             start.filing,

@@ -2,7 +2,6 @@
 
 import asyncio
 from decimal import Decimal
-from types import SimpleNamespace
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
@@ -11,7 +10,7 @@ from django.db import transaction
 import flowactor as fa
 from flowactor.ext import outbox
 from flowactor.ext.django import astart, conf, models, once, start
-from flowactor.ext.django.tables import Tables
+from flowactor.ext.outbox import delivery
 from tests.ext.django.conftest import exists, result_of, until
 from tests.ext.django.shop.models import Entry
 from tests.ext.django.shop.workflows import BOOK, GIVE_UP, Receipt, echo
@@ -157,27 +156,19 @@ def test_old_rows_of_steps_are_pruned(client, alias):
     assert steps.filter(key__in=["recent", "needed"]).count() == 2
 
 
-def test_a_database_without_the_tables_has_an_empty_outbox():
+def test_a_database_without_the_tables_has_an_empty_outbox(client):
     """Many projects have a database of another system, which they never migrate."""
-    legacy = Tables("legacy")
-    assert (legacy.due_starts(0, 1), legacy.old_steps(0, 1), legacy.call_of("a")) == ([], [], None)
+    assert client.execute("django_outbox_legacy") is None
 
 
 def test_a_row_does_not_get_the_context_of_the_relay(client):
     """Someone may start the relay on behalf of a tenant, or a hook may give it a context."""
-    with transaction.atomic():
-        start(fa.call(echo.run, "no tenant"), id="no-tenant")
-        row = Tables("default").due_starts(0, 100)[-1]
-        transaction.set_rollback(True)
-
-    async def use(function):
-        writes = dict.fromkeys(("mark_starts", "settle_starts"), lambda *_: None)
-        return function(SimpleNamespace(due_starts=lambda *_: [row], **writes))
+    batch = delivery.Batch([[outbox.Start.of(fa.call(echo.run, "no tenant"), "no-tenant")]], False)
 
     async def relay():
         async with fa.connect(conf.load().connect) as other:
             with fa.context(tenant="acme"):
-                await outbox.send_batch(other, use)
+                await delivery.send(other, batch)
 
     asyncio.run(relay())
     assert result_of(client, "no-tenant") == ["no tenant"]

@@ -9,7 +9,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 import flowactor as fa
-from flowactor.ext import outbox
+from flowactor.ext.outbox import delivery, pruning
 from flowactor.testing import check_every_crash, skipping_time
 from tests.ext.sqlalchemy.shop import ONE_ATTEMPT, Base, wait_until, write
 
@@ -60,7 +60,7 @@ def test_only_committed_starts_run(shop):
 def test_refused_starts_stay_and_block_nothing(small_shop, monkeypatch):
     """Each keeps its error, also beyond a full batch, and starts once its cause is gone."""
     shop, starts = small_shop, small_shop.db.starts
-    monkeypatch.setattr(outbox, "BATCH_ROWS", 2)
+    monkeypatch.setattr(delivery, "BATCH_ROWS", 2)
     client = shop.client(ship)
     client.execute(ship, 1, id="taken")
     for name, call in (("unknown", fa.call("Missing")), ("broken", fa.call(ship, 3))):
@@ -86,7 +86,7 @@ def test_an_interrupted_start_never_runs_twice(shop, monkeypatch):
     start(shop, fa.call(ship, 2), "retained")
     start(shop, fa.call(ship, 3, retention=fa.Retention(completed=86_400)), "lost")
     with monkeypatch.context() as patch:
-        patch.setattr("flowactor.ext.sqlalchemy.tables.Tables.settle_starts", None)
+        patch.setattr(delivery, "settle", None)
         assert client.start(shop.db.relay.run).wait().status is fa.RunStatus.FAILED
     for name in ("expired", "lost"):
         client.get_handle(name).result()
@@ -130,7 +130,7 @@ def test_an_impossible_start_is_refused_before_the_commit(small_shop, options, m
 
 def test_old_rows_are_pruned_unless_their_step_may_run_again(shop, monkeypatch):
     """Young rows stay, and so do old rows of a failed run and of a step that awaits its retry."""
-    monkeypatch.setattr(outbox, "BATCH_ROWS", 2)
+    monkeypatch.setattr(pruning, "BATCH_ROWS", 2)
     sleeping = threading.Event()
 
     def fail(receipt):

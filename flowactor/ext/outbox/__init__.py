@@ -1,0 +1,23 @@
+"""The part of a transactional outbox that does not depend on the database library.
+
+The application inserts a row in its own transaction (``rows``). The relay, a scheduled step
+(``relay``), delivers the rows to the cluster (``delivery``) if it holds the database's lease
+(``lease``). It moves them to a journal, from which a restored cluster delivers them again
+(``journal``), and it deletes old rows (``pruning``). An integration provides only ``Tables``.
+"""
+
+from flowactor.ext.outbox.relay import KEEP, relay_of
+from flowactor.ext.outbox.rows import Message, Start, seconds_of
+from flowactor.ext.outbox.tables import Condition, Subquery, Table, Tables
+
+__all__ = [
+    "KEEP",
+    "Condition",
+    "Message",
+    "Start",
+    "Subquery",
+    "Table",
+    "Tables",
+    "relay_of",
+    "seconds_of",
+]

@@ -1,0 +1,294 @@
+"""Delivers the rows of the outbox exactly once, and in order for each workflow id.
+
+A relay may die after it has delivered a row and before it has removed it. Repeating it is harmless
+for a limited time: a start is recognized for as long as its run is retained, and a signal for 24
+hours. So the relay first notes the time in the row, and never repeats a delivery that the cluster
+may have forgotten.
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
+
+import anyio
+from attrs import frozen
+
+import flowactor as fa
+from flowactor.errors import MalformedDataError
+from flowactor.ext import system
+from flowactor.ext.outbox.rows import Message, Row, Start
+from flowactor.ext.outbox.tables import Condition, Subquery, Tables, load
+from flowactor.extending import deliver
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+BATCH_ROWS: Final = 200
+RETRY_SECONDS_MIN: Final = 1
+RETRY_SECONDS_MAX: Final = 60
+"""A refused row is tried again after a quarter of the time so far, within these limits."""
+PATIENCE_SECONDS: Final = 15 * 60
+"""For how long a refused message is retried. Its run may be a child that does not exist yet, or the
+nodes may be waiting for a deploy. Much later, it could reach a new run with the same id.
+"""
+NEVER: Final = 1e18
+"""The ``due`` of a message that the relay has given up. It no longer holds up later messages."""
+_SIGNAL_ID_SECONDS: Final = 23 * 3600
+"""How long the cluster remembers a signal, less a margin for its clocks."""
+_RETENTION_SECONDS_MIN: Final = 1
+"""The shortest retention period that the cluster accepts."""
+_ADVICE: Final = (
+    "To deliver the message, set the columns 'attempted' and 'due' of its row to 0. Otherwise,"
+    " delete the row"
+)
+_PROBE_DELAY_SECONDS: Final = 1e9
+"""About 30 years: the run that ``_retention_of`` creates must never begin."""
+
+
+class _DoubtError(fa.Refused):
+    """Only an operator can tell whether a message should be delivered."""
+
+
+@frozen
+class Batch:
+    """The rows to deliver next.
+
+    Attributes:
+        sequences: the rows of each workflow id, in order.
+        has_more: further rows may be due.
+    """
+
+    sequences: list[list[Row]]
+    has_more: bool
+
+
+@frozen
+class Outcome:
+    """What has happened to a row. An ``error`` means that it stays, and is skipped until ``due``.
+
+    Attributes:
+        is_sent: False if it stays because an earlier row of its sequence was refused.
+        is_unknown: the cluster may have accepted it despite the error.
+        is_refused: it, or a message before it, was refused for a reason that may last.
+    """
+
+    row: Row
+    error: str = ""
+    due: float = 0.0
+    is_sent: bool = True
+    is_unknown: bool = False
+    is_refused: bool = False
+
+    @property
+    def is_delivered(self) -> bool:
+        """True if the cluster has accepted the row."""
+        return self.is_sent and not self.error
+
+
+def next_batch(tables: Tables, now: float, *, has_messages: bool) -> Batch:
+    """Read the oldest rows that are due, except those that have to wait for a refused row."""
+    is_due: Condition = ("due", "lte", now)
+    where, messages = [is_due], list[Message]()
+    if has_messages:
+        is_refused: list[Condition] = [("due", "gt", now), ("due", "lt", NEVER)]
+        where.append(("id", "not in", Subquery("messages", "id", is_refused)))
+        is_free: Condition = ("id", "not in", Subquery("starts", "id", is_refused))
+        # Messages are read first, so every start that was committed before one of them is visible.
+        messages = load(
+            tables, "messages", Message, *where, is_free, order=["number"], limit=BATCH_ROWS
+        )
+    starts = load(tables, "starts", Start, *where, order=["due", "created"], limit=BATCH_ROWS)
+    has_more = BATCH_ROWS in (len(starts), len(messages))
+    ids = {each.id for each in messages}
+    if len(starts) == BATCH_ROWS and ids:
+        starts = [each for each in starts if each.id not in ids]
+        starts += load(tables, "starts", Start, ("id", "in", sorted(ids)), order=["created"])
+    if len(messages) == BATCH_ROWS:  # an unread cancellation may precede a later start
+        starts = [each for each in starts if each.id in ids or each.created <= messages[-1].created]
+    sequences = in_order(starts, messages)
+    return Batch(sequences, has_more or sum(map(len, sequences)) < len(starts) + len(messages))
+
+
+def in_order(starts: Iterable[Start], messages: Iterable[Message]) -> list[list[Row]]:
+    """Return the rows that each workflow id gets in one batch.
+
+    A start comes before all messages, unless a cancellation was written before it. Only that
+    comparison depends on the writers' clocks. A cancellation is alone in its sequence, so that its
+    repetition can tell the run that it was meant for from a later one.
+    """
+    by_id: dict[str, list[Row]] = {}
+    for message in messages:
+        by_id.setdefault(message.id, []).append(message)
+    for start in sorted(starts, key=lambda each: each.created):
+        rows = by_id.setdefault(start.id, [])
+        earlier = (
+            index + 1
+            for index, row in enumerate(rows)
+            if isinstance(row, Start) or (_is_cancellation(row) and row.created < start.created)
+        )
+        rows.insert(max(earlier, default=0), start)
+    return [
+        rows[: next((index or 1 for index, row in enumerate(rows) if _is_cancellation(row)), None)]
+        for rows in by_id.values()
+    ]
+
+
+def _is_cancellation(row: Row) -> bool:
+    with suppress(fa.FlowactorError):  # its delivery reports a damaged row
+        return isinstance(row, Message) and fa.Message.from_bytes(row.message).kind == "cancel"
+    return False
+
+
+def mark(tables: Tables, batch: Batch, now: float) -> None:
+    """Note that the delivery of these rows begins. A negative ``due`` names the latest relay that
+    has begun it, since two relays of one cluster may overlap.
+    """
+    rows = [row for sequence in batch.sequences for row in sequence]
+    for table in sorted({row.table for row in rows}):
+        keys = [row.key for row in rows if row.table == table]
+        tables.update(table, ("key", "in", keys), ("attempted", "exact", 0), attempted=now)
+        tables.update(table, ("key", "in", keys), ("due", "lte", now), due=-now)
+
+
+async def send(client: fa.Client, batch: Batch) -> list[Outcome]:
+    """Deliver each sequence up to its first refusal."""
+
+    async def send_sequence(rows: list[Row]) -> list[Outcome]:
+        outcomes: list[Outcome] = []
+        for row in rows:
+            if outcomes and not outcomes[-1].is_delivered:
+                outcomes.append(Outcome(row, is_sent=False, is_refused=outcomes[-1].is_refused))
+            else:
+                outcomes.append(await _send(client, row))
+        return outcomes
+
+    return [each for found in await for_each(batch.sequences, send_sequence) for each in found]
+
+
+def settle(tables: Tables, outcomes: Sequence[Outcome], began: float, now: float) -> None:
+    """Delete the rows that were delivered, and update the others."""
+    delivered = [each.row for each in outcomes if each.is_delivered]
+    for table in sorted({row.table for row in delivered}):
+        tables.delete(table, ("key", "in", [row.key for row in delivered if row.table == table]))
+    for each in outcomes:
+        row, values = each.row, dict[str, object]()
+        is_it: Condition = ("key", "exact", row.key)
+        if not (each.is_delivered or each.is_unknown):  # unless another relay has tried it too
+            is_only: list[Condition] = [("attempted", "exact", began), ("due", "exact", -began)]
+            tables.update(row.table, is_it, *is_only, attempted=0)
+        if each.error:
+            values = {"error": each.error, "due": each.due}
+        if each.is_refused and isinstance(row, Message) and not row.refused:
+            values["refused"] = now
+        if values:
+            tables.update(row.table, is_it, **values)
+
+
+async def _send(client: fa.Client, row: Row) -> Outcome:
+    try:
+        with fa.context(dict.fromkeys(fa.current_context())):  # only the row's own context
+            if isinstance(row, Message):
+                await _send_message(client, row)
+            elif not row.attempted or await _should_repeat(client, row):
+                await row.send(client)
+    except fa.FlowactorError as error:  # one row must not hold up other runs
+        kind = "Refused" if isinstance(error, _DoubtError) else type(error).__name__
+        reason, due = f"{kind}: {error}", _next_attempt(row, error, system.now())
+        fa.logger.warning(
+            "the outbox could not %s %r, and %s: %s",
+            "start" if isinstance(row, Start) else "deliver a message to",
+            row.id,
+            "has given up" if due == NEVER else "will retry",
+            reason,
+        )
+        is_refused = isinstance(row, Message) and _may_last(error)
+        text = reason.replace("\0", "")
+        return Outcome(row, text, due, is_unknown=error.outcome_unknown, is_refused=is_refused)
+    return Outcome(row)
+
+
+def _may_last(error: fa.FlowactorError) -> bool:
+    """False for an outage, which never makes the relay give up."""
+    return isinstance(error, fa.CallerError | MalformedDataError | _DoubtError)
+
+
+def _next_attempt(row: Row, error: fa.FlowactorError, now: float) -> float:
+    seconds = now - (row.created if isinstance(row, Start) else row.refused or now)
+    if isinstance(row, Message) and _may_last(error):
+        # A cancellation must not wait for a run: that would be a later one with the same id.
+        # After a restore, though, its run is known to come.
+        is_missed = _is_cancellation(row) and not row.patience
+        is_final = isinstance(error, fa.AlreadyClosed | _DoubtError)
+        if is_missed or is_final or seconds > PATIENCE_SECONDS + row.patience:
+            return NEVER
+    return now + min(max(seconds / 4, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)
+
+
+async def _send_message(client: fa.Client, row: Message) -> None:
+    message = fa.Message.from_bytes(row.message)
+    if message.kind == "cancel":
+        if (
+            row.attempted
+            and (await client.get_handle(row.id).describe()).started_ns
+            > (row.attempted + RETRY_SECONDS_MAX) * 1e9
+        ):
+            raise _DoubtError(f"the run {row.id!r} began after an earlier delivery. {_ADVICE}")
+        with suppress(fa.AlreadyClosed):  # there is nothing left to cancel
+            await deliver(client, message, row.key)
+    elif message.kind == "signal" and 0 < row.attempted < system.now() - _SIGNAL_ID_SECONDS:
+        raise _DoubtError(
+            "an earlier delivery was interrupted too long ago to tell whether the signal arrived."
+            f" {_ADVICE}"
+        )
+    else:
+        await deliver(client, message, row.key)
+
+
+async def _should_repeat(client: fa.Client, row: Start) -> bool:
+    """Decide about a row whose earlier start has an unknown outcome. False if it has succeeded.
+
+    Raises:
+        Refused: there is no run, but there may have been one that has expired.
+    """
+    with suppress(fa.NotFound):
+        run = await client.get_handle(row.id).describe()
+        may_expire_first = 0 < run.expires_ns / 1e9 < system.now() + RETRY_SECONDS_MAX
+        return not (may_expire_first and run.started_ns / 1e9 >= row.attempted)
+    if system.now() - row.attempted < _RETENTION_SECONDS_MIN:
+        return True
+    retention = await _retention_of(client, row)
+    if system.now() - max(row.attempted, row.not_before) >= retention:
+        raise fa.Refused(
+            f"an earlier start of {row.id!r} was interrupted, and its run may have finished and"
+            f" been deleted since, because its retention is {retention:g} s. If it has run, delete"
+            " this row of the outbox. Otherwise, set the row's column 'attempted' to 0"
+        )
+    return True
+
+
+async def _retention_of(client: fa.Client, row: Start) -> float:
+    """The shorter retention period that the row's run gets. Only the cluster knows the defaults of
+    the nodes, so this creates a run of the same call, and deletes it before it begins.
+    """
+    call, probe_id = fa.Call.from_bytes(row.call), f"outbox-probe-{row.key}"
+    probe = await client.start(call, id=probe_id, delay=_PROBE_DELAY_SECONDS)
+    filing = (await probe.describe()).filing
+    await probe.terminate("the outbox has only looked up the retention period")
+    await probe.delete()
+    keep = filing and filing.keep
+    spans_ns = (keep.completed_ns, keep.failed_ns) if keep else ()
+    return min((span_ns / 1e9 for span_ns in spans_ns if span_ns), default=math.inf)
+
+
+async def for_each(items: Sequence[T], function: Callable[[T], Awaitable[R]]) -> list[R]:
+    """Call the function for all items concurrently, so that their requests share commits."""
+    results: dict[int, R] = {}
+
+    async def call(index: int) -> None:
+        results[index] = await function(items[index])
+
+    async with anyio.create_task_group() as tasks:
+        for index in range(len(items)):
+            tasks.start_soon(call, index)
+    return [results[index] for index in range(len(items))]

@@ -1,0 +1,163 @@
+"""Keeps delivered rows, so that a restored cluster can deliver again what its backup lacks.
+
+The relay advances a counter in the cluster before and after each batch, and stores both values with
+the batch's rows. A backup is one instant of the whole cluster, so its counter tells exactly where
+each row stands, without any clock:
+
+- ``last <= counter``: the backup has the delivery.
+- ``counter < first``: it does not.
+- Otherwise it was taken during the batch, and the row is like one whose relay has died.
+"""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from attrs import asdict, field, frozen
+
+from flowactor.ext.outbox.rows import Message, Row, Start
+from flowactor.ext.outbox.tables import Condition, Subquery, Tables, load
+
+PAGE_ROWS: Final = 200
+
+
+@frozen
+class Entry:
+    """A delivered row. ``key`` to ``attempted`` are the fields of that row.
+
+    Attributes:
+        number: 0 for a start.
+        origin: shared by a cluster and all that were restored from it. They also share the counter.
+        first: the counter before the row's first delivery; 0 if that is unknown.
+        last, at: the counter and the time after its last delivery.
+    """
+
+    key: str
+    id: str
+    data: bytes = field(converter=bytes)
+    number: int
+    created: float
+    not_before: float
+    attempted: float
+    origin: str
+    first: int
+    last: int
+    at: float
+
+    def row(self, counter: int, patience: float) -> Row:
+        """The row to deliver to a cluster that was restored with this counter."""
+        attempted = self.attempted if self.first <= counter else 0.0
+        if not self.number:
+            return Start(self.key, self.id, self.data, self.created, self.not_before, attempted)
+        return Message(
+            self.key, self.id, self.data, self.created, attempted, self.number, patience=patience
+        )
+
+
+@frozen
+class Span:
+    """The counter and the time before and after the deliveries of a batch."""
+
+    origin: str
+    first: int
+    began: float
+    last: int
+    ended: float
+
+
+def record(tables: Tables, rows: Sequence[Row], span: Span) -> None:
+    """Add delivered rows. If one was delivered before, another backup may have that delivery."""
+    is_listed: Condition = ("key", "in", [row.key for row in rows])
+    tables.update("journal", is_listed, origin=span.origin, last=span.last, at=span.ended)
+    known = {key for (key,) in tables.select("journal", ["key"], is_listed)}
+    attempts: dict[str, float] = {}  # an overlapping relay may have marked a row, or removed it
+    for table in sorted({row.table for row in rows}):
+        attempts |= {
+            row[0]: row[1] for row in tables.select(table, ["key", "attempted"], is_listed)
+        }
+    new = [row for row in rows if row.key in attempts and row.key not in known]
+    if entries := [asdict(_entry(row, attempts[row.key], span)) for row in new]:
+        tables.insert("journal", entries)
+
+
+def _entry(row: Row, attempted: float, span: Span) -> Entry:
+    data, number, not_before = (
+        (row.call, 0, row.not_before) if isinstance(row, Start) else (row.message, row.number, 0.0)
+    )
+    first = span.first if attempted == span.began else 0
+    return Entry(
+        row.key,
+        row.id,
+        data,
+        number,
+        row.created,
+        not_before,
+        attempted or span.began,
+        span.origin,
+        first,
+        span.last,
+        span.ended,
+    )
+
+
+def newest(tables: Tables, origin: str) -> int:
+    """The highest counter with which a cluster of this origin has recorded a row."""
+    found = tables.select(
+        "journal", ["last"], ("origin", "exact", origin), order=["-last"], limit=1
+    )
+    return int(found[0][0]) if found else 0
+
+
+def counter_at(tables: Tables, origin: str, time: float, counter: int) -> int:
+    """A counter that precedes all rows which were delivered after ``time``, at most ``counter``."""
+    where: list[Condition] = [("origin", "exact", origin), ("at", "gt", time)]
+    found = tables.select("journal", ["last"], *where, order=["last"], limit=1)
+    return min([counter, *(last - 1 for (last,) in found)])
+
+
+def requeue(tables: Tables, origin: str, missing: range, counter: int, now: float) -> int:
+    """Copy the first rows whose ``last`` is in ``missing`` back to the outbox, and return the start
+    of the range that remains. A repetition is harmless.
+    """
+    is_own: Condition = ("origin", "exact", origin)
+    where: list[Condition] = [
+        is_own,
+        ("last", "gt", missing.start - 1),
+        ("last", "lt", missing.stop),
+    ]
+    page = tables.select("journal", ["last"], *where, order=["last"], limit=PAGE_ROWS)
+    if not page:
+        return missing.stop
+    until: int = page[-1][0]  # whole batches, which share their counter
+    entries = load(tables, "journal", Entry, *where, ("last", "lte", until))
+    # A run that starts over may need as long as before to reach a promise or to start a child.
+    oldest = tables.select(
+        "journal", ["at"], is_own, ("last", "gt", counter), order=["last"], limit=1
+    )
+    patience = max([0.0, *(now - at for (at,) in oldest)])
+    rows = [entry.row(counter, patience) for entry in entries]
+    for table in sorted({row.table for row in rows}):
+        keys = [row.key for row in rows if row.table == table]
+        there = {key for (key,) in tables.select(table, ["key"], ("key", "in", keys))}
+        absent: list[Any] = [asdict(x) for x in rows if x.table == table and x.key not in there]
+        if absent:
+            tables.insert(table, absent)
+    return until + 1
+
+
+def note_attempts(tables: Tables, origin: str, counter: int) -> None:
+    """Mark the waiting rows that a backup with this counter may have. A cluster that was restored
+    from an older backup may have put them back.
+    """
+    where: list[Condition] = [("origin", "exact", origin), ("first", "lte", counter)]
+    for table in (Start.table, Message.table):
+        is_waiting: Condition = ("key", "in", Subquery(table, "key"))
+        for key, attempted in tables.select("journal", ["key", "attempted"], *where, is_waiting):
+            tables.update(table, ("key", "exact", key), attempted=attempted)
+
+
+def prune(tables: Tables, before: float) -> list[tuple[str, int]]:
+    """Delete a page of old rows, and return the origin and ``last`` of each."""
+    old = tables.select("journal", ["key", "origin", "last"], ("at", "lt", before), limit=PAGE_ROWS)
+    if old:
+        tables.delete("journal", ("key", "in", [key for key, _, _ in old]), ("at", "lt", before))
+    return [(origin, last) for _, origin, last in old]

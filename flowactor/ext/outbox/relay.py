@@ -1,0 +1,346 @@
+"""The relay: a scheduled step that looks after the bookkeeping tables of one database."""
+
+import math
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any, Final, Literal
+
+import anyio
+from attrs import asdict, astuple, evolve, frozen
+
+import flowactor as fa
+from flowactor.ext import system
+from flowactor.ext.outbox import delivery, journal, pruning
+from flowactor.ext.outbox.lease import Lease, Watch, claimed
+from flowactor.ext.outbox.rows import seconds_of
+from flowactor.ext.outbox.tables import Condition, Table, Tables, UseTables, load
+from flowactor.extending import OutboxReport, has_stopped, lineage, report_outbox
+
+ROUND_SECONDS: Final = 5
+"""How long one run of the relay lasts. Its schedule starts the next one."""
+POLL_SECONDS: Final = 0.2
+KEEP: Final = timedelta(days=7)
+"""The default age at which the row of a step, or a delivered row, may be pruned."""
+_GAP_SECONDS: Final = 86_400
+"""For how long the status says that a backup was older than the journal."""
+_TEXT_MAX: Final = 400
+
+_HOLDERS: Final[dict[str, fa.Client | None]] = {}
+"""The clusters that have held a lease in this process, with a node's client until it stops. Tests
+start one cluster after another on the same database, and should not wait for each lease to expire.
+"""
+
+
+def relay_of(
+    name: str,
+    use_tables: UseTables,
+    keep: float | timedelta = KEEP,
+    loop: Literal["asyncio"] | None = None,
+) -> tuple[fa.Step[..., None], fa.Schedule]:
+    """Return the relay's step, and the schedule that keeps it running. Both are called ``name``.
+
+    Args:
+        name: must be different for each database of an app.
+        use_tables: the access to the database.
+        keep: the age at which the row of a step, or a delivered row, may be pruned.
+        loop: the event loop that ``use_tables`` needs, if it does not work in both.
+    """
+    keep_seconds = seconds_of("keep", keep, may_be_infinite=True)
+
+    async def relay(take_over: bool = False) -> None:  # steps take no keywords
+        """Deliver the rows in the outbox, and prune old rows. Unless the schedule has started this
+        run, it ends as soon as nothing is left to do. With ``take_over``, this cluster takes the
+        outbox from the cluster that has it.
+        """
+        is_scheduled = fa.step_info().workflow_id.startswith(f"{name}@")
+        client = fa.step_client()
+        try:
+            report = await Round(name, client, use_tables, keep_seconds).run(
+                is_told=take_over, is_scheduled=is_scheduled
+            )
+        except Exception as error:
+            trouble = f"its relay fails with {type(error).__name__}: {error}"[:_TEXT_MAX]
+            report = OutboxReport(
+                trouble=trouble, advice="Check that every node can reach the database."
+            )
+            await report_outbox(client, name, report, system.now())
+            raise
+        if report is not None:
+            await report_outbox(client, name, report, system.now())
+
+    options: dict[str, Any] = {} if loop is None else {"loop": loop}
+    once_only = fa.RetryPolicy(maximum_attempts=1)  # the next round is the retry
+    step = fa.step(name=name, start_to_close=60, retry=once_only, **options)(relay)
+    retention = fa.Retention(completed=60, failed=3600)
+    call = fa.call(step.run, retention=retention, attributes={"polling": True})
+    schedule = fa.Schedule(name, call, every=ROUND_SECONDS, overlap="buffer_one")
+    return step, schedule
+
+
+@frozen
+class State:
+    """What a relay keeps in the cluster, and therefore in its backups.
+
+    Attributes:
+        counter: see ``journal``.
+        restores: how many of the cluster's restores the relay has dealt with.
+        has_taken_over: it has yet to find out what the previous holder of the lease has delivered.
+        uprooted: when the cluster last found rows of runs that it may not know yet or any more.
+        gap: when it last found that the journal does not reach back to its backup.
+        watch: the fields of a ``Watch``.
+    """
+
+    counter: int = 0
+    restores: int = 0
+    has_taken_over: bool = False
+    uprooted: float = 0.0
+    gap: float = 0.0
+    watch: tuple[str, float, float, bool] = ("", 0.0, 0.0, False)
+
+    @staticmethod
+    def of(stored: dict[str, Any] | None) -> "State":
+        """Read the variable. It is a dict, so that no stored value depends on this class."""
+        return State(**stored or {})
+
+
+class Round:
+    """One run of the relay."""
+
+    def __init__(self, name: str, client: fa.Client, use_tables: UseTables, keep: float) -> None:
+        self._name: Final = name
+        self._client: Final = client
+        self._use: Final = use_tables
+        self._keep: Final = keep
+        self._variable: Final = client.variable(f"flowactor.outbox/{name}", dict[str, Any])
+        self._lease: Lease | None = None  # None with the tables of version 0.3.0
+
+    async def run(self, *, is_told: bool, is_scheduled: bool) -> OutboxReport | None:
+        """Work for one round, and return what to report. None if the database has no outbox."""
+        until = anyio.current_time() + ROUND_SECONDS
+        has_starts, has_lease = await self._use(lambda x: (x.has("starts"), x.has("lease")))
+        if not has_starts:
+            return None
+        origin, cluster, restores = await lineage(self._client)
+        if has_lease:
+            own = Lease(origin, cluster, system.now())
+            if other := await self._acquire(own, is_told=is_told, is_scheduled=is_scheduled):
+                return await self._report_holder(other)
+        state = await self._recover(restores)
+        is_pruning = self._keep < math.inf
+        while anyio.current_time() < until:
+            has_more = await self.deliver_batch()
+            is_pruning = is_pruning and await self._prune(state)
+            if not (has_more or is_pruning):
+                if not is_scheduled:
+                    break
+                await anyio.sleep(min(POLL_SECONDS, max(until - anyio.current_time(), 0)))
+        return await self._report(state)
+
+    # -- the state in the cluster -----------------------------------------------------------------
+
+    async def _state(self) -> State:
+        return State.of((await self._variable.read()).value)
+
+    async def _change(self, *, advance: int = 0, at_least: int = 0, **values: Any) -> State:
+        def changed(stored: dict[str, Any] | None) -> dict[str, Any]:
+            state = State.of(stored)
+            counter = max(state.counter + advance, at_least)
+            return asdict(evolve(state, counter=counter, **values), recurse=False)
+
+        return State.of(await self._variable.update(changed))
+
+    # -- the lease --------------------------------------------------------------------------------
+
+    async def _acquire(self, own: Lease, *, is_told: bool, is_scheduled: bool) -> Lease | None:
+        """Take or renew the lease. Returns the other cluster's lease if that is not allowed."""
+        lease, known = await self._read_lease(own), Watch(*(await self._state()).watch)
+        is_own = lease.holder == own.holder
+        watch = Watch() if is_own else known.seeing(lease, own)
+        _HOLDERS.update(
+            {x: None for x, client in _HOLDERS.items() if client and has_stopped(client)}
+        )
+        is_gone = lease.holder in _HOLDERS and _HOLDERS[lease.holder] is None
+        new = claimed(
+            lease, own, watch, is_told=is_told, is_scheduled=is_scheduled, is_gone=is_gone
+        )
+        if new is not None and not is_own:
+            uprooted: Any = {} if is_gone else {"uprooted": own.renewed}  # the holder may come back
+            await self._change(has_taken_over=True, **uprooted)
+        values = {"renewed": own.renewed} if is_own else asdict(new or lease)
+        where = (
+            _held_by(lease)
+            if is_own or is_told
+            else [*_held_by(lease), ("renewed", "exact", lease.renewed)]
+        )
+        if new is not None and await self._use(lambda x: x.update("lease", *where, **values) > 0):
+            self._lease, watch, _HOLDERS[new.holder] = new, Watch(), self._client
+        if watch != known:
+            await self._change(watch=astuple(watch))
+        return None if self._lease else lease
+
+    async def _read_lease(self, first: Lease) -> Lease:
+        """Return the lease, and create it if there is none."""
+        if not (found := await self._use(lambda x: load(x, "lease", Lease))):
+            try:
+                await self._use(lambda x: x.insert("lease", [{"key": 1, **asdict(first)}]))
+            except Exception:  # each library has its own error for a duplicate key
+                if not (found := await self._use(lambda x: load(x, "lease", Lease))):
+                    raise
+        return found[0] if found else first
+
+    def _check_lease(self, tables: Tables) -> None:
+        """Renew the lease. This also locks its row, so that relays write one after the other."""
+        if self._lease and not tables.update("lease", *_held_by(self._lease), renewed=system.now()):
+            raise fa.Refused("another cluster has just taken over this outbox")
+
+    # -- restores ---------------------------------------------------------------------------------
+
+    async def _recover(self, restores: Sequence[float]) -> State:
+        """Put rows back that were delivered to this cluster's predecessor, but not to this cluster.
+
+        Args:
+            restores: the times of the backups from which the cluster was restored.
+        """
+        origin, now = self._lease.origin if self._lease else "", system.now()
+        # The journal is read first, because a concurrent relay advances the counter first.
+        newest = await self._use(lambda x: journal.newest(x, origin)) if self._lease else 0
+        state = await self._state()
+        new_restores = restores[state.restores :]
+        is_behind = state.counter < newest
+        if not (is_behind or new_restores or state.has_taken_over):
+            return state
+        gap = state.gap
+        # Without a counter or a takeover, somebody has deleted the variable, and nothing is lost.
+        if self._lease is not None and (state.counter or state.has_taken_over):
+            await self._requeue(origin, state.counter, newest, min(new_restores, default=now))
+            gap = now if self._lease.pruned > state.counter else gap
+        # The counter jumps past the values in the backups of all related clusters.
+        return await self._change(
+            at_least=max(newest, int(now * 1e6)),
+            restores=len(restores),
+            has_taken_over=False,
+            uprooted=now if is_behind or new_restores else state.uprooted,
+            gap=gap,
+        )
+
+    async def _requeue(self, origin: str, counter: int, newest: int, time: float) -> None:
+        """Repeat the rows after ``counter``, and those after ``time``: if a cluster was restored
+        from data directories, its groups are from different instants.
+        """
+
+        def requeue(tables: Tables) -> int:
+            self._check_lease(tables)
+            return journal.requeue(tables, origin, missing, counter, now)
+
+        def note_attempts(tables: Tables) -> None:
+            self._check_lease(tables)
+            journal.note_attempts(tables, origin, counter)
+
+        now = system.now()
+        await self._use(note_attempts)
+        after = await self._use(lambda x: journal.counter_at(x, origin, time, counter))
+        if missing := range(after + 1, newest + 1):
+            fa.logger.info("the outbox %r repeats what the restored backup lacks", self._name)
+        while missing:
+            missing = range(await self._use(requeue), missing.stop)
+
+    # -- the work ---------------------------------------------------------------------------------
+
+    async def deliver_batch(self) -> bool:
+        """Deliver the oldest rows. Returns True if more rows may be waiting."""
+        began, lease = system.now(), self._lease
+        batch = await self._use(lambda x: delivery.next_batch(x, began, has_messages=bool(lease)))
+        if not batch.sequences:
+            return False
+
+        def mark(tables: Tables) -> None:
+            self._check_lease(tables)
+            delivery.mark(tables, batch, began)
+
+        def settle(tables: Tables) -> None:
+            self._check_lease(tables)
+            if lease and delivered:
+                span = journal.Span(lease.origin, first, began, last, system.now())
+                journal.record(tables, delivered, span)
+            delivery.settle(tables, outcomes, began, system.now())
+
+        first = (await self._change(advance=1)).counter if lease else 0
+        await self._use(mark)
+        outcomes = await delivery.send(self._client, batch)
+        delivered = [each.row for each in outcomes if each.is_delivered]
+        last = (await self._change(advance=1)).counter if lease and delivered else 0
+        await self._use(settle)
+        return batch.has_more or not all(each.is_sent for each in outcomes)
+
+    async def _prune(self, state: State) -> bool:
+        """Delete old rows. Returns True if there may be more."""
+        before, lease = system.now() - self._keep, self._lease
+
+        def prune_journal(tables: Tables) -> bool:
+            if lease is None or not tables.select(
+                "journal", ["key"], ("at", "lt", before), limit=1
+            ):
+                return False
+            self._check_lease(tables)
+            old = journal.prune(tables, before)
+            last = max((last for origin, last in old if origin == lease.origin), default=0)
+            tables.update("lease", ("pruned", "lt", last), pruned=last)
+            return len(old) == journal.PAGE_ROWS
+
+        has_more = await self._use(prune_journal)
+        if state.uprooted > before:  # a restored run may yet start the child that a row belongs to
+            return has_more
+        return await pruning.prune_batch(self._client, self._use, before) or has_more
+
+    # -- reports ----------------------------------------------------------------------------------
+
+    async def _report(self, state: State) -> OutboxReport:
+        report = await self._use(lambda x: _counts(x, has_messages=bool(self._lease)))
+        if self._lease is None:
+            trouble = "its database has only the tables of flowactor 0.3.0"
+            advice = (
+                "Run `manage.py migrate`, or create and apply an Alembic migration. Until then,"
+                " messages cannot be sent, and a restored cluster does not repeat lost starts."
+            )
+        elif system.now() - state.gap < _GAP_SECONDS:
+            trouble = "the restored backup is older than the rows that the outbox has kept"
+            advice = (
+                "Find the missing runs by comparing with your own tables, and start them again."
+            )
+        else:
+            return report
+        return evolve(report, trouble=trouble, advice=advice)
+
+    async def _report_holder(self, lease: Lease) -> OutboxReport:
+        trouble = f"it belongs to the cluster {lease.cluster}, so this cluster leaves it alone"
+        advice = (
+            "If both clusters are meant to run, give each its own database. To replace the other"
+            f" cluster, stop it and run `flowactor start {self._name} true`. This happens by itself"
+            " within half a minute if the other cluster had stopped before this one started."
+        )
+        shown = await self._client.cluster.view()
+        if not any(each.trouble == trouble for each in shown.outboxes if each.name == self._name):
+            fa.logger.warning("the outbox %r is not relayed: %s. %s", self._name, trouble, advice)
+        report = await self._use(lambda x: _counts(x, has_messages=True))
+        return evolve(report, trouble=trouble, advice=advice)
+
+
+def _held_by(lease: Lease) -> list[Condition]:
+    return [("origin", "exact", lease.origin), ("cluster", "exact", lease.cluster)]
+
+
+def _counts(tables: Tables, *, has_messages: bool) -> OutboxReport:
+    is_waiting: Condition = ("due", "lt", delivery.NEVER)
+    is_refused: Condition = ("due", "gt", 0)
+    names: list[Table] = ["starts", "messages"] if has_messages else ["starts"]
+    times: list[Sequence[Any]] = []
+    examples: list[Sequence[Any]] = []
+    for table in names:
+        times += tables.select(table, ["created"], is_waiting, order=["created"], limit=1)
+        examples += tables.select(table, ["id", "error"], is_refused, order=["created"], limit=1)
+    return OutboxReport(
+        waiting=sum(tables.count(table, is_waiting) for table in names),
+        oldest=min((created for (created,) in times), default=0.0),
+        refused=sum(tables.count(table, is_refused) for table in names),
+        example=next((f"{target}: {error}"[:_TEXT_MAX] for target, error in examples), ""),
+    )

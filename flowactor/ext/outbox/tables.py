@@ -1,0 +1,86 @@
+"""The access to the bookkeeping tables that the relay needs from a database library.
+
+All times are seconds since 1970. Version 0.3.0 has only the first two tables, and still reads and
+writes them during an upgrade, so their columns must not change.
+
+============  ======================================================================================
+``steps``     key, workflow_id, run_id, step, result, at: the transactions of ``once``
+``starts``    the fields of ``rows.Start``, due, error
+``messages``  the fields of ``rows.Message``, due, error
+``journal``   the fields of ``journal.Entry``
+``lease``     the fields of ``lease.Lease``
+============  ======================================================================================
+
+A new start or message has ``due`` 0. After a refusal, it is skipped until that time.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Literal, Protocol, TypeVar
+
+import attrs
+
+T = TypeVar("T")
+
+Table = Literal["steps", "starts", "messages", "journal", "lease"]
+Condition = tuple[str, Literal["exact", "gt", "lt", "lte", "in", "not in"], Any]
+"""A column, a comparison and a value. For ``in`` and ``not in``, it is a list or a ``Subquery``."""
+
+
+@attrs.frozen
+class Subquery:
+    """The values of a column in the rows that meet all conditions."""
+
+    table: Table
+    column: str
+    where: Sequence[Condition] = ()
+
+
+class Tables(Protocol):
+    """Simple statements within one transaction. Each affects the rows that meet all conditions."""
+
+    def has(self, table: Table) -> bool:
+        """True if the table exists."""
+
+    def select(
+        self,
+        table: Table,
+        columns: Sequence[str],
+        *where: Condition,
+        order: Sequence[str] = (),
+        limit: int | None = None,
+    ) -> Sequence[Sequence[Any]]:
+        """Return these columns. A column in ``order`` sorts downwards if it begins with ``-``."""
+
+    def count(self, table: Table, *where: Condition) -> int:
+        """Return the number of rows."""
+
+    def insert(self, table: Table, rows: Sequence[Mapping[str, Any]]) -> None:
+        """Insert one or more rows."""
+
+    def update(self, table: Table, *where: Condition, **values: Any) -> int:
+        """Set columns, and return the number of rows."""
+
+    def delete(self, table: Table, *where: Condition) -> None:
+        """Delete rows."""
+
+
+class UseTables(Protocol):
+    """Calls a function with the ``Tables`` of a new transaction, in a place where it may block,
+    such as a thread.
+    """
+
+    async def __call__(self, function: Callable[[Tables], T], /) -> T: ...
+
+
+def load(
+    tables: Tables,
+    table: Table,
+    cls: type[T],
+    *where: Condition,
+    order: Sequence[str] = (),
+    limit: int | None = None,
+) -> list[T]:
+    """Select rows as instances of an attrs class whose fields are named after columns."""
+    fields: Any = cls
+    rows = tables.select(table, list(attrs.fields_dict(fields)), *where, order=order, limit=limit)
+    return [cls(*row) for row in rows]
