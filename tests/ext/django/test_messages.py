@@ -1,0 +1,93 @@
+"""``send`` follows Django's transactions, and ``get_client`` warns because it does not."""
+
+import asyncio
+import time
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
+from django.db import transaction
+from django.test import TestCase, override_settings
+
+import flowactor as fa
+from flowactor.ext.django import asend, conf, get_client, make_app, models, send, start
+from flowactor.ext.django.testing import local_node
+
+
+@fa.workflow
+class Order:
+    def __init__(self):
+        self.notes = []
+
+    async def run(self) -> list[str]:
+        await fa.wait_condition(lambda: "end" in self.notes)
+        return self.notes
+
+    @fa.signal
+    def note(self, text: str) -> None:
+        self.notes.append(text)
+
+
+APP = make_app([Order])
+
+
+def note(text, workflow_id="order"):
+    return fa.Message.signal(workflow_id, Order.note, text)
+
+
+def test_messages_follow_the_transaction(alias):
+    """Also a savepoint. Outside a transaction they still go through the outbox, in order."""
+    with local_node(APP) as node:
+        with transaction.atomic(alias):
+            start(fa.call(Order.run), id="order")
+            send(note("committed"))
+            with transaction.atomic(alias):
+                send(note("rolled back"))
+                transaction.set_rollback(True, alias)
+        send(note("end"), using=alias)
+        node.run()
+        assert node.client.get_handle("order").result() == ["committed", "end"]
+        send(note("late"), using=alias)
+        with pytest.raises(fa.Refused, match="could not be delivered: AlreadyClosed"):
+            node.run()
+
+
+@pytest.mark.usefixtures("databases")
+def test_async_code_needs_asend():
+    """Like Django's own queries, ``send`` refuses to block an event loop."""
+
+    async def view():
+        with pytest.raises(SynchronousOnlyOperation, match="await asend"):
+            send(note("no"))
+        await asend(note("yes", "async"))
+
+    asyncio.run(view())
+    assert models.Message.objects.filter(workflow_id="async").delete()[0] == 1
+
+
+@pytest.mark.usefixtures("databases")
+class TestClient(TestCase):
+    databases = "__all__"
+
+    def test_a_change_inside_a_transaction_warns(self):
+        """At the caller's line. Reading does not, and the test's own transaction does not count."""
+        with local_node(APP):
+            run = get_client().start(Order.run, id="order")
+            with transaction.atomic():
+                run.describe()
+                with pytest.warns(RuntimeWarning, match="even if the transaction is") as caught:
+                    run.signal(Order.note, "end")
+            assert [each.filename for each in caught] == [__file__]
+            assert run.result() == ["end"]
+
+
+@pytest.mark.usefixtures("no_cluster")
+def test_the_timeout_of_the_client_is_a_setting():
+    """A view does not hang until its worker is killed."""
+    assert conf.load().timeout == 10
+    with override_settings(FLOWACTOR={"connect": conf.load().connect, "timeout": 0.2}):
+        began = time.monotonic()
+        with pytest.raises(fa.Unavailable):
+            get_client().get_handle("order").signal("note", "lost")
+        assert time.monotonic() - began < 4
+    with override_settings(FLOWACTOR={"timeout": 0}), pytest.raises(ImproperlyConfigured):
+        conf.load()

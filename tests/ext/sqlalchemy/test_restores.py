@@ -1,0 +1,263 @@
+"""The database lives on while clusters are restored, replaced or started by mistake."""
+
+import itertools
+import os
+import socket
+import subprocess
+import sys
+import tarfile
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from sqlalchemy.orm import Session
+
+import flowactor as fa
+from flowactor.ext.outbox import lease, relay
+from tests.ext.sqlalchemy.shop import Base, Entry, Shop, wait_until, write
+
+pytestmark = pytest.mark.processes
+
+
+def node_of(shop, name, *workflows, db=None, **options):
+    is_new = not (shop.folder / name).exists()
+    config = fa.NodeConfig(data=shop.folder / name, listen="127.0.0.1:0", bootstrap=is_new)
+    return fa.sync.Node(fa.App([*workflows, (db or shop.db).relay], **options), config)
+
+
+def restore(shop, name):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        address = f"127.0.0.1:{free.getsockname()[1]}"
+    words = ["restore", shop.folder / "backups", "--data", shop.folder / name]
+    command = [sys.executable, "-m", "flowactor", "backup", *words, "--listen", address]
+    subprocess.run(command, check=True, capture_output=True)
+
+
+@fa.actor
+class Tally:
+    orders: fa.Log[int] = fa.Log()
+
+    @fa.signal
+    def add(self, order: int) -> None:
+        self.orders.append(order)
+
+    @fa.update
+    def listed(self) -> list[int]:
+        return list(self.orders)
+
+
+def test_a_restore_under_load_keeps_the_ledger(postgres, tmp_path):
+    """The procedure of the page on backups. Orders keep coming while the cluster is backed up, lost
+    and restored. Each is booked once, charged with one key, and counted once.
+    """
+    charges, committed, stop = {}, [], threading.Event()
+    with Shop(tmp_path, postgres.url, is_async=False) as shop, ThreadPoolExecutor(1) as threads:
+        book = fa.step(name="book")(shop.once(write))
+
+        @fa.step
+        def charge(order: int, entry: int) -> None:
+            charges.setdefault(fa.step_info().idempotency_key, order)
+
+        @fa.workflow
+        class Purchase:
+            is_approved = False
+
+            async def run(self, order: int) -> None:
+                await fa.wait_condition(lambda: self.is_approved)
+                await charge(order, (await book(f"{order:05}")).entry)
+
+            @fa.signal
+            def approve(self) -> None:
+                assert not self.is_approved
+                self.is_approved = True
+
+        def place(order):
+            with Session(shop.engine) as session:
+                shop.db.start(session, fa.call(Purchase.run, order), id=f"order-{order}")
+                shop.db.send(session, fa.Message.to_actor(Tally, "all", Tally.add, order))
+                if order % 7 != 3:
+                    session.commit()
+                    committed.append(order)
+
+        def approve(order):
+            with Session(shop.engine) as session, session.begin():
+                shop.db.send(session, fa.Message.signal(f"order-{order}", Purchase.approve))
+
+        def web():
+            approved = 0
+            for order in itertools.takewhile(lambda _: not stop.wait(0.03), range(2000)):
+                place(order)
+                if len(committed) > approved + 5:  # so some are approved after the backup
+                    approve(committed[approved])
+                    approved += 1
+            for order in committed[approved:]:
+                approve(order)
+
+        def node(name):
+            return node_of(shop, name, Purchase, Tally, schedules=[shop.db.schedule])
+
+        shop.callback(stop.set)
+        try:
+            with node("old") as old:
+                old.client.start(shop.db.relay.run)
+                load = threads.submit(web)
+                wait_until(lambda: len(charges) > 10)
+                old.client.backup(str(tmp_path / "backups"))
+                backed_up = len(committed)
+                wait_until(lambda: len(charges) > backed_up + 10)
+            restore(shop, "new")
+            with node("new") as new:
+                stop.set()
+                load.result()
+                done = new.client.select(type=Purchase, status=fa.RunStatus.COMPLETED)
+                wait_until(lambda: done.count() == len(committed))
+                assert new.client.get_actor(Tally, "all").update(Tally.listed) == committed
+                assert new.client.status().problems == ()
+        finally:
+            stop.set()
+        assert shop.entries() == [f"{order:05}" for order in committed]
+        assert sorted(charges.values()) == committed
+
+
+@fa.workflow
+async def ship() -> None:
+    pass
+
+
+def relayed(node, shop, order, *arguments):
+    """Place an order, run the relay, and return all orders of this cluster."""
+    with shop.engine.begin() as connection:
+        shop.db.start(connection, fa.call(ship), id=order)
+    node.client.execute(shop.db.relay.run, *arguments)
+    return "".join(sorted(run.workflow_id for run in node.client.select(type=ship)))
+
+
+def test_a_rehearsed_restore_waits_until_it_is_told(small_shop, monkeypatch, caplog):
+    """Even after the first cluster has stopped, since it has seen that cluster alive."""
+    shop = small_shop
+    with node_of(shop, "production", ship) as production:
+        assert relayed(production, shop, "a") == "a"
+        production.client.backup(str(shop.folder / "backups"))
+        restore(shop, "rehearsal")
+        rehearsal = shop.enter_context(node_of(shop, "rehearsal", ship))
+        assert relayed(rehearsal, shop, "b") == "a"
+        (problem,) = rehearsal.client.status().problems
+        assert production.client.status().cluster in problem.summary
+        assert "`flowactor start outbox true`" in problem.advice in caplog.text
+        assert relayed(production, shop, "c") == "abc"
+    monkeypatch.setattr(lease, "LEASE_SECONDS", 0)
+    assert relayed(rehearsal, shop, "d") == "a"
+    assert relayed(rehearsal, shop, "e", True) == "abcde"
+    assert rehearsal.client.status().problems == ()
+
+
+def test_a_new_data_directory_takes_over_and_repeats_nothing(small_shop, monkeypatch):
+    """It waits for the lease, unless the holder has stopped in this process. If the first cluster
+    was only down, it takes its outbox back.
+    """
+    shop = small_shop
+    with node_of(shop, "first", ship) as node:
+        assert relayed(node, shop, "a") == "a"
+    with node_of(shop, "second", ship) as node:
+        assert relayed(node, shop, "b") == "b"
+    relay._HOLDERS.clear()
+    with node_of(shop, "third", ship) as third:
+        assert relayed(third, shop, "c") == ""
+        with monkeypatch.context() as patch:
+            patch.setattr(lease, "LEASE_SECONDS", 0)
+            assert relayed(third, shop, "d") == "cd"
+        with node_of(shop, "second", ship) as second:
+            assert relayed(second, shop, "e") == "be"
+            assert relayed(third, shop, "f") == "cd"
+
+
+def test_a_restored_run_keeps_the_rows_of_steps_that_it_has_not_reached(small_shop):
+    """They are older than ``keep``, like the backup, which the status reports."""
+    shop, steps = small_shop, small_shop.db.steps
+    db = shop.database(keep=0)
+    book = fa.step(name="book")(db.once(write))
+
+    @fa.workflow
+    class Purchase:
+        is_approved = False
+
+        async def run(self) -> int:
+            await fa.wait_condition(lambda: self.is_approved)
+            return (await book("a")).entry
+
+        @fa.signal
+        def approve(self) -> None:
+            self.is_approved = True
+
+    with node_of(shop, "old", Purchase, ship, db=db) as node:
+        node.client.start(Purchase.run, id="purchase")
+        node.client.backup(str(shop.folder / "backups"))
+        relayed(node, shop, "a")
+        node.client.get_handle("purchase").signal(Purchase.approve)
+        entry = node.client.get_handle("purchase").result()
+    restore(shop, "new")
+    with node_of(shop, "new", Purchase, ship, db=db) as node:
+        for _ in range(2):
+            node.client.execute(db.relay.run)
+        assert len(shop.column(steps.c.key)) == 1
+        assert "backup is older" in node.client.status().problems[0].summary
+        node.client.get_handle("purchase").signal(Purchase.approve)
+        assert node.client.get_handle("purchase").result() == entry
+    assert shop.column(Entry.text) == ["a"]
+
+
+RELEASED_PROGRAM = """
+import dataclasses, sys, sqlalchemy as sql, flowactor as fa
+from flowactor.ext.sqlalchemy import Database
+
+@dataclasses.dataclass
+class Parcel:
+    name: str
+
+@fa.workflow
+async def deliver(parcel: Parcel) -> str:
+    return parcel.name
+
+url, data, name, *expected = sys.argv[1:]
+engine, metadata = sql.create_engine(url), sql.MetaData()
+db = Database(engine, metadata)
+if name == "first":
+    metadata.create_all(engine)
+with engine.begin() as connection:
+    db.start(connection, fa.call(deliver, Parcel(name)), id=name)
+if expected:
+    config = fa.NodeConfig(data=data, listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App([deliver, db.relay]), config) as node:
+        node.client.execute(db.relay.run)
+        assert [node.client.get_handle(each).result() for each in expected] == expected
+        print(*(problem.summary for problem in node.client.status().problems))
+"""
+
+
+def test_version_0_3_0_runs_side_by_side(tmp_path):
+    """Each version relays the rows of the other, before and after the migration."""
+    root, url = Path(__file__).parents[3], f"sqlite:///{tmp_path}/shop.db"
+    with tarfile.open(root / "tests/released/flowactor-eeb5ec55.tar.xz") as archive:
+        archive.extractall(tmp_path / "released", filter="data")
+    (tmp_path / "program.py").write_text(RELEASED_PROGRAM)
+
+    def run(code, *words):
+        command = [
+            sys.executable,
+            tmp_path / "program.py",
+            url,
+            tmp_path / f"{code.name}.d",
+            *words,
+        ]
+        env = {**os.environ, "PYTHONPATH": str(code)}
+        return subprocess.check_output(command, env=env, text=True)
+
+    old, new = tmp_path / "released", root
+    run(old, "first")
+    assert "only the tables of flowactor 0.3.0" in run(new, "a", "first", "a")
+    with Shop(tmp_path, url, is_async=False) as shop:  # creates the other tables
+        assert "flowactor_lease" in Base.metadata.tables
+        run(new, "b")
+        run(old, "c", "b", "c")
+        assert shop.column(shop.db.starts.c.id) == []
