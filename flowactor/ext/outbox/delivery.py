@@ -34,6 +34,8 @@ nodes may be waiting for a deploy. Much later, it could reach a new run with the
 """
 NEVER: Final = 1e18
 """The ``due`` of a message that the relay has given up. It no longer holds up later messages."""
+_SEQUENCE_SECONDS: Final = 1
+"""For how long a batch sends the messages of one run, each of which takes a commit."""
 _SIGNAL_ID_SECONDS: Final = 23 * 3600
 """How long the cluster remembers a signal, less a margin for its clocks."""
 _RETENTION_SECONDS_MIN: Final = 1
@@ -68,7 +70,7 @@ class Outcome:
     """What has happened to a row. An ``error`` means that it stays, and is skipped until ``due``.
 
     Attributes:
-        is_sent: False if it stays because an earlier row of its sequence was refused.
+        is_sent: False if it stays because of an earlier row of its sequence.
         is_unknown: the cluster may have accepted it despite the error.
         is_refused: it, or a message before it, was refused for a reason that may last.
     """
@@ -152,12 +154,13 @@ def mark(tables: Tables, batch: Batch, now: float) -> None:
 
 
 async def send(client: fa.Client, batch: Batch) -> list[Outcome]:
-    """Deliver each sequence up to its first refusal."""
+    """Deliver each sequence up to its first refusal, or for as long as the others can wait."""
+    until = anyio.current_time() + _SEQUENCE_SECONDS
 
     async def send_sequence(rows: list[Row]) -> list[Outcome]:
         outcomes: list[Outcome] = []
         for row in rows:
-            if outcomes and not outcomes[-1].is_delivered:
+            if outcomes and (not outcomes[-1].is_delivered or anyio.current_time() > until):
                 outcomes.append(Outcome(row, is_sent=False, is_refused=outcomes[-1].is_refused))
             else:
                 outcomes.append(await _send(client, row))

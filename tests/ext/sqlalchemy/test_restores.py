@@ -2,7 +2,6 @@
 
 import itertools
 import os
-import socket
 import subprocess
 import sys
 import tarfile
@@ -15,6 +14,7 @@ from sqlalchemy.orm import Session
 
 import flowactor as fa
 from flowactor.ext.outbox import lease, relay
+from tests.ext.conftest import free_port
 from tests.ext.sqlalchemy.shop import Base, Entry, Shop, wait_until, write
 
 pytestmark = pytest.mark.processes
@@ -27,8 +27,7 @@ def node_of(shop, name, *workflows, db=None, **options):
 
 
 def restore(shop, name):
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    address = f"127.0.0.1:{free_port()}"
     words = ["restore", shop.folder / "backups", "--data", shop.folder / name]
     command = [sys.executable, "-m", "flowactor", "backup", *words, "--listen", address]
     subprocess.run(command, check=True, capture_output=True)
@@ -112,6 +111,7 @@ def test_a_restore_under_load_keeps_the_ledger(postgres, tmp_path):
                 load.result()
                 done = new.client.select(type=Purchase, status=fa.RunStatus.COMPLETED)
                 wait_until(lambda: done.count() == len(committed))
+                wait_until(lambda: not shop.column(shop.db.messages.c.id))
                 assert new.client.get_actor(Tally, "all").update(Tally.listed) == committed
                 assert new.client.status().problems == ()
         finally:
