@@ -8,11 +8,12 @@ from attrs import astuple, evolve, frozen
 from flowactor.client.messages import Message, send_message
 from flowactor.cluster.protocol import outboxes
 from flowactor.codec import payloads
+from flowactor.codec.payload_context import DESCRIBED_VALUES
 from flowactor.errors import InvalidInput
 from flowactor.machine.level import CHECKPOINT_POSITIONS
 from flowactor.workflow.checkpoints import Checkpoints
 from flowactor.workflow.starting.calls import Call
-from flowactor.workflow.step_calls import step_info
+from flowactor.workflow.step_calls import current_step, step_info
 
 if TYPE_CHECKING:
     from flowactor import sync
@@ -34,11 +35,14 @@ __all__ = [
 
 
 def encode_value(value: object, hint: Any = None, where: str = "value") -> bytes:
-    """Encode a value like the result of a step that has the return type ``hint``.
+    """Encode a value like the result of a step that has the return type ``hint``. It keeps its
+    meaning if its classes change, unless the caller is a step that version 0.3.0 may retry.
 
     Raises:
         InvalidInput: the value cannot be stored. The message begins with ``where``.
     """
+    if (step := current_step()) is not None and step.level < DESCRIBED_VALUES:
+        return payloads.encode_bare(value, hint, where)
     return payloads.encode_exact(value, hint, where)
 
 

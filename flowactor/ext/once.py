@@ -24,6 +24,7 @@ from typing import Any, Final
 from attrs import frozen
 
 import flowactor as fa
+from flowactor.extending import decode_value, encode_value
 from flowactor.lazy_annotations import read_signature
 
 _USED: Final[weakref.WeakValueDictionary[int, fa.StepInfo]] = weakref.WeakValueDictionary()
@@ -116,7 +117,7 @@ class OnceCall:
     def dump(self, result: object) -> bytes:
         """Encode the function's result. If that fails, the transaction must be rolled back."""
         try:
-            value = fa.encode_value(result, self._once.result_type)
+            value = encode_value(result, self._once.result_type)
         except fa.InvalidInput as error:
             raise fa.NonRetryableError(
                 f"the result of {self._once.name} cannot be stored, so its transaction is rolled"
@@ -157,4 +158,4 @@ class OnceCall:
                 " To replace them, undo them and delete the bookkeeping row with the key"
                 f" {self.key}. Then fork the run"
             )
-        return fa.decode_value(bytes(data[_HEADER.size :]), self._once.result_type)
+        return decode_value(bytes(data[_HEADER.size :]), self._once.result_type)

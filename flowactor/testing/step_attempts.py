@@ -7,6 +7,7 @@ from typing import Final, TypeVar
 from flowactor.codec import payloads
 from flowactor.errors import WorkflowMisuse
 from flowactor.identity import RunId
+from flowactor.limits import LEVEL
 from flowactor.workflow import StepInfo, Stream
 from flowactor.workflow.checkpoint_positions import without_note
 from flowactor.workflow.checkpoints import Checkpoints
@@ -140,6 +141,7 @@ def step_attempt(
         ((), "test", 0),
         attempt,
         idempotency_key or f"{run_id}:/test#0",
+        level=LEVEL,
         reporter=reports,
         client=get_client,
         checkpoints=Checkpoints(),

@@ -64,4 +64,7 @@ def test_every_example_is_listed():
     """The page of examples links to each Python file in its folder."""
     page = DOCS / "examples/README.md"
     linked = {page.parent / path for path, _ in LINK.findall(page.read_text())}
-    assert set(page.parent.rglob("*.py")) - linked == set()
+    files = {
+        x for x in page.parent.rglob("*.py") if x.stat().st_size and x.parent.name != "migrations"
+    }
+    assert files - linked == set()

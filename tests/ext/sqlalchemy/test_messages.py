@@ -14,6 +14,7 @@ import flowactor as fa
 from flowactor.ext.outbox import delivery
 from flowactor.ext.outbox.relay import Round
 from flowactor.ext.sqlalchemy import Database
+from flowactor.testing import step_attempt
 from tests.codec.edited_classes import HEADER, deployed
 from tests.ext.killing import is_killed
 from tests.ext.sqlalchemy import setups
@@ -231,3 +232,17 @@ def test_an_impossible_message_is_refused_before_the_commit(make, message):
     engine = sql.create_engine("sqlite://", poolclass=sql.NullPool)
     with Session(engine) as session, pytest.raises(fa.InvalidInput, match=message):
         Database(engine, Base.metadata).send(session, make())
+
+
+def test_a_stored_result_survives_a_deploy(small_shop, monkeypatch):
+    """After a restore, it may be days old."""
+    source = """
+Status = enum.IntEnum("Status", "NEW PAID")
+
+def pay(session) -> Status:
+    return Status.PAID
+"""
+    for number, members in enumerate(["NEW", "NEW LOST"], 1):
+        pay = deployed(HEADER + source.replace("NEW", members), monkeypatch).pay
+        with step_attempt(attempt=number):
+            assert small_shop.once(pay)().name == "PAID"
