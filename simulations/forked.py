@@ -53,11 +53,12 @@ async def take_seat(first_run: str) -> str:
 
 
 @fa.step(retry=fa.RetryPolicy(non_retryable_error_types=(SoldOut,)))
-async def post_entry(first_run: str) -> str:
-    """Returns the run id in its original key. In the first run, it fails instead."""
-    if fa.step_info().run_id == first_run:
+async def post_entry(first_run: str) -> bool:
+    """Tells whether it has an older key. In the first run, it fails instead."""
+    info = fa.step_info()
+    if info.run_id == first_run:
         raise SoldOut
-    return fa.step_info().original_key.partition(":")[0]
+    return info.original_key != info.idempotency_key
 
 
 @fa.workflow
@@ -69,9 +70,9 @@ class Ledger:
             return RIGHT
         first = fa.workflow_info().run_id
         await fa.sleep(0.05)
-        if await post_entry(first) != first:
+        if not await post_entry(first):
             return "the resumed step has a new original key"
-        return RIGHT if await post_entry(first) != first else "a new step has an old key"
+        return "a new step has an old key" if await post_entry(first) else RIGHT
 
 
 @fa.workflow

@@ -9,6 +9,7 @@ from attrs import evolve
 from flowactor.client.compensations import Compensations
 from flowactor.client.fork_effects import ForkPoint
 from flowactor.identity import StepKey
+from flowactor.machine.call_identities import key_prefix_of
 from flowactor.machine.commands import CancelStep, ScheduleStep
 from flowactor.machine.events import Forked, RunStarted, StepCompleted, StepEnded
 from flowactor.machine.forks.plan import ForkPlan
@@ -49,7 +50,9 @@ def with_resumed_steps(
     first, origin_id = plan.events[0], plan.origin.run_id
     if not isinstance(first, RunStarted) or first.level < RESUMED_STEPS:
         return plan
-    first_runs = {call.step: origin_id for call in _calls(history)}
+    first_runs = {
+        call.step: key_prefix_of(origin_id, first.level, call) for call in _calls(history)
+    }
     for row in origin:
         match row:
             case Arrived(event=Forked() as earlier) if earlier.run_id == origin_id:

@@ -25,7 +25,7 @@ from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.dispatch import GroupService
 from flowactor.cluster.service.queries import RunQueries
 from flowactor.cluster.user_code import UserCode
-from flowactor.identity import NodeId, RunId
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.machine.notices import Notice
 from flowactor.observability.events import Observer
 from flowactor.observability.tracing import SpanRecorder
@@ -47,6 +47,7 @@ class GroupRuntime:
         others: the other groups.
         lease_seconds: how long a silent node keeps its runs.
         level: returns the level that all nodes support.
+        cluster: returns the origin and the id of the cluster.
         version: the version of flowactor.
         steps: runs step bodies.
         workers: runs the step bodies that have a label.
@@ -70,6 +71,7 @@ class GroupRuntime:
         others: RoutedGroups,
         lease_seconds: float,
         level: Callable[[], CommonLevel],
+        cluster: Callable[[], tuple[str, str]],
         version: str,
         clock: Clock,
         observer: Observer,
@@ -91,8 +93,11 @@ class GroupRuntime:
         runner = StepRunner(
             group, observer, steps, calls, self._spans, others.request, step_client, workers
         )
+        runner.cluster = cluster
         runner.run_by_size = LargeSealing(replica, code).run
-        make = _actor_factory(group, app, node, incarnation, runner, calls, clock, observer, code)
+        make = _actor_factory(
+            group, app, node, incarnation, runner, calls, clock, observer, code, cluster
+        )
         young = YoungRuns(node, app, clock, warm_seconds)
         self.run_actors: Final = self._run_actors(replica, node, make, observer, calls, idle, young)
         self.leases: Final = OwnerLeases(
@@ -118,7 +123,10 @@ class GroupRuntime:
             run_actors=self.run_actors,
             variables=self.variables,
             queries=RunQueries(
-                group=group, run_actors=self.run_actors, states=replica.states, workers=workers
+                group=group,
+                run_actors=self.run_actors,
+                states=replica.states,
+                loan_of=runner.loan_of,
             ),
             leases=self.leases,
             peers=peers,
@@ -206,6 +214,7 @@ def _actor_factory(
     clock: Clock,
     observer: Observer,
     code: UserCode,
+    cluster: Callable[[], tuple[str, str]],
 ) -> Callable[[RunId], RunActor]:
     def make(run_id: RunId) -> RunActor:
         """Create the actor of an open run, with the definition that the run was started with."""
@@ -221,6 +230,7 @@ def _actor_factory(
             observer=observer,
             side=code,
             call=calls.caller(run_id),
+            origin=cluster()[0] if run.version == ACTOR_VERSION else "",
         )
 
     return make

@@ -285,7 +285,9 @@ async def _send_text(
         async for event in events:
             if (text := _text_in(event)) and fa.in_step():
                 info = fa.step_info()  # its key names the model request
-                TEXT.send(Text(info.idempotency_key.partition(":")[2], info.attempt, text))
+                scope = ".".join(map(str, info.step[0]))
+                request = f"{scope}/{info.idempotency_key.partition('/')[2]}"
+                TEXT.send(Text(request, info.attempt, text))
             yield event
 
     passed = passing()

@@ -26,6 +26,7 @@ from flowactor.workflow import (
     now,
     query,
     remind,
+    serve,
     signal,
     start_child,
     update,
@@ -187,9 +188,12 @@ class ScheduleActor:
     async def go_on(self) -> None:
         """Deal with one time, so that a pause or the end of a run never waits long."""
         if (ready := self._ready()) is not None:
+            if ready is self.buffer:  # a backfill repeats a time on purpose, with new keys
+                serve(self._id(ready[0]))
             await self._try_to_start(ready[0])
             ready.drop(1)
         elif time := (self._take_overdue() if self._has_overdue else self._take_due()):
+            serve(self._id(time))
             await self._keep(time)
         self._plan()
 

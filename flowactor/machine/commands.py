@@ -42,7 +42,8 @@ class ScheduleStep:
     """Run the body of a step.
 
     ``name`` is the registered name of the step function. ``local`` marks a ``compute``: only the
-    run's own code can find its function. A timeout of 0 means none.
+    run's own code can find its function. A timeout of 0 means none. For ``identity`` see
+    ``call_identities``.
     """
 
     step: StepKey
@@ -53,6 +54,7 @@ class ScheduleStep:
     schedule_to_close_ns: int = 0
     local: bool = False
     site: str = field(default="", eq=False)
+    identity: NotPayload = since(7, default=b"", eq=False)
 
     @property
     def level(self) -> int:
@@ -125,7 +127,9 @@ class CreatePromise:
 @record(500)
 @frozen
 class Send:
-    """Send a message to the workflow id ``target``. With a ``run_id`` it is for that run only."""
+    """Send a message to the workflow id ``target``. With a ``run_id`` it is for that run only.
+    For ``identity`` see ``call_identities``.
+    """
 
     key: StepKey
     target: str
@@ -133,6 +137,7 @@ class Send:
     message: Message
     wanted: Wanted = Wanted.ANY
     site: str = field(default="", eq=False)
+    identity: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
 
     @property
     def level(self) -> int:
@@ -231,12 +236,14 @@ class RunEndedCancelled:
 class BeginMessage:
     """A keyed actor begins inbox item ``number``, and does not end it in this activation. All later
     commands belong to it, so a replay starts here. Its code runs under the rules of ``level``.
+    ``identity`` is the actor's (see ``call_identities``).
     """
 
     number: int
     event: RunEvent
     site: str = field(default="", eq=False)
     level: int = since(6, default=4)
+    identity: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
 
 
 @record(602)
@@ -251,6 +258,7 @@ class EndMessage:
         writes: keys and values of rows; an empty value deletes one.
         failure: the error of a message that has no caller, or was skipped.
         level: the level whose rules its code ran under.
+        identity: as in ``BeginMessage``, if the outcome may depend on it.
     """
 
     number: int
@@ -261,6 +269,7 @@ class EndMessage:
     failure: Failure | None = None
     site: str = field(default="", eq=False)
     level: int = since(6, default=4)
+    identity: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
 
 
 @record(610)

@@ -1,5 +1,8 @@
 """Continue-as-new: a run gets a new history, and keeps all that others know of it."""
 
+from attrs import evolve
+
+from flowactor.machine.call_identities import STABLE_KEYS
 from flowactor.machine.commands import ContinueAsNew
 from flowactor.machine.events import (
     CancelRequested,
@@ -45,6 +48,9 @@ def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None
         scheduled=scheduled,
         earlier_signals=tuple(sorted(signals)),
     )
+    if before is not None and live.level >= STABLE_KEYS:
+        identity = b"" if before.origin else before.identity  # a fork has its run id
+        started = evolve(started, identity=identity, generation=before.generation + 1)
     for event in (started, *unread):
         live.enqueue(run, event)
     if queued := live.queued.of(run):  # a fork finds its queue in the history

@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from flowactor.codec.payload_marks import Payload, StartInput
+from flowactor.codec.payload_marks import NotPayload, Payload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import RunId, StepKey, TimerKey
@@ -27,7 +27,8 @@ class Forked:
     """What came before is kept from the origin. From here on the code sees these ids.
 
     ``resumed`` lists the calls of steps that the origin left unfinished and the fork resumes, each
-    with the run that first attempted it.
+    with the prefix of its first idempotency key. Below level 7, that is the id of the run that
+    first attempted it.
     """
 
     workflow_id: str
@@ -46,7 +47,8 @@ class RunStarted:
     can observe, until the run ends and in every replay. After continue-as-new, ``position`` is the
     number of earlier activations. ``scheduled`` is the time for which a schedule started the run,
     in ISO 8601. After a move to a new version, ``earlier_signals`` are the names of the signals
-    that the previous version handled. The new version must not drop those.
+    that the previous version handled. The new version must not drop those. A child has an
+    ``identity`` (see ``call_identities``). ``generation`` counts how often the run has continued.
     """
 
     arguments: StartInput
@@ -55,6 +57,8 @@ class RunStarted:
     origin: Origin | None = since(4, default=None)  # a field
     scheduled: str = since(6, default="")
     earlier_signals: tuple[str, ...] = since(6, default=())
+    identity: NotPayload = since(7, default=b"", eq=False)
+    generation: int = since(7, default=0, eq=False)
 
 
 @record(11)
@@ -87,22 +91,29 @@ class TimerFired:
 @record(14)
 @frozen
 class SignalReceived:
-    """``arguments`` is the payload of the handler's argument tuple."""
+    """``arguments`` is the payload of the handler's argument tuple. A signal has either the ``id``
+    that its sender gave it, or a ``cause`` (see ``call_identities``).
+    """
 
     name: str
     arguments: Payload
     trace: str = since(4, default="")
+    cause: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
+    id: str = since(7, default="", eq=False)
 
 
 @record(550)
 @frozen
 class UpdateReceived:
-    """``arguments`` is the payload of the handler's argument tuple."""
+    """``arguments`` is the payload of the handler's argument tuple. An update has a ``cause`` if a
+    run has sent it without giving it an id.
+    """
 
     id: str
     name: str
     arguments: Payload
     trace: str = since(4, default="")
+    cause: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
 
 
 @record(560)
@@ -153,6 +164,7 @@ class ReplyReceived:
     run_id: RunId
     outcome: Outcome
     on_end: str = ""
+    cause: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
 
 
 @record(600)
@@ -168,6 +180,7 @@ class Reminder:
     due_ns: int
     set_by: int
     redelivered: bool = since(6, default=False)
+    cause: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
 
 
 RunEvent = (

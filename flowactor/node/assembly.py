@@ -468,6 +468,7 @@ class Assembly:
             level=lambda: common_level(
                 self.controller.topology, self._world.level, self._incarnation
             ),
+            cluster=lambda: (self.controller.topology.origin, self.membership.identity.cluster),
             version=version("flowactor"),
             clock=self._world.clock,
             observer=self._observe,

@@ -100,7 +100,7 @@ if TYPE_CHECKING:
     from flowactor.workflow.nursery import Nursery, gather, open_nursery, race
     from flowactor.workflow.patches import deprecate_patch, patched
     from flowactor.workflow.promises import Promise, promise
-    from flowactor.workflow.reminders import remind
+    from flowactor.workflow.reminders import remind, serve
     from flowactor.workflow.scopes import (
         CancelScope,
         Span,
@@ -246,6 +246,7 @@ __all__ = [
     "result_of",
     "resuming_context",
     "run_context",
+    "serve",
     "set_attributes",
     "signal",
     "sleep",

@@ -117,9 +117,10 @@ async def _child(
     outbox, given = scheduler.outbox, options.get("id")
     key = outbox.key(task, f"start {call.name}")
     run_id = id_of_message(scheduler.info.run_id, key)
-    name = (
-        f"{call.name:.200}-{run_id:.20}" if given is None else checked_name(given, "child (its id)")
-    )
+    if given is None:
+        name = f"{call.name:.200}-{scheduler.identity_of(task, key).hex() or run_id:.20}"
+    else:
+        name = checked_name(given, "child (its id)")
     sent, to = Sent(call.signature, has_reply=not start.on_end), (name, run_id)
     await outbox.send(task, key, to, start, sent, Wanted.REFUSAL if to_end else Wanted.ANY)
     try:

@@ -92,7 +92,9 @@ def time_ns() -> int:
 
 
 def random() -> random_module.Random:
-    """Return the run's deterministic random number generator, which is seeded with the run's id."""
+    """Return a deterministic random number generator. Each run has its own, and so has each
+    handler of a message.
+    """
     scheduler = current("random")
     scheduler.check_writable("random")
     return scheduler.random

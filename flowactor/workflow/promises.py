@@ -6,6 +6,7 @@ from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from flowactor.codec import payloads
 from flowactor.errors import WorkflowMisuse
+from flowactor.machine.call_identities import STABLE_KEYS, digest_of
 from flowactor.machine.commands import CreatePromise
 from flowactor.machine.events import PromiseSettled
 from flowactor.machine.interaction.promises import token_of
@@ -101,8 +102,13 @@ def promise(type: Any) -> Promise[Any]:  # noqa: A002 - the name in the public A
     task, info = scheduler.task, scheduler.info
     place = len(scheduler.promises) if task is None else task.next_key("", "promise ")
     # The run id is the secret. The rest tells the promises of a run apart.
-    seed = (info.run_id, info.started_ns, place, scheduler.random.getrandbits(128))
-    key = blake2b(repr(seed).encode(), digest_size=16).hexdigest()
+    drawn = scheduler.random.getrandbits(128)
+    if scheduler.level >= STABLE_KEYS:  # the token is the same in a restored cluster
+        call = scheduler.identity_of(task, place) if task and isinstance(place, tuple) else b""
+        key = digest_of(scheduler.identity or info.run_id, f"{drawn:x}", call or place).hex()
+    else:
+        seed = (info.run_id, info.started_ns, place, drawn)
+        key = blake2b(repr(seed).encode(), digest_size=16).hexdigest()
     created = scheduler.promises[key] = Promise[Any](token_of(info.workflow_id, key), type)
     scheduler.emit(CreatePromise(key, expects, call_sites.here(task.site if task else "")))
     return created

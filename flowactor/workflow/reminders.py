@@ -8,11 +8,13 @@ from attrs import Factory, define
 
 from flowactor.codec import records
 from flowactor.errors import InvalidInput, WorkflowMisuse
+from flowactor.identity import BUILT_IN_TYPES
 from flowactor.machine.actors.rows import reminder_key
 from flowactor.machine.events import Reminder
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.workflow.contexts import attach_context
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
+from flowactor.workflow.engine.causes import Cause
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.guards.awaits import refuse_await
 from flowactor.workflow.names import checked_name
@@ -61,9 +63,13 @@ def remind(
     if key != "":
         checked_name(key, "reminder")
     if after is not None:
-        due_ns = min(current("remind").now_ns + max(0, span_ns(after)), INTEGER_MAX)
+        scheduler, cause = current("remind"), b""
+        if scheduler.task is not None and handling.definition.name not in BUILT_IN_TYPES:
+            cause = scheduler.identity_of(scheduler.task, scheduler.task.next_key("", "reminder "))
+        due_ns = min(scheduler.now_ns + max(0, span_ns(after)), INTEGER_MAX)
         arguments = attach_context(found.signature.encode(args, {}))
-        value = records.encode(Reminder(found.name, key, arguments, due_ns, handling.number))
+        reminder = Reminder(found.name, key, arguments, due_ns, handling.number, cause=cause)
+        value = records.encode(reminder)
     handling.reminders[reminder_key(found.name, key)] = value
     refuse_await("fa.remind")
 
@@ -80,6 +86,15 @@ def delete_actor() -> None:
     """
     _handling("fa.delete_actor").deletes = True
     refuse_await("fa.delete_actor")
+
+
+def serve(occasion: str) -> None:
+    """For built-in actors: identify this handler's later calls by an ``occasion`` that comes only
+    once, instead of by its message (see ``machine.call_identities``).
+    """
+    task = current("serve").acting_task("serve")
+    if task.cause is not None:
+        task.cause = Cause(("occasion", occasion), task.cause.depth)
 
 
 def _handling(what: str) -> Handling:

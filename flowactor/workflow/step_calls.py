@@ -55,6 +55,7 @@ class StepCall:
         context: the ``fa.context`` of the code that called the step.
         around: the hooks of the app that executes the body.
         is_replaced: the function is a test's fake, which other processes cannot import.
+        key_prefix: what its idempotency key begins with; empty below level 7.
     """
 
     name: str
@@ -74,6 +75,7 @@ class StepCall:
     context: Context = NO_CONTEXT
     around: tuple[Hook, ...] = ()
     is_replaced: bool = False
+    key_prefix: str = ""
 
     def calling(self, function: Callable[..., Any]) -> "StepCall":
         """The same call of another function. Half as expensive as ``attrs.evolve``."""
@@ -95,6 +97,7 @@ class StepCall:
             self.context,
             self.around,
             self.is_replaced,
+            self.key_prefix,
         )
 
     async def invoke(self) -> bytes:
@@ -190,13 +193,13 @@ class StepInfo:
     """Information about the running step.
 
     ``attempt`` counts from 1. ``idempotency_key`` is unique to this step call, and stays the same
-    across all of its attempts on any node. Inside a function that the step passes to
-    ``fa.compute``, it is unique to that call.
+    across all of its attempts on any node, and if a restored cluster makes the call again. Inside a
+    function that the step passes to ``fa.compute``, it is unique to that call.
 
     ``non_retryable`` and ``level`` determine how the step's error is recorded (``encode_failure``),
     and ``stopped_at`` is where the body was when it timed out. The body runs inside ``around()``,
     which opens its tracing span. ``client()`` returns the client for ``step_client``; it is None in
-    a worker process.
+    a worker process. ``cluster`` is the origin and the id of the cluster, if a node runs the step.
     """
 
     workflow_id: str
@@ -216,6 +219,7 @@ class StepInfo:
     is_plain: bool = field(default=False, repr=False, eq=False, kw_only=True)
     checkpoints: "Checkpoints | None" = field(default=None, repr=False, eq=False, kw_only=True)
     original_run_id: str = field(default="", repr=False, eq=False, kw_only=True)
+    cluster: tuple[str, str] | None = field(default=None, repr=False, eq=False, kw_only=True)
 
     @property
     def original_key(self) -> str:
@@ -226,7 +230,7 @@ class StepInfo:
         """
         if not self.original_run_id:
             return self.idempotency_key
-        return self.original_run_id + self.idempotency_key.removeprefix(self.run_id)
+        return f"{self.original_run_id}:{self.idempotency_key.partition(':')[2]}"
 
     @property
     def name(self) -> str:

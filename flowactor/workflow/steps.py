@@ -31,6 +31,7 @@ from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import StepKey
 from flowactor.lazy_annotations import read_signature
 from flowactor.limits import ENDLESS_NS, NANOSECONDS
+from flowactor.machine.call_identities import STABLE_KEYS, key_prefix
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import ONLY_FAILURES_COUNT
@@ -643,7 +644,18 @@ async def compute(
 class AwaitedStep(Wait):
     """A scheduled step without an outcome; the wait of its task."""
 
-    __slots__ = ("_scheduler", "arguments", "is_undo", "key", "plan", "signature", "site", "task")
+    __slots__ = (
+        "_first_arguments",
+        "_identity",
+        "_scheduler",
+        "arguments",
+        "is_undo",
+        "key",
+        "plan",
+        "signature",
+        "site",
+        "task",
+    )
 
     def __init__(
         self,
@@ -654,8 +666,10 @@ class AwaitedStep(Wait):
         signature: Signature | None,
         arguments: bytes,
         site: str,
+        identity: bytes,
     ) -> None:
         self._scheduler = scheduler
+        self._identity, self._first_arguments = identity, arguments
         self.task = task
         self.key = key
         self.plan = plan
@@ -669,9 +683,19 @@ class AwaitedStep(Wait):
         self._scheduler.emit(CancelStep(self.key, self.site))
         return True
 
-    def call(self) -> StepCall:
-        """How to execute the step, with its own copy of the arguments."""
-        plan = self.plan
+    def was_recorded(self, command: ScheduleStep) -> None:
+        """Take the idempotency key from the history, because newer code may encode the same
+        arguments differently.
+        """
+        self._identity = command.identity
+        if command.arguments != self.arguments:
+            self._first_arguments = command.arguments
+
+    def call(self, run_id: str) -> StepCall:
+        """How this run executes the step, with its own copy of the arguments."""
+        plan, prefix = self.plan, ""
+        if self._scheduler.level >= STABLE_KEYS:
+            prefix = key_prefix(run_id, self.key, self._identity, self._first_arguments)
         body = plan.declared or plan
         return StepCall(
             plan.name,
@@ -691,6 +715,7 @@ class AwaitedStep(Wait):
             self.task.values,
             self._scheduler.around,
             body.is_replaced,
+            prefix,
         )
 
 
@@ -712,7 +737,7 @@ async def _perform(
     if plan.retry.at_most_once:
         note_call(plan.name)
     key = task.next_key(plan.name)
-    site = call_sites.here(task.site)
+    site, identity = call_sites.here(task.site), scheduler.identity_of(task, key)
     scheduler.emit(
         ScheduleStep(
             key,
@@ -723,11 +748,12 @@ async def _perform(
             plan.schedule_to_close_ns,
             plan.local,
             site,
+            identity,
         ),
         len(arguments),
     )
     pending = scheduler.steps[key] = AwaitedStep(
-        scheduler, task, key, plan, signature, arguments, site
+        scheduler, task, key, plan, signature, arguments, site, identity
     )
     outcome: bytes | Failure = await suspend(pending)
     if isinstance(outcome, Failure):

@@ -220,6 +220,7 @@ RULES: Final = (
     "held_run_stands_still",
     "fork_keeps_results",
     "fork_keeps_original_keys",
+    "keys_survive_restores",
     "fork_repeats_what_follows",
     "fork_inherits_its_start",
     "one_open_run_per_id",

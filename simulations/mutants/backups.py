@@ -1,4 +1,4 @@
-"""Mutants of the cut of a backup."""
+"""Mutants of the cut of a backup, and of idempotency keys after a restore."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -7,10 +7,13 @@ from flowactor.cluster.api import backup_cut
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.cluster.protocol.backups import Held, HoldWrites, NoCut, ReleaseWrites
 from flowactor.identity import GroupId, NodeId
+from flowactor.machine.messages import starts
 from flowactor.simulation.scenario import Depth
+from flowactor.workflow.engine.scheduler import Scheduler
 from simulations.disasters import draw_disaster
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
+from simulations.payers import draw_payers
 from simulations.scenarios import backups_over_a_slow_link
 
 DISASTERS: Final = Workload(draw_disaster, Depth.NODE)
@@ -55,3 +58,18 @@ async def group_released_early(
         return end
 
     return await original(leaders, hasty)
+
+
+PAYERS: Final = Workload(draw_payers, Depth.NODE)
+
+
+@mutant(Scheduler.identity_of, rule="keys_survive_restores", workload=PAYERS, seeds=6)
+def keys_follow_message_numbers(original: Original, scheduler: Any, task: Any, key: Any) -> bytes:
+    """A call is identified by the number of its message, which a restore gives to another."""
+    return b""
+
+
+@mutant(starts.cause_of_message, rule="keys_survive_restores", workload=PAYERS, seeds=6)
+def messages_lose_their_cause(original: Original, level: int, sender: Any, send: Any) -> bytes:
+    """A message that a restored run sends again counts as a new message."""
+    return b""

@@ -232,7 +232,7 @@ def last_failure_lost(
 
 
 @mutant(step_runner.idempotency_key, rule="structured_keys")
-def keys_collide(original: Original, run: RunState, step: StepKey) -> str:
+def keys_collide(original: Original, run: RunState, step: StepKey, prefix: str) -> str:
     """The idempotency key does not say which call of a step it belongs to."""
     return f"{run.run_id}/{step[1]}"
 

@@ -536,6 +536,7 @@ def test_the_library_uses_public_names_only():
             "SCHEDULE_TYPE",
             "built_in",
             "ScheduleEvent",
+            "serve",
             "DUE_TIMES_STAY",
             "APP_ROLLBACKS",
             "has_level",

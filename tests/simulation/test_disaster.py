@@ -7,6 +7,7 @@ from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth
 from simulations.disasters import draw_disaster
 from simulations.mutants import backups
+from simulations.payers import draw_payers
 
 
 def test_disaster_needs_node_depth():
@@ -23,3 +24,9 @@ def test_inconsistent_cut_is_found():
         outcomes = (simulate(mutant.workload.draw(n), Depth.NODE) for n in range(mutant.seeds))
         failure = next(outcome.failure for outcome in outcomes if outcome.failure)
     assert "at the cut of a backup" in failure.message
+
+
+@pytest.mark.long
+def test_keys_survive_a_restore():
+    """Calls that a restored cluster repeats in another order keep their keys."""
+    assert simulate(draw_payers(0), Depth.NODE).failure is None

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import attrs
 
 from flowactor.cluster.protocol.calls import AnswersPage
-from flowactor.cluster.protocol.old_clients import serve_old_client
+from flowactor.cluster.protocol.old_clients import serve_level_6_client, serve_old_client
 from flowactor.cluster.protocol.requests import (
     Answer,
     Body,
@@ -369,8 +369,8 @@ def readable_at(level: int, serve: Serve) -> Serve:
         return serve
 
     async def serve_readable(request: Request) -> Answer:
-        is_old = level < FAITHFUL_FORKS
-        answer = await (serve_old_client(serve, request) if is_old else serve(request))
+        serve_client = serve_old_client if level < FAITHFUL_FORKS else serve_level_6_client
+        answer = await serve_client(serve, request)
         if isinstance(answer, Ended) and answer.withheld and level < SEALED_VALUES:
             return answer.withheld
         answer = _readable_fields(answer, level)

@@ -29,7 +29,7 @@ from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut, UnsealError
 from flowactor.fast_frozen import fast_frozen
-from flowactor.identity import GroupId, StepKey, describe_key
+from flowactor.identity import GroupId, RunId, StepKey, describe_key
 from flowactor.limits import LOOK_SECONDS, NANOSECONDS
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import TRACEBACKS, UPDATES
@@ -87,6 +87,7 @@ class StepRunner:
     Attributes:
         large_values: no step starts while too many bytes of results wait here.
         run_by_size: seals and opens the values of steps.
+        cluster: returns ``StepInfo.cluster``.
     """
 
     def __init__(
@@ -101,8 +102,10 @@ class StepRunner:
         workers: WorkerPool | None = None,
     ) -> None:
         self._workers: Final = workers
+        self._loans: Final[dict[tuple[RunId, StepKey], Loan]] = {}
         self.large_values: Final = LargeValues()
         self.run_by_size: RunBySize = run_at_once
+        self.cluster: Callable[[], tuple[str, str] | None] = lambda: None
         self._group: Final = group
         self._observer: Final = observer
         self._client: Final = client
@@ -247,7 +250,7 @@ class StepRunner:
             run_id=run.run_id,
             step=key,
             attempt=attempt,
-            idempotency_key=idempotency_key(run, key),
+            idempotency_key=idempotency_key(run, key, call.key_prefix),
             non_retryable=pending.rule.non_retryable if level >= TRACEBACKS else (),
             level=level,
             workflow_type=run.workflow_type,
@@ -256,6 +259,7 @@ class StepRunner:
             is_plain=call.is_plain,
             original_run_id=self._group.machine.lineage.first_run_of(run.run_id, key),
             checkpoints=None if call.is_plain else Checkpoints(call.run_level),
+            cluster=self.cluster(),
         )
         reports.recorded = RecordedCheckpoints(self._group, run, pending, self.run_by_size)
         reports.is_recorded = level >= UPDATES
@@ -376,6 +380,10 @@ class StepRunner:
 
     # -- on workers -------------------------------------------------------------------------------
 
+    def loan_of(self, run_id: RunId, step: StepKey) -> Loan | None:
+        """The attempt of this step, if it needs a worker or has one."""
+        return self._loans.get((run_id, step))
+
     async def _lend(
         self,
         workers: WorkerPool,
@@ -391,9 +399,14 @@ class StepRunner:
                 continue
             run, pending = current
             step, is_once = pending.command.step, _is_at_most_once(call, pending)
-            key, attempt, outcome = idempotency_key(run, step), pending.attempt, None
+            key, attempt, outcome = (
+                idempotency_key(run, step, call.key_prefix),
+                pending.attempt,
+                None,
+            )
             holder = self._group.machine.progress.of(run.run_id, step).holder
             loan = workers.ask(call, key, run.workflow_type, attempt, holder, may_adopt=not is_once)
+            self._loans[run.run_id, step] = loan
             try:
                 if not await self._is_granted_in_time(loan, pending):
                     return due() and self._gave_up_waiting(call, run, pending)
@@ -412,6 +425,8 @@ class StepRunner:
                 reports.alive_at = math.inf
                 workers.expect_retry(key, attempt)
             finally:
+                if self._loans.get((run.run_id, step)) is loan:
+                    del self._loans[run.run_id, step]
                 workers.end(loan, cancels=outcome is not None or self._has_ended(run, step))
         return None
 
@@ -466,14 +481,17 @@ async def _until_silent(
     return outcome, scope.cancelled_caught
 
 
-def idempotency_key(run: RunState, step: StepKey) -> str:
+def idempotency_key(run: RunState, step: StepKey, prefix: str) -> str:
     """Return a key that is the same for every attempt of this step on any node, and unique among
     all steps of all runs.
 
     A name may contain any character, so all parts are always present: a run id is hexadecimal and
     ends at the first colon, a scope has no slash, and the occurrence starts after the last ``#``.
+    Since level 7, ``prefix`` replaces the run id and the scope, which a restore can change.
     """
     scope, name, occurrence = step
+    if prefix:
+        return f"{prefix}:/{name}#{occurrence}"
     return f"{run.run_id}:{'.'.join(map(str, scope))}/{name}#{occurrence}"
 
 

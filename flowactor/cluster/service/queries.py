@@ -36,8 +36,7 @@ from flowactor.cluster.protocol.selection import Criteria, SelectRuns
 from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics
 from flowactor.cluster.runs.large_sealing import by_size
 from flowactor.cluster.runs.run_actors import RunActors
-from flowactor.cluster.runs.steps import idempotency_key
-from flowactor.cluster.runs.workers import WorkerPool
+from flowactor.cluster.runs.worker_loans import Loan
 from flowactor.cluster.service.event_views import HistoryRow, event_bytes, event_views
 from flowactor.cluster.service.listing import check_selection, select_runs
 from flowactor.cluster.service.revealing import Reveal
@@ -107,7 +106,7 @@ class RunQueries:
 
     Args:
         states: the state files of the group.
-        workers: knows which attempts of this node wait for a worker, or run on one.
+        loan_of: returns the attempt of a step that waits for a worker, or runs on one.
     """
 
     def __init__(
@@ -116,9 +115,9 @@ class RunQueries:
         group: ExecutionGroup,
         run_actors: RunActors,
         states: StateFiles,
-        workers: WorkerPool | None = None,
+        loan_of: Callable[[RunId, StepKey], Loan | None] = lambda *_: None,
     ) -> None:
-        self._workers: Final = workers
+        self._loan_of: Final = loan_of
         self._group: Final = group
         self._run_actors: Final = run_actors
         self._states: Final = states
@@ -144,8 +143,7 @@ class RunQueries:
         return actor_view(view, self._group.machine.actors) if is_actor else view
 
     def _with_worker(self, run: RunState, step: StepKey, view: StepView) -> StepView:
-        workers = self._workers
-        loan = None if workers is None else workers.loan_of(idempotency_key(run, step))
+        loan = self._loan_of(run.run_id, step)
         if loan is None:
             return view
         state = view.state if loan.granted.done else WAITING_FOR_A_WORKER

@@ -15,6 +15,7 @@ from flowactor.cluster.user_code.interface import (
 )
 from flowactor.errors import DeterminismViolation
 from flowactor.machine.actors.rows import StatePage
+from flowactor.machine.call_identities import digest_of
 from flowactor.machine.commands import ScheduleStep
 from flowactor.machine.entries import encode_kept
 from flowactor.machine.operations import Advance
@@ -66,7 +67,14 @@ class _HostedActor(HostedRun):
 
     def _open(self, first: StatePage) -> None:
         definition, rows = _parts(self._source, first)
-        self._actor = ActorInterpreter(definition, self._source.info, rows, self._source.call)
+        source = self._source
+        self._actor = ActorInterpreter(
+            definition,
+            source.info,
+            rows,
+            source.call,
+            identity=digest_of(source.origin, source.info.workflow_id),
+        )
 
     @property
     def progress(self) -> int:

@@ -203,7 +203,7 @@ OnAnswer = Callable[[Ticket, Answer], None]
 class CodeSource:
     """What the workflow side needs to interpret a run. ``call`` calls the code, and
     ``read_state`` reads the rows of a keyed actor. Requests and answers have values in their stored
-    form, and ``sealer`` converts them for the interpreter.
+    form, and ``sealer`` converts them for the interpreter. ``origin`` is the cluster's.
     """
 
     definition: WorkflowDefinition
@@ -211,6 +211,7 @@ class CodeSource:
     call: CallUserCode
     sealer: Sealer
     read_state: Callable[[bytes], StatePage] | None = None
+    origin: str = ""
 
 
 class RunCode(Protocol):

@@ -17,7 +17,8 @@ from flowactor.codec import records
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.limits import INBOX_ITEMS_MAX, PAGE_BYTES_MAX
-from flowactor.machine.events import Reminder, RunEvent
+from flowactor.machine.call_identities import STABLE_KEYS, new_cause
+from flowactor.machine.events import Reminder, ReplyReceived, RunEvent, SignalReceived
 from flowactor.machine.failures import Failure
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration.slots import Slots, SlotState
@@ -207,9 +208,12 @@ class FailedMessages:
     def _enqueue(self, run: RunState, kept: KeptMessage) -> None:
         event = kept.event
         self._rows.put(KEPT_MESSAGES.name, (run.run_id, kept.number), None)
-        self._live.enqueue(
-            run, evolve(event, redelivered=True) if isinstance(event, Reminder) else event
-        )
+        if isinstance(event, Reminder):
+            event = evolve(event, redelivered=True)
+        if self._live.level >= STABLE_KEYS:  # its steps get new idempotency keys
+            assert isinstance(event, SignalReceived | Reminder | ReplyReceived), "it had no caller"
+            event = evolve(event, cause=new_cause(run, self._live.clock_ns))
+        self._live.enqueue(run, event)
         self._live.notices.append(MessageRedelivered(run.run_id, kept.number, run.inbox_last))
 
     def _add(self, run: RunState, change: int, last: int = 0) -> None:

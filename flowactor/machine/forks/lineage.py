@@ -60,7 +60,7 @@ class KeptStarts:
 @record(1380)
 @frozen
 class ResumedStep:
-    """The run that first attempted a call which a fork resumes. Since level 6."""
+    """A call that a fork resumes. For ``first_run`` see ``Forked.resumed``. Since level 6."""
 
     first_run: RunId
 
@@ -150,7 +150,7 @@ class Lineage:
         self._origins.put(fork, _resumed_key(step), ResumedStep(first_run))
 
     def first_run_of(self, run_id: RunId, step: StepKey) -> str:
-        """The run that first attempted a step of an open run. Empty unless a fork resumes it."""
+        """The prefix of the first key of a step of an open run. Empty unless a fork resumes it."""
         if not self.is_open_fork(run_id):
             return ""
         resumed = self._origins.get_as(ResumedStep, run_id, _resumed_key(step))

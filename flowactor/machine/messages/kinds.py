@@ -9,7 +9,7 @@ from hashlib import blake2b
 
 from attrs import frozen
 
-from flowactor.codec.payload_marks import InputDigest, Payload, StartInput
+from flowactor.codec.payload_marks import InputDigest, NotPayload, Payload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId, StepKey
@@ -22,13 +22,14 @@ from flowactor.machine.start_policy import IfTaken, QueuePlace
 @frozen
 class Address:
     """The sender of a message, and the key under which its code waits for the reply. ``on_end`` is
-    the handler that gets the reply, if no code waits for it.
+    the handler that gets the reply, if no code waits for it, and ``cause`` is that handler's.
     """
 
     workflow_id: str
     run_id: RunId
     key: StepKey
     on_end: str = ""
+    cause: NotPayload = since(7, default=b"")  # noqa: RUF009
 
 
 class ParentClose(enum.Enum):

@@ -85,7 +85,7 @@ class Outbox:
     def reply(self, run: RunState | RunSummary, to: Address, outcome: Outcome) -> None:
         """Send the reply to a message that the run has received."""
         reply = SendReply(outcome, to.on_end)
-        self.send(run, Send(to.key, to.workflow_id, to.run_id, reply, Wanted.NONE))
+        self.send(run, Send(to.key, to.workflow_id, to.run_id, reply, Wanted.NONE, "", to.cause))
 
     def update_answered(
         self, run: RunState | RunSummary, caller: bytes, answer: AnswerUpdate

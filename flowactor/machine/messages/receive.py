@@ -25,7 +25,7 @@ from flowactor.machine.messages.kinds import (
     TellQueue,
     id_of_message,
 )
-from flowactor.machine.messages.starts import start_child, watch
+from flowactor.machine.messages.starts import cause_of_message, start_child, watch
 from flowactor.machine.replies import Done, Ending, Rejected, Reply
 from flowactor.machine.requests import CancelRun, SignalRun, TerminateRun, UpdateRun
 from flowactor.machine.requests.state import MachineState
@@ -60,7 +60,7 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
         case SendReply():
             return _reply(state, sender, send, message)
         case SendSignal():
-            return _signal(state, send, message)
+            return _signal(state, sender, send, message)
         case SendUpdate():
             return _update(state, sender, send, message)
         case SendCancel(reason):
@@ -89,25 +89,27 @@ def _reply(state: MachineState, sender: Address, send: Send, reply: SendReply) -
         return run
     if sender.run_id == id_of_message(run.run_id, send.key):  # it replies to its own start
         state.live.outbox.relations.remove_child((run.slot, run.run_id), sender.run_id)
-    event = ReplyReceived(send.key, sender.workflow_id, sender.run_id, reply.outcome, reply.on_end)
+    event = ReplyReceived(
+        send.key, sender.workflow_id, sender.run_id, reply.outcome, reply.on_end, send.identity
+    )
     state.live.awaited.remove(run.run_id, send.key)
     state.live.enqueue(run, event)
     return Done()
 
 
-def _signal(state: MachineState, send: Send, signal: SendSignal) -> Reply:
+def _signal(state: MachineState, sender: Address, send: Send, signal: SendSignal) -> Reply:
     if signal.id and state.live.level < REPEATABLE_SIGNALS:  # the sender's group was upgraded first
         return Rejected("Overloaded", f"the group of {send.target!r} is being upgraded")
     return SignalRun(
         send.target, send.run_id, signal.name, signal.arguments, trace=signal.trace, id=signal.id
-    ).apply(state)
+    ).apply(state, cause_of_message(state.live.level, sender, send))
 
 
 def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate) -> Reply:
     live, update_id = state.live, update.id or id_of_message(caller.run_id, caller.key)
     reply = UpdateRun(
         send.target, send.run_id, update_id, update.name, update.arguments, trace=update.trace
-    ).apply(state)
+    ).apply(state, b"" if update.id else cause_of_message(live.level, caller, send))
     run = live.find(send.target, send.run_id)
     if run is None or not isinstance(reply, Done):
         return reply

@@ -6,6 +6,7 @@ from attrs import evolve
 
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, slot_of
 from flowactor.machine.actors.refusals import NEVER_ENDS
+from flowactor.machine.call_identities import STABLE_KEYS, identity_of_call
 from flowactor.machine.commands import Send
 from flowactor.machine.forks.lineage import Starter
 from flowactor.machine.input_digests import input_digest
@@ -25,12 +26,18 @@ _ANY_ERA: Final = -1
 _Run = RunState | RunSummary
 
 
+def cause_of_message(level: int, sender: Address, send: Send) -> bytes:
+    """The identity of the call that has sent a message. Empty below level 7."""
+    return identity_of_call(sender.run_id, send.key, send.identity) if level >= STABLE_KEYS else b""
+
+
 def start_child(state: MachineState, parent: Address, send: Send, start: StartChild) -> Reply:
     """Start a child, or give the parent the outcome of the run that has the id, or refuse."""
     live = state.live
     if live.level < CHILD_IDS_REUSED <= start.level:  # the parent's group was upgraded first
         return Rejected("Overloaded", f"the group of {send.target!r} is being upgraded")
-    parent = evolve(parent, on_end=start.on_end) if start.on_end else parent
+    cause = cause_of_message(live.level, parent, send)
+    parent = evolve(parent, on_end=start.on_end, cause=cause) if start.on_end else parent
     other = live.find(send.target, "")
     if other is not None and (reply := _instead(state, parent, send, start, other)):
         return reply
@@ -47,7 +54,7 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
         filing=start.filing,
         policy=StartPolicy(IfTaken.BY_INPUT, IfTaken.REPLACE, start.delay_ns, start.place),
         digest=start.digest,
-    ).apply(state, time_of_new_run(parent.workflow_id, send.target, live.level))
+    ).apply(state, time_of_new_run(parent.workflow_id, send.target, live.level), cause)
     if not isinstance(reply, Rejected):
         live.outbox.relations.set_parent((slot_of(send.target), run_id), parent)
         if rerun := start.rerun:

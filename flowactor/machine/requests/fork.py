@@ -7,7 +7,14 @@ from attrs import evolve, frozen
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId, StepKey
 from flowactor.machine import events
-from flowactor.machine.commands import ArmTimer, BeginMessage, ContinueAsNew, EndMessage, Send
+from flowactor.machine.commands import (
+    ArmTimer,
+    BeginMessage,
+    ContinueAsNew,
+    EndMessage,
+    ScheduleStep,
+    Send,
+)
 from flowactor.machine.forks.plan import ForkPlan, ForkStart, KeptActivation
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS, PendingUpdate
 from flowactor.machine.level import FAITHFUL_FORKS, RESUMED_STEPS
@@ -184,10 +191,14 @@ def _copy(live: "LiveState", run: RunState, kept: KeptActivation) -> None:
         live.inbox.take(run, run.inbox_last)
         consumed.append(InboxRef(run.inbox_last))
     place = (run.run_id, run.epoch, run.position)
-    advance = Advance(*place, kept.now_ns, tuple(consumed), kept.commands, kept.last_turn)
+    commands = tuple(  # whatever the fork does again is a call of its own
+        evolve(each, identity=b"") if isinstance(each, ScheduleStep) and each.identity else each
+        for each in kept.commands
+    )
+    advance = Advance(*place, kept.now_ns, tuple(consumed), commands, kept.last_turn)
     live.record(run, advance, 1 + len(consumed) + len(kept.commands))
     run.position += 1
-    for command in kept.commands:
+    for command in commands:
         if isinstance(command, ArmTimer):
             live.timers.disarm(run, command.timer)  # nothing has checked that it is armed only once
         if not isinstance(command, Send):
@@ -215,6 +226,7 @@ def arrive(live: "LiveState", run: RunState, event: events.RunEvent) -> None:
 
 
 def _again(live: "LiveState", run: RunState, send: Send, update_id: str, sent_ns: int) -> Send:
+    send = evolve(send, identity=b"")
     if isinstance(start := send.message, StartChild):
         if live.level >= FAITHFUL_FORKS:
             passed_ns = max(live.clock_ns - sent_ns, 0)

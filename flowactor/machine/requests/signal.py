@@ -7,6 +7,7 @@ from attrs import frozen
 from flowactor.codec.payload_marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.limits import ENDS_REFUSED_MAX, INBOX_ITEMS_MAX
+from flowactor.machine.call_identities import STABLE_KEYS, new_cause
 from flowactor.machine.events import SignalReceived
 from flowactor.machine.fingerprints import FINGERPRINTS, KEY_REUSED, contradict
 from flowactor.machine.interaction.signal_ids import AcceptedSignal
@@ -14,6 +15,7 @@ from flowactor.machine.level import REPEATABLE_SIGNALS, UPDATES
 from flowactor.machine.replies import Done, Ending, Rejected, Reply
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
+from flowactor.machine.state import RunState
 from flowactor.security import Role
 
 if TYPE_CHECKING:
@@ -53,8 +55,8 @@ class SignalRun:
         """What a refusal names if the level is too low."""
         return "a signal with an id" if self.id else ""
 
-    def apply(self, state: MachineState) -> Reply:
-        """Add the signal to the run's inbox."""
+    def apply(self, state: MachineState, cause: bytes = b"") -> Reply:
+        """Add the signal to the run's inbox. It has a ``cause`` if another run has sent it."""
         if self.id and (earlier := self._repeated(state.live)):
             if earlier.name != self.name:
                 return Rejected(
@@ -75,12 +77,18 @@ class SignalRun:
             )
         if run.refused_ends >= ENDS_REFUSED_MAX:
             return Ending(run.run_id)
-        state.live.enqueue(run, SignalReceived(self.name, self.arguments, self.trace))
+        state.live.enqueue(run, self._event(state.live, run, cause))
         if self.id:
             state.live.signal_ids.add(
                 run, self.id, self.name, state.live.clock_ns, self.fingerprint
             )
         return Done()
+
+    def _event(self, live: "LiveState", run: RunState, cause: bytes) -> SignalReceived:
+        if live.level < STABLE_KEYS:
+            return SignalReceived(self.name, self.arguments, self.trace)
+        cause = b"" if self.id else cause or new_cause(run, live.clock_ns)
+        return SignalReceived(self.name, self.arguments, self.trace, cause, self.id)
 
     def _repeated(self, live: "LiveState") -> AcceptedSignal | None:
         """The accepted signal that this request repeats, if any.

@@ -14,6 +14,7 @@ from flowactor.identity import (
     RunId,
 )
 from flowactor.machine.actors.refusals import NOT_STARTED
+from flowactor.machine.call_identities import digest_of
 from flowactor.machine.events import RunStarted
 from flowactor.machine.fingerprints import (
     FINGERPRINTS,
@@ -89,23 +90,24 @@ class StartRun:
             return DIGESTS_IN_ADVANCE
         return 1 if self.filing is None and self.policy is None else RETENTION
 
-    def apply(self, state: MachineState, scheduled: str = "") -> Reply:
+    def apply(self, state: MachineState, scheduled: str = "", cause: bytes = b"") -> Reply:
         """Open the run. Without a policy it is idempotent by workflow id: a repeated start with the
         same type and input returns the existing run. For ``scheduled`` see ``RunStarted``.
+        ``cause`` is the identity of the call that starts a child.
         """
         if not self.key:
-            return self._start(state, scheduled)
+            return self._start(state, scheduled, cause)
         keys, now_ns = state.live.signal_ids, state.live.clock_ns
         if earlier := keys.find_start(self.workflow_id, self.key, now_ns):
             if contradict(earlier.fingerprint, self.fingerprint):
                 return KEY_REUSED
             return Started(self.workflow_id, earlier.run_id, earlier.version, created=False)
-        reply = self._start(state, scheduled)
+        reply = self._start(state, scheduled, cause)
         if isinstance(reply, Started):
             keys.add_start(reply, self.key, now_ns, self.fingerprint)
         return reply
 
-    def _start(self, state: MachineState, scheduled: str) -> Reply:
+    def _start(self, state: MachineState, scheduled: str, cause: bytes) -> Reply:
         live, policy = state.live, self.policy or _DEFAULT
         existing = None if self._is_malformed else live.find(self.workflow_id, "")
         if existing is not None and (reply := self._instead(state, existing)):
@@ -113,7 +115,9 @@ class StartRun:
         run = self.open(state, existing)
         if isinstance(run, Rejected):
             return run
-        live.enqueue(run, RunStarted(self.arguments, live.level, scheduled=scheduled))
+        identity = cause and digest_of(cause, self.workflow_id, run.input_digest)
+        started = RunStarted(self.arguments, live.level, scheduled=scheduled, identity=identity)
+        live.enqueue(run, started)
         if self.fingerprint:
             sent = StartFingerprint(self.fingerprint)
             live.records.table(START_FINGERPRINTS).put(run.run_id, "", sent)

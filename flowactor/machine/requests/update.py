@@ -48,8 +48,10 @@ class UpdateRun:
         """The lowest level of a node that can answer."""
         return FINGERPRINTS if self.fingerprint else UPDATES
 
-    def apply(self, state: MachineState) -> Reply:
-        """Add the update to the run's inbox, unless its id is known."""
+    def apply(self, state: MachineState, cause: bytes = b"") -> Reply:
+        """Add the update to the run's inbox, unless its id is known. For ``cause`` see
+        ``UpdateReceived``.
+        """
         live = state.live
         found = live.find(self.workflow_id, self.run_id)
         if found is not None and (known := live.updates.find(found.run_id, self.id)):
@@ -69,7 +71,7 @@ class UpdateRun:
         accepted = PendingUpdate(self.name, live.clock_ns, (), self.fingerprint)
         live.updates.accept(run.run_id, self.id, accepted)
         if self.refusal is None:
-            live.enqueue(run, UpdateReceived(self.id, self.name, self.arguments, self.trace))
+            live.enqueue(run, UpdateReceived(self.id, self.name, self.arguments, self.trace, cause))
         else:
             live.updates.answer(run, AnswerUpdate(self.id, failure=self.refusal, refused=True))
         return Done(run_id=run.run_id)

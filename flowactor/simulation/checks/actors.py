@@ -132,7 +132,9 @@ def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], boo
 
 def _repeat(book: ActorBook, fact: Advanced) -> None:
     advance, definition = fact.advance, book.definition
-    interpreter = ActorInterpreter(definition, book.info, state_rows(book.rows), strict=True)
+    bounds = (each for each in advance.commands if isinstance(each, BeginMessage | EndMessage))
+    identity, rows = max((each.identity for each in bounds), default=b""), state_rows(book.rows)
+    interpreter = ActorInterpreter(definition, book.info, rows, strict=True, identity=identity)
     problem: object = None
     try:
         interpreter.replay(book.current)

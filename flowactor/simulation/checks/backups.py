@@ -18,6 +18,10 @@ from flowactor.placement import MANAGEMENT_GROUP
 from flowactor.simulation.checks.messages import MessagesChecker
 from flowactor.simulation.checks.slots import SlotsChecker
 from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.world import World
+
+DISTINCT_CALLS: Final = "distinct calls"
+"""A ledger in which equal values mean the same call."""
 
 
 @frozen
@@ -153,3 +157,19 @@ class Continuation:
         if self._away:
             raise CheckFailed("I21", f"run {min(self._away)} left its group, and never arrived")
         self.messages.check_idle(self.workflows)
+
+
+def check_keys(before: World, after: World) -> None:
+    """Check that a call has the same key before and after a restore, and that no other call has it.
+
+    This needs a workload whose steps describe their call in the ledger ``DISTINCT_CALLS``.
+    """
+    keys: dict[object, str] = {}
+    calls: dict[str, object] = {}
+    for world in (before, after):
+        ledger = world.ledgers.get(DISTINCT_CALLS)
+        for effect in ledger.entries if ledger else ():
+            if keys.setdefault(effect.value, effect.key) != effect.key:
+                raise CheckFailed("backup", f"the call {effect.value!r} has a new idempotency key")
+            if (other := calls.setdefault(effect.key, effect.value)) != effect.value:
+                raise CheckFailed("backup", f"the call {effect.value!r} has the key of {other!r}")

@@ -23,7 +23,7 @@ from flowactor.node import Node
 from flowactor.node_config import NodeConfig
 from flowactor.node_config import World as Surroundings
 from flowactor.raft import Effects, Entry, Raft, RaftEvent, Restored, Snapshot
-from flowactor.simulation.checks.backups import Continuation, History
+from flowactor.simulation.checks.backups import Continuation, History, check_keys
 from flowactor.simulation.disk import Device, SimulatedDisk
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import Disaster, end_of
@@ -210,6 +210,7 @@ class _RestoredCluster:
             try:
                 self._check_groups()
                 self._checks.check_idle()
+                check_keys(self._context.world, self._world)
             except CheckFailed as failed:
                 if trio.current_time() >= deadline:
                     return failed

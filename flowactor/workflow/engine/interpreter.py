@@ -6,6 +6,7 @@ nodes, logs or clocks, and never blocks.
 """
 
 import sys
+from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import partial
 from itertools import islice
@@ -19,6 +20,7 @@ from flowactor.codec.context_envelope import context_of
 from flowactor.errors import DeterminismViolation, InvalidInput, NotFound, QueryFailed
 from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import StepKey, describe_key
+from flowactor.machine.call_identities import STABLE_KEYS
 from flowactor.machine.commands import (
     AnswerUpdate,
     Command,
@@ -51,6 +53,7 @@ from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.causes import Cause, cause_of
 from flowactor.workflow.engine.context import ACTIVE, CallUserCode, call_directly, is_ctrl_c
 from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.prechecks import PRECHECK, precheck
@@ -167,6 +170,7 @@ class Interpreter:
         self._instance: Any = None
         self._earlier_signals: tuple[str, ...] = ()  # see ``RunStarted``
         self._updates: RunUpdates | None = None  # most runs have none
+        self._signal_ids: Counter[str] | None = None
 
     def activate(
         self,
@@ -238,6 +242,10 @@ class Interpreter:
         scheduler = self._scheduler
         if scheduler.unreadable:
             raise UnreadableValue(scheduler.unreadable)
+        if work.recorded and scheduler.steps:
+            for command in work.recorded:
+                if type(command) is ScheduleStep and (step := scheduler.steps.get(command.step)):
+                    step.was_recorded(command)
         self._events = list(work.events)
         self.unfinished = work.stop is _FULL and not self._root.done
         unread_from = None
@@ -329,7 +337,7 @@ class Interpreter:
         pending = self._scheduler.steps.get(step)
         if not isinstance(pending, AwaitedStep):
             raise NotFound(f"the run does not wait for step {describe_key(step)}")
-        return pending.call()
+        return pending.call(self.info.run_id)
 
     def reread(self, command: Command) -> Command:
         """Decode the value of a recorded command with the current types and encode it again. This
@@ -479,6 +487,7 @@ class Interpreter:
                 self._start(event)
             case Forked(workflow_id, run_id):
                 scheduler.info = evolve(scheduler.info, workflow_id=workflow_id, run_id=run_id)
+                scheduler.identity = b""
             case Reminder():
                 raise AssertionError("only keyed actors have reminders")
             case CancelRequested():
@@ -500,6 +509,11 @@ class Interpreter:
             code = (self.info.workflow_type, self.info.version)
             info = RunInfo(origin.workflow_id, origin.run_id, *code, origin.started_ns)
             self._scheduler.info, self._scheduler.seed = info, origin.seed
+        self._scheduler.generation = event.generation
+        if event.identity:
+            self._scheduler.seed = event.identity.hex()
+            if origin is None or origin.run_id == origin.seed:  # otherwise it starts as a fork
+                self._scheduler.identity = event.identity
         try:
             args, kwargs = self.definition.run.decode(event.arguments)
             self._scheduler.values = context_of(event.arguments)
@@ -530,8 +544,20 @@ class Interpreter:
             self._check_may_drop(event, work, str(error))
             logger.warning("signal %r is ignored: %s", event.name, error)
             return
+        self._scheduler.cause = self._cause_of(event)
         with receiving(self._scheduler, event.arguments):
             self._handle(handler, args, kwargs)
+        self._scheduler.cause = None
+
+    def _cause_of(self, event: SignalReceived | UpdateReceived) -> Cause | None:
+        if self._scheduler.level < STABLE_KEYS:
+            return None
+        repeat = 0
+        if isinstance(event, SignalReceived) and not event.cause:  # its id may have expired
+            self._signal_ids = self._signal_ids or Counter()
+            repeat = self._signal_ids[event.id]
+            self._signal_ids[event.id] += 1
+        return cause_of(event, len(self._scheduler.root_path) + 1, repeat)
 
     def _check_may_drop(self, event: SignalReceived, work: "_Work", problem: str) -> None:
         if event.name in self._earlier_signals and work.recorded is None:
@@ -547,7 +573,9 @@ class Interpreter:
         if work.refusals is None and work.recorded is not None:
             work.refusals = refusals_in(work.recorded)
         if self._instance is not None:  # otherwise the run fails, and its updates with it
+            self._scheduler.cause = self._cause_of(event)
             self._updates.deliver(self._instance, event, work.refusals)
+            self._scheduler.cause = None
 
     def _handle(
         self, handler: HandlerDefinition, args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -9,7 +9,14 @@ from flowactor.identity import StepKey
 from flowactor.limits import MESSAGES_UNANSWERED_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.events import MessageAnswered, ReplyReceived
-from flowactor.machine.messages.kinds import Message, Wanted, payload_of
+from flowactor.machine.messages.kinds import (
+    Message,
+    SendSignal,
+    SendUpdate,
+    StartChild,
+    Wanted,
+    payload_of,
+)
 from flowactor.machine.replies import Done, Rejected
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.signatures import Signature
@@ -96,7 +103,9 @@ class Outbox:
         self, task: Task, key: StepKey, to: tuple[str, str], message: Message, wanted: Wanted
     ) -> None:
         """Issue the command."""
-        command = Send(key, *to, message, wanted, call_sites.here(task.site))
+        calls_code = isinstance(message, StartChild | SendSignal | SendUpdate)
+        identity = self._scheduler.identity_of(task, key) if calls_code else b""
+        command = Send(key, *to, message, wanted, call_sites.here(task.site), identity)
         # The size decides where an activation ends, which must not depend on the context.
         size = len(without_context(payload_of(message))) + len(getattr(message, "reason", ""))
         self._scheduler.emit(command, size)

@@ -27,6 +27,7 @@ from flowactor.limits import (
     LOOP_TURNS_MAX,
     SLICE_TURNS_MAX,
 )
+from flowactor.machine.call_identities import STABLE_KEYS, digest_of
 from flowactor.machine.commands import (
     ArmTimer,
     CancelTimer,
@@ -42,6 +43,7 @@ from flowactor.machine.level import (
 )
 from flowactor.workflow.cancellation import Cancelled, CancelStatus, ContinuedAsNew
 from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.causes import Cause
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.disposal import close_permanently, silence_ignored_exits
 from flowactor.workflow.engine.outgoing import Outbox
@@ -113,7 +115,9 @@ class Scheduler:
         scheduled: see ``RunStarted``.
         level: the level of the group at which the run started (``RunStarted``).
         era: increases each time the run continues as new. Unless it is 0, it is part of all
-            task paths and of the seed.
+            task paths, and below level 7 of the seed.
+        identity, generation: see ``RunStarted``. Without an identity, the run id is used.
+        cause: the message whose handler is being called. New top-level tasks serve it.
         events, event_bytes: how many events the code has received, and their payload size.
         continuation: set once the code has called ``continue_as_new``.
         steps: pending steps by key, in the order they were scheduled.
@@ -146,6 +150,7 @@ class Scheduler:
         "_turns_max",
         "around",
         "attributes",
+        "cause",
         "commands",
         "continuation",
         "disposed",
@@ -153,6 +158,8 @@ class Scheduler:
         "event_bytes",
         "events",
         "forgotten",
+        "generation",
+        "identity",
         "info",
         "issued",
         "level",
@@ -174,7 +181,7 @@ class Scheduler:
 
     def __init__(self, info: RunInfo) -> None:
         self.info = info
-        self.seed = info.run_id  # a fork uses the seed of its origin
+        self.seed: str = info.run_id  # a fork uses the seed of its origin
         self.now_ns = info.started_ns
         self.commands: list[Command] = []
         self.issued = 0
@@ -183,7 +190,9 @@ class Scheduler:
         self.scheduled = ""
         self.level = 1
         self.unreadable = ""  # why a recorded value does not fit its class; set by the codec
-        self.era = 0
+        self.era = self.generation = 0
+        self.identity = b""
+        self.cause: Cause | None = None
         self.events = self.event_bytes = 0
         self.continuation: ContinueAsNew | None = None
         self.steps: dict[StepKey, Any] = {}
@@ -214,10 +223,27 @@ class Scheduler:
 
     @property
     def random(self) -> random.Random:
-        """The run's generator, seeded with its id. Created on first use because it is large."""
+        """The generator of the run, or of the message that the caller serves. It is created on
+        first use because it is large.
+        """
+        if (cause := (self.task or self).cause) is not None:
+            if cause.random is None:
+                cause.random = random.Random(f"{self.seed}/{cause.identity.hex()}")
+            return cause.random
         if self._random is None:
-            self._random = random.Random(self.seed + (f"/{self.era}" if self.era else ""))
+            era = self.generation if self.level >= STABLE_KEYS else self.era
+            self._random = random.Random(self.seed + (f"/{era}" if era else ""))
         return self._random
+
+    def identity_of(self, task: Task, key: StepKey) -> bytes:
+        """The identity that the command of a call records. Empty if it needs none."""
+        cause = task.cause
+        if (cause is None and not self.identity and not self.era) or self.level < STABLE_KEYS:
+            return b""
+        path, name, occurrence = key
+        serves = self.generation if cause is None else cause.identity
+        place = path[len(self.root_path) if cause is None else cause.depth :]
+        return digest_of(self.identity or self.info.run_id, serves, place, name, occurrence)
 
     @property
     def outbox(self) -> Outbox:
@@ -323,7 +349,8 @@ class Scheduler:
         context = contextvars.copy_context() if self.task is not None else contextvars.Context()
         if status.cancelled and self.task is not None:
             inherit_cleanup(context)
-        task = Task(body, path, parent, status, context, site, (self.task or self).values)
+        spawner = self.task or self
+        task = Task(body, path, parent, status, context, site, spawner.values, spawner.cause)
         self._tasks[task] = None
         self._ready.append(task)
         return task

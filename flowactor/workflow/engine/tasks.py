@@ -8,6 +8,7 @@ from typing import Any, Protocol
 from flowactor.codec.context_envelope import NO_CONTEXT, Context
 from flowactor.identity import StepKey
 from flowactor.workflow.cancellation import CancelStatus
+from flowactor.workflow.engine.causes import Cause
 
 
 class Wait:
@@ -48,10 +49,11 @@ class Task:
 
     ``path`` identifies it permanently: the path of the task that spawned it, plus the number of
     tasks that the parent had spawned before. It does not depend on the relative speed of branches.
-    ``values`` is its ``fa.context``.
+    ``values`` is its ``fa.context``, and ``cause`` the message that it serves, if any.
     """
 
     __slots__ = (
+        "cause",
         "context",
         "coroutine",
         "error",
@@ -75,7 +77,9 @@ class Task:
         context: contextvars.Context,
         site: str = "",
         values: Context = NO_CONTEXT,
+        cause: Cause | None = None,
     ) -> None:
+        self.cause = cause
         self.coroutine = body
         self.path = path
         self.parent = parent

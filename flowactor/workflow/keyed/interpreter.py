@@ -12,6 +12,7 @@ from flowactor.limits import (
     ACTOR_CACHE_BYTES_MAX,
     QUEUE_CACHE_BYTES_MAX,
 )
+from flowactor.machine.call_identities import STABLE_KEYS
 from flowactor.machine.commands import BeginMessage, Command
 from flowactor.machine.events import RunEvent, is_actor_message
 from flowactor.machine.history import Arrived, HistoryRecord
@@ -34,6 +35,7 @@ class ActorInterpreter:
     Args:
         rows: the state after the last message that has ended.
         call_user_code, strict: see ``Interpreter``.
+        identity: see ``machine.call_identities``.
 
     Attributes:
         live: see ``Interpreter``.
@@ -48,7 +50,9 @@ class ActorInterpreter:
         call_user_code: CallUserCode = call_directly,
         *,
         strict: bool = False,
+        identity: bytes = b"",
     ) -> None:
+        self._identity: Final = identity
         self.live = False
         self.begun = 0
         self._definition: Final = definition
@@ -92,7 +96,8 @@ class ActorInterpreter:
             if self._message or size >= ACTIVATION_BYTES_MAX or counted >= ACTIVATION_COMMANDS_MAX:
                 break
             assert isinstance(item, InboxRef), "messages come through the inbox"
-            begin = BeginMessage(item.number, event, level=level)
+            identity = self._identity if level >= STABLE_KEYS else b""
+            begin = BeginMessage(item.number, event, level=level, identity=identity)
             message = self._begin(begin, validates=True)
             try:
                 issued = yield from self._go_on(message, now_ns, ())

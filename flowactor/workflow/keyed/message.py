@@ -9,6 +9,7 @@ from flowactor.errors import InvalidInput, ReadOnlyViolation
 from flowactor.identity import BUILT_IN_TYPES, actor_of
 from flowactor.limits import LEVEL
 from flowactor.machine.actors.rows import ENTRY, reminder_key
+from flowactor.machine.call_identities import STABLE_KEYS
 from flowactor.machine.commands import AnswerUpdate, BeginMessage, Command, EndMessage
 from flowactor.machine.events import (
     Reminder,
@@ -24,6 +25,7 @@ from flowactor.machine.replies import Done
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition
 from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.causes import Cause, Message, cause_of
 from flowactor.workflow.engine.context import CallUserCode
 from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.interpreter import ActiveRun, Interpreter
@@ -63,7 +65,7 @@ class MessageInterpreter(Interpreter):
         self.name = handler_name(message.event)
         self._actor = definition
         self._number, self._event = message.number, message.event
-        self._level = message.level
+        self._level, self._identity = message.level, message.identity
         self._rows = rows
         self._validates = validates
         self._refusal: Failure | None = None
@@ -75,9 +77,20 @@ class MessageInterpreter(Interpreter):
         self._events.append(RunStarted(b"", message.level))
 
     def _start(self, event: RunStarted) -> None:
-        # The number is in all keys of steps and in the seed, so that no two messages share them.
+        # The number is in the keys of all steps, so that no two messages share them.
         self._scheduler.level, self._scheduler.era = event.level, self._number
+        if event.level >= STABLE_KEYS:
+            self._scheduler.identity, self._scheduler.seed = self._identity, self._identity.hex()
+            self._scheduler.cause = self._cause()
         self._root.start(self._run(), "")
+
+    def _cause(self) -> Cause:
+        event = self._event
+        assert isinstance(event, Message), "an actor handles nothing else"
+        is_known = bool(event.cause) or bool(
+            getattr(event, "id", None)
+        )  # unless it arrived at a lower level
+        return cause_of(event, 1, 0 if is_known else (self.info.run_id, self._number))
 
     async def _run(self) -> None:
         event, rows = self._event, self._rows
@@ -165,8 +178,10 @@ class MessageInterpreter(Interpreter):
             self._log(error)
         writes = tuple(sorted((self._used | self._writes).items()))
         idle_ns, cleared = self._actor.idle_ns, tuple(self._cleared)
+        cause = self._scheduler.cause
+        identity = self._identity if cause is not None and cause.is_used else b""
         end = EndMessage(
-            self._number, self.name, idle_ns, cleared, writes, failure, site, self._level
+            self._number, self.name, idle_ns, cleared, writes, failure, site, self._level, identity
         )
         self._rows.apply(end)
         return end

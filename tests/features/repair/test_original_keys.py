@@ -1,10 +1,13 @@
 """``StepInfo.original_key`` stays the same in a fork that resumes an unfinished step."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
 import flowactor as fa
 from flowactor.cluster.protocol.old_clients import _row
+from flowactor.cluster.protocol.validation import readable_at
 from flowactor.machine.events import Forked
 from flowactor.machine.history import Arrived
 from flowactor.machine.level import RESUMED_STEPS
@@ -57,7 +60,7 @@ async def test_forks_keep_the_key_of_the_failed_step(tmp_path, autojump_clock):
         await run.delete()
         FAILING.clear()
         await (await fork.fork()).result()
-    assert KEYS["second"] == [f"{run.run_id}:/write#1"] * 3
+    assert KEYS["second"] == KEYS["second"][:1] * 3
 
 
 @pytest.mark.long
@@ -69,7 +72,7 @@ async def test_a_fork_keeps_the_key_of_a_step_in_progress(tmp_path, autojump_clo
         await run.terminate()
         FAILING.clear()
         await (await run.fork()).result()
-    assert KEYS["second"] == [f"{run.run_id}:/write#1"] * 2
+    assert KEYS["second"] == KEYS["second"][:1] * 2
 
 
 @pytest.mark.long
@@ -90,3 +93,28 @@ def test_older_clients_do_not_get_the_resumed_steps():
     """They could not decode the field."""
     forked = Forked("w", "2", "w", "1", ((((), "write", 0), "1"),))
     assert _row(Arrived(1, forked)) == Arrived(1, Forked("w", "2", "w", "1"))
+
+
+@fa.workflow
+async def parent_of_writes() -> None:
+    await fa.execute_child(two_writes, id="child")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("client_level", [6, 7])
+async def test_a_forked_child_keeps_the_key(tmp_path, autojump_clock, client_level):
+    """A child's calls record their identities, which the node hides from an older client."""
+    async with cluster(tmp_path, fa.App([parent_of_writes, two_writes]), 1) as nodes:
+        await (await nodes.client(1).start(parent_of_writes)).wait()
+        serve = readable_at(client_level, nodes.client(1)._sender.send_as_it_is)
+        run = fa.Client(SimpleNamespace(request=serve)).get_handle("child")
+        rows = (await run.export()).rows
+        assert any(getattr(getattr(row, "event", 0), "identity", 0) for row in rows) == (
+            client_level == 7
+        )
+        for _ in range(2):
+            run = await run.fork()
+            await run.wait()
+        await (await run.fork("write#0")).wait()
+    assert [key == KEYS["second"][0] for key in KEYS["second"]] == [True, True, True, False]
+    assert len(set(KEYS["first"])) == 2

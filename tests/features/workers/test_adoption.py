@@ -298,10 +298,11 @@ async def test_held_results_are_bounded_in_size_and_time(sites, autojump_clock, 
 
 @pytest.mark.parametrize("event", ["the holder fails", "the node restarts", "nobody had it"])
 async def test_a_worker_cannot_adopt_a_step_that_it_was_not_lent(sites, autojump_clock, event):
-    """Its key is easy to guess, so listing it in a beat proves nothing."""
+    """Its key is not a secret, so listing it in a beat proves nothing."""
     async with sites() as site:
         handle = await site.client.start(ship.run, PARCEL, id="s")
-        key = f"{handle.run_id}:/ship#0"
+        await trio.sleep(0.1)
+        (key,) = site.pool()._loans
         if event != "nobody had it":
             holder = await site.raw(JOIN_JSON)
             begin = await holder.take()

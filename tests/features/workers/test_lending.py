@@ -218,8 +218,9 @@ async def test_a_body_has_its_info_context_hooks_and_client(sites, autojump_cloc
         await site.start("w", app_of("w", around=[hook]))
         with fa.context(tenant="acme"):
             handle = await site.client.start(remote.introspect.run, id="me")
-        key = f"{handle.run_id}:/introspect#0"
-        assert await handle.result() == {"id": "me", "key": key, "tenant": "acme"}
+        seen = await handle.result()
+        assert seen.pop("key").endswith(":/introspect#0")
+        assert seen == {"id": "me", "tenant": "acme"}
         assert calls == [("step", "introspect", {"tenant": "acme"})]
         assert await site.client.variable("seen", str).get() == "introspect"
         assert await site.client.execute(remote.in_asyncio.run) == 1

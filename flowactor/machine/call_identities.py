@@ -1,0 +1,60 @@
+"""What identifies a call, so that it has the same idempotency key after a restore. Since level 7.
+
+A ``StepKey`` is unique in its run, but it contains numbers that depend on timing: the number of an
+actor's message, the order in which handlers began, and the position of a continue-as-new. A
+restored cluster gives these numbers to other calls. An *identity* is made without them::
+
+    of a run      its run id; for a child, the identity of its start, its workflow id and its input
+    of an actor   the origin of the cluster and its workflow id
+    of a message  its id; or its ``cause``, which is the identity of the call that sent it
+    of a call     the identity of its run, the message that it serves, and its place in that task
+
+Most calls are made by the main task of a run that a client has started. Their run id and key
+identify them already, so their commands record no identity.
+"""
+
+from hashlib import blake2b
+from typing import Final
+
+from flowactor.codec.description_envelope import without_description
+from flowactor.codec.records import encode_plain
+from flowactor.identity import RunId, StepKey
+from flowactor.machine.commands import ScheduleStep
+from flowactor.machine.state import RunState
+
+STABLE_KEYS: Final = 7
+"""In runs and messages that begin at this level or a later one, idempotency keys, random numbers,
+the tokens of promises and the default ids of children derive from identities.
+"""
+
+
+def digest_of(*parts: object, payload: bytes = b"") -> bytes:
+    """Return 16 bytes that identify these plain values, and a user's encoded value."""
+    digest = blake2b(encode_plain(parts), digest_size=16)
+    if payload:
+        digest.update(without_description(payload))
+    return digest.digest()
+
+
+def identity_of_call(run_id: str, key: StepKey, recorded: bytes) -> bytes:
+    """Return the identity of a call whose command has the identity ``recorded``, or none."""
+    return recorded or digest_of(run_id, key)
+
+
+def new_cause(run: RunState, now_ns: int) -> bytes:
+    """Return a cause that no other message to this run has, even in a restored cluster."""
+    return encode_plain((now_ns, run.position, run.inbox_last))
+
+
+def key_prefix(run_id: str, step: StepKey, recorded: bytes, arguments: bytes) -> str:
+    """Return the part of a step's idempotency key that tells it apart from all other calls.
+    ``recorded`` and ``arguments`` come from the step's recorded command, in plain form.
+    """
+    return digest_of(recorded or (run_id, step), payload=arguments).hex()
+
+
+def key_prefix_of(run_id: RunId, run_level: int, call: ScheduleStep) -> RunId:
+    """Like ``key_prefix``, for a command of any level. Below level 7, it is the run's id."""
+    if run_level < STABLE_KEYS:
+        return run_id
+    return RunId(key_prefix(run_id, call.step, call.identity, call.arguments))

@@ -1,0 +1,52 @@
+"""The message that a task serves. See ``machine.call_identities``."""
+
+import random
+from functools import cached_property
+from typing import Final
+
+from flowactor.codec.context_envelope import without_context
+from flowactor.machine.call_identities import digest_of
+from flowactor.machine.events import Reminder, ReplyReceived, SignalReceived, UpdateReceived
+
+Message = SignalReceived | UpdateReceived | Reminder | ReplyReceived
+
+
+class Cause:
+    """What the tasks of one handler share. It costs little until they make a call.
+
+    Args:
+        parts, payload: identify the message.
+        depth: how many items at the start of these tasks' paths depend on timing.
+
+    Attributes:
+        random: the generator of these tasks, once they have used it.
+    """
+
+    def __init__(self, parts: tuple[object, ...], depth: int, payload: bytes = b"") -> None:
+        self.depth: Final = depth
+        self.random: random.Random | None = None
+        self._parts: Final = parts
+        self._payload: Final = payload
+
+    @property
+    def is_used(self) -> bool:
+        """True once a call or a random number depends on it."""
+        return "identity" in vars(self)
+
+    @cached_property
+    def identity(self) -> bytes:
+        """The identity of the message."""
+        return digest_of(*self._parts, payload=self._payload and without_context(self._payload))
+
+
+def cause_of(message: Message, depth: int, repeat: object = 0) -> Cause:
+    """Return the cause of a handler. ``repeat`` tells apart messages that have the same id, or
+    neither an id nor a cause.
+    """
+    if isinstance(message, ReplyReceived):
+        return Cause(("end", message.cause, message.workflow_id, repeat), depth)
+    kind = "update" if isinstance(message, UpdateReceived) else "signal"
+    if message.cause or isinstance(message, Reminder):
+        # After a restore, the same place in the sender's code may send other arguments.
+        return Cause((kind, message.name, message.cause, repeat), depth, message.arguments)
+    return Cause((kind, message.name, message.id, repeat), depth)
