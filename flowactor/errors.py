@@ -127,7 +127,14 @@ class FlowactorError(Exception):
 
 
 class CallerError(FlowactorError):
-    """The call was invalid and had no effect."""
+    """The call was invalid and had no effect.
+
+    Attributes:
+        may_be_temporary: True if an outage can cause the same error, as when a store rejects
+            credentials. Unlike other errors of this class, it does not stop a step's retries.
+    """
+
+    may_be_temporary: bool = False
 
 
 class InvalidInput(CallerError):

@@ -2,7 +2,8 @@
 
 Next to the blobs, a store has these objects::
 
-    owner               the cluster that may delete blobs, and the location of its backups
+    owner               the cluster that has taken over the store, and the location of its backups
+    in-progress/TOKEN   announces a backup whose blobs are not listed yet
     in-backups/DIGEST   for each location of backups, the blobs that its backups refer to
 
 ``docs/internals/packages/backups.md`` explains why this is safe.
@@ -20,6 +21,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
+from flowactor.backups.announcements import Announcement, listed
 from flowactor.backups.blob_search import blob_ids_of
 from flowactor.backups.catalog import ABANDONED_SECONDS
 from flowactor.backups.manifest import (
@@ -29,10 +31,11 @@ from flowactor.backups.manifest import (
     cluster_in_name,
     decode_manifest,
 )
+from flowactor.blobs.authors import author_of, author_tag
 from flowactor.blobs.blobs import Blobs, store_of
 from flowactor.codec.blob_ids import BLOB_ID
 from flowactor.conversions import to_seconds
-from flowactor.errors import FlowactorError, InvalidInput, NotFound, Unavailable
+from flowactor.errors import FlowactorError, InvalidInput, NotFound
 from flowactor.limits import BLOB_GRACE_SECONDS, NANOSECONDS
 from flowactor.stores import Location, Store, StoredObject, read_object
 
@@ -42,7 +45,14 @@ OWNER: Final = "owner"
 IN_BACKUPS: Final = "in-backups"
 LOCATION_ID: Final = "flowactor-location"
 """A random id in a store of backups. It tells apart equal paths on different machines."""
-_CLOCK: Final = "flowactor-clock"
+_LAST_FOLDER: Final = "zz-flowactor-listing"
+_IN_PROGRESS: Final = (
+    "is in progress, or was interrupted less than an hour ago. A later backup will delete them"
+)
+_TAKE_OVER: Final = (
+    "Once no other cluster uses this store, take it over by making one backup with"
+    " --take-over-blobs (take_over_blobs=True)"
+)
 _UNFINISHED: Final = re.compile(rf"{BLOB_ID.pattern}\.partial-\d+")
 _LIST_NAME: Final = re.compile(rf"{IN_BACKUPS}/[0-9a-f]{{32}}")
 
@@ -74,8 +84,9 @@ def checked_grace(grace: float | dt.timedelta | None) -> float:
 
 
 class BlobCollector:
-    """The collection that belongs to one backup. Call ``begin`` before the backup's cut, and
-    ``collect`` once it is complete. Both block, and report errors only in the result.
+    """The collection that belongs to one backup. Call ``begin`` before the backup's cut,
+    ``collect`` once it is complete, and ``end`` in any case. They block, and report errors only in
+    the result.
 
     Args:
         backups: the store of the backup.
@@ -83,6 +94,8 @@ class BlobCollector:
         grace_seconds: younger blobs stay.
         token: random hexadecimal digits.
         is_dry_run: only report what would be deleted.
+        takes_over: become the owner of the stores.
+        ancestors: the ids of the clusters that this one was restored from.
 
     Attributes:
         is_cancelled: any thread may set it to stop the deletions.
@@ -96,6 +109,8 @@ class BlobCollector:
         token: str,
         *,
         is_dry_run: bool,
+        takes_over: bool = False,
+        ancestors: Sequence[str] = (),
     ) -> None:
         self.is_cancelled = False
         self._backups: Final = backups
@@ -103,19 +118,28 @@ class BlobCollector:
         self._grace_ns: Final = round(grace_seconds * NANOSECONDS)
         self._token: Final = token
         self._is_dry_run: Final = is_dry_run
+        self._takes_over: Final = takes_over
+        self._ancestors: Final = ancestors
+        self._announced: Final = {store: Announcement(store, token) for store in stores}
         self._began: Final[dict[Store, int | FlowactorError]] = {}
+        self._counted: frozenset[str] = frozenset()
 
     def begin(self) -> None:
-        """Read the clock of each store. The ages of blobs count up to this moment, because the
-        backup does not see references that are recorded later.
+        """Announce the backup in each store, and read the store's clock. The ages of blobs count up
+        to this moment, because the backup does not see references that are recorded later.
         """
-        for store in self._stores:
+        for store, announcement in self._announced.items():
             try:
+                self._began[store] = announcement.publish()
                 if not self._is_dry_run and _read(self._backups, LOCATION_ID) is None:
                     self._backups.put(LOCATION_ID, self._token.encode())
-                self._began[store] = self._now_ns(store)
             except FlowactorError as error:
                 self._began[store] = error
+
+    def end(self) -> None:
+        """Withdraw the announcements."""
+        for announcement in self._announced.values():
+            announcement.withdraw()
 
     def collect(self, new: Backup) -> tuple[CollectedBlobs, ...]:
         """Delete what the backup ``new`` has made obsolete, in each store."""
@@ -126,36 +150,40 @@ class BlobCollector:
             needed = str(doubt)
         return tuple(self._collect_in(store, new, needed) for store in self._stores)
 
-    def _now_ns(self, store: Store) -> int:
-        """Return the time by the store's own clock, which dates its objects."""
-        store.put(key := f"{_CLOCK}/{self._token}", b"")
+    def _list_backups(self) -> frozenset[str]:
+        """Return the names of all backups at this location, of any cluster and in any subfolder.
+
+        An object that sorts after them proves that the listing is complete, and tells the time.
+        """
+        store, key = self._backups, f"{_LAST_FOLDER}/{self._token}"
+        store.put(key, b"")
         try:
-            for found in store.list(_CLOCK):
-                if found.key == key:
-                    return found.modified_ns
+            objects = store.list()
         finally:
             store.delete(key)
-        raise Unavailable(f"{store.where} does not list an object that was just written to it")
-
-    def _needed_here(self, new: Backup) -> set[str]:
-        """Return the ids in all backups at this location, of any cluster and in any subfolder."""
-        store = self._backups
-        now_ns, objects = self._now_ns(store), store.list()
-        names = [
+        now_ns = listed(store, objects, key).modified_ns
+        names = frozenset(
             found.key.removesuffix(f"/{MANIFEST}")
             for found in objects
             if found.key.endswith(f"/{MANIFEST}")
-        ]
+        )
         for found in objects:
             name = found.key.partition("/")[0]
             is_recent = now_ns - found.modified_ns <= ABANDONED_SECONDS * NANOSECONDS
             if is_recent and cluster_in_name(name) and name not in names:
-                raise _Doubt(
-                    f"the backup {name} is in progress, or was interrupted less than an hour ago."
-                    " A later backup will delete them"
-                )
+                raise _Doubt(f"the backup {name} {_IN_PROGRESS}")
+        return names
+
+    def _needed_here(self, new: Backup) -> set[str]:
+        """Return the ids in all backups at this location."""
+        store = self._backups
+        self._counted = self._list_backups()
+        if not self._is_dry_run and new.name not in self._counted:
+            raise _Doubt(
+                f"{store.where} does not list the new backup. A newer one may have replaced it"
+            )
         needed = set(blob_ids_of(store, new))
-        for name in names:
+        for name in sorted(self._counted):
             if name == new.name or (self._is_dry_run and name in new.deleted):
                 continue
             key = f"{name}/{MANIFEST}"
@@ -174,14 +202,15 @@ class BlobCollector:
         deleted: list[StoredObject] = []
         result = CollectedBlobs(store.where)
         try:
-            obsolete, count = self._plan(store, new, needed)
+            obsolete, count, warning = self._plan(store, new, needed)
             for found in obsolete:
                 if self.is_cancelled:
                     break
                 if not self._is_dry_run:
                     store.delete(found.key)
                 deleted.append(found)
-            result = evolve(result, kept=count - sum(_is_blob(found) for found in deleted))
+            kept = count - sum(_is_blob(found) for found in deleted)
+            result = evolve(result, kept=kept, warning=warning)
         except (_Doubt, FlowactorError) as error:
             what = "some unreferenced blobs were not" if deleted else "no blobs were"
             result = evolve(result, warning=f"{what} deleted from {store.where}: {error}")
@@ -190,62 +219,110 @@ class BlobCollector:
 
     def _plan(
         self, store: Store, new: Backup, needed: set[str] | str
-    ) -> tuple[list[StoredObject], int]:
-        """Return the objects to delete, and the number of blobs in the store."""
+    ) -> tuple[list[StoredObject], int, str]:
+        """Return the objects to delete, the number of blobs in the store, and a warning."""
         location_id = (_read(self._backups, LOCATION_ID) or b"").decode(errors="replace")
         place = {"backups": self._backups.where, "location": location_id}
+        we = {"cluster": new.cluster, "origin": new.origin, **place}
         own_list = f"{IN_BACKUPS}/{hashlib.sha256(_json(place)).hexdigest()[:32]}"
         if not self._is_dry_run:
-            listed = None if isinstance(needed, str) else sorted(needed)
-            store.put(own_list, _json({**place, "blobs": listed}))
+            self._publish(store, own_list, place, needed)
+            if self._takes_over:
+                store.put(OWNER, _json(we))
         began_ns = self._began[store]
         if isinstance(began_ns, FlowactorError):
             raise began_ns
         if isinstance(needed, str):
             raise _Doubt(needed)
-        self._check_owner(store, {"cluster": new.cluster, "origin": new.origin, **place})
-        objects = store.list()
-        for found in objects:
+        is_owner = self._takes_over or _is_owner(store, we)
+        # In this order, because a backup publishes its list before it withdraws its announcement.
+        if self._announced[store].has_rivals():
+            raise _Doubt(f"another backup {_IN_PROGRESS}")
+        lists = store.list(IN_BACKUPS)
+        if not self._is_dry_run:
+            listed(store, lists, own_list)
+        for found in lists:
             if _LIST_NAME.fullmatch(found.key) and found.key != own_list:
                 needed = needed | _needed_elsewhere(store, found.key)
         # Both clocks must agree that a blob is old, so that one wrong clock does no harm.
         old_ns = min(began_ns, new.time_ns) - self._grace_ns
         abandoned_ns = min(old_ns, began_ns - ABANDONED_SECONDS * NANOSECONDS)
-        obsolete = [
+        objects = store.list()
+        unneeded = [
             found
             for found in objects
-            if (_is_blob(found) and found.key not in needed and found.modified_ns < old_ns)
-            or (_UNFINISHED.fullmatch(found.key) and found.modified_ns < abandoned_ns)
+            if _is_blob(found) and found.key not in needed and found.modified_ns < old_ns
         ]
-        return obsolete, sum(map(_is_blob, objects))
+        obsolete, warning = self._select_own(store, new, unneeded, is_owner=is_owner)
+        obsolete += [
+            found
+            for found in objects
+            if _UNFINISHED.fullmatch(found.key) and found.modified_ns < abandoned_ns
+        ]
+        return obsolete, sum(map(_is_blob, objects)), warning
 
-    def _check_owner(self, store: Store, we: dict[str, str]) -> None:
-        """Become the owner if there is none, or raise unless we are."""
-        if _read(store, OWNER) is None:
-            if self._is_dry_run:
-                return
-            store.put(OWNER, _json(we))
-        owner = _document(_read(store, OWNER))
-        if owner == we:
+    def _publish(
+        self, store: Store, key: str, place: dict[str, str], needed: set[str] | str
+    ) -> None:
+        """Tell other locations which blobs the backups here need, or that this is unknown."""
+        unknown = _json({**place, "blobs": None})
+        if isinstance(needed, str):
+            store.put(key, unknown)
             return
-        if owner.keys() != we.keys():
-            problem = "its owner cannot be read"
-        elif (owner["cluster"], owner["origin"]) != (we["cluster"], we["origin"]):
-            problem = f"they belong to another cluster ({owner['cluster']}), which may still run"
-        else:
-            problem = f"the backups in another location ({owner['backups']}) collect them"
-        raise _Doubt(f"{problem}. To collect them from here, delete {store.where}/{OWNER}")
+        store.put(key, _json({**place, "blobs": sorted(needed)}))
+        is_current = False
+        try:
+            is_current = self._list_backups() <= self._counted
+        finally:
+            if not is_current:  # it may have overwritten the list of a newer backup
+                store.put(key, unknown)
+        if not is_current:
+            raise _Doubt("another backup has finished meanwhile. A later backup will delete them")
+
+    def _select_own(
+        self, store: Store, new: Backup, blobs: list[StoredObject], *, is_owner: bool
+    ) -> tuple[list[StoredObject], str]:
+        """Return the blobs that this cluster may delete, and why an owner could delete more."""
+        own = {author_tag(new.origin, new.cluster)}
+        inherited = {"", *(author_tag(new.origin, each) for each in self._ancestors)}
+        authors = [author_of(found.key) for found in blobs]
+        allowed = own | inherited if is_owner else own
+        selected = [found for found, by in zip(blobs, authors, strict=True) if by in allowed]
+        waiting = sum(by in inherited - allowed for by in authors)
+        if not waiting:
+            return selected, ""
+        user = "the cluster that it was restored from" if self._ancestors else "another cluster"
+        return selected, (
+            f"{waiting} unreferenced blobs in {store.where} were kept, because this cluster's nodes"
+            f" did not write them, and {user} may need them. {_TAKE_OVER}"
+        )
+
+
+def _is_owner(store: Store, we: dict[str, str]) -> bool:
+    """Return False if the store has no owner, and raise if it has another one."""
+    if (data := _read(store, OWNER)) is None:
+        return False
+    owner = _document(data)
+    if owner == we:
+        return True
+    if owner.keys() != we.keys():
+        problem = "its owner cannot be read"
+    elif (owner["cluster"], owner["origin"]) != (we["cluster"], we["origin"]):
+        problem = f"they belong to another cluster ({owner['cluster']}), which may still run"
+    else:
+        problem = f"the backups in another location ({owner['backups']}) collect them"
+    raise _Doubt(f"{problem}. {_TAKE_OVER}")
 
 
 def _needed_elsewhere(store: Store, key: str) -> set[str]:
     document = _document(_read(store, key))
-    if not isinstance(listed := document.get("blobs"), list):
+    if not isinstance(ids := document.get("blobs"), list):
         raise _Doubt(
             f"it is not known which blobs the backups in {document.get('backups', 'another place')}"
             f" need. Take a backup there with the same blobs, or delete {store.where}/{key} if"
             " those backups are gone"
         )
-    return set(map(str, listed))
+    return set(map(str, ids))
 
 
 def _is_blob(found: StoredObject) -> bool:

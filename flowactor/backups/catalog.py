@@ -1,7 +1,6 @@
 """Finds the backups in a store, and deletes old and abandoned ones. All functions block."""
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from typing import Final
 
 from attrs import frozen
@@ -13,7 +12,7 @@ from flowactor.backups.manifest import (
     cluster_in_name,
     decode_manifest,
 )
-from flowactor.errors import ConfigurationError, InvalidInput, NotFound, StorageCorrupt
+from flowactor.errors import ConfigurationError, InvalidInput, NotFound, StorageCorrupt, Unavailable
 from flowactor.limits import NANOSECONDS
 from flowactor.stores import Store, StoredObject, read_object
 
@@ -30,11 +29,14 @@ class Catalog:
         backups: the complete backups, oldest first. Only their manifests have been checked.
         unreadable: the errors of the backups whose manifests cannot be used, by name.
         incomplete: the names of the backups that are in progress or were interrupted.
+        vanished: the names of listed backups that could not be found a moment later. Usually they
+            have just been pruned.
     """
 
     backups: tuple[Backup, ...]
     unreadable: dict[str, StorageCorrupt | ConfigurationError]
     incomplete: tuple[str, ...]
+    vanished: tuple[str, ...] = ()
 
 
 def list_backups(store: Store) -> Catalog:
@@ -49,13 +51,16 @@ def newest_backups(store: Store) -> list[Backup]:
         NotFound: there is no complete backup.
         StorageCorrupt, ConfigurationError: the manifest of one of them cannot be used. An older
             backup is never chosen instead, because that would silently lose more data.
+        Unavailable: the store cannot be reached, or contradicts itself.
     """
     catalog = list_backups(store)
     newest = {(backup.cluster, backup.origin): backup for backup in catalog.backups}
     readable = {b.cluster: backup_name(b.cluster, b.time_ns, "") for b in catalog.backups}
-    for name in sorted(catalog.unreadable, reverse=True):
+    for name in sorted((*catalog.unreadable, *catalog.vanished), reverse=True):
         if (cluster := cluster_in_name(name)) and name > readable.get(cluster, ""):
-            raise catalog.unreadable[name]
+            raise catalog.unreadable.get(name) or Unavailable(
+                f"{store.where} lists the backup {name}, but does not find its manifest: try again"
+            )
     if not newest:
         raise NotFound(
             f"there is no complete backup in {store.where}: give the location that was used to"
@@ -156,20 +161,25 @@ def _folders(store: Store) -> dict[str, list[StoredObject]]:
 
 
 def _catalog(store: Store, folders: dict[str, list[StoredObject]]) -> Catalog:
-    backups, incomplete = [], []
+    backups, incomplete, vanished = [], [], []
     unreadable: dict[str, StorageCorrupt | ConfigurationError] = {}
     for name, objects in folders.items():
         key = f"{name}/{MANIFEST}"
         if _has_manifest(name, objects):
-            with suppress(NotFound):  # it has just been pruned
+            try:
                 data = read_object(store, key)
-                try:
-                    backups.append(decode_manifest(name, data, f"{store.where}/{key}"))
-                except (StorageCorrupt, ConfigurationError) as error:
-                    unreadable[name] = error
+            except NotFound:
+                vanished.append(name)
+                continue
+            try:
+                backups.append(decode_manifest(name, data, f"{store.where}/{key}"))
+            except (StorageCorrupt, ConfigurationError) as error:
+                unreadable[name] = error
         elif cluster_in_name(name):
             incomplete.append(name)
-    return Catalog(tuple(sorted(backups, key=_age_order)), unreadable, tuple(incomplete))
+    return Catalog(
+        tuple(sorted(backups, key=_age_order)), unreadable, tuple(incomplete), tuple(vanished)
+    )
 
 
 def _has_manifest(name: str, objects: Sequence[StoredObject]) -> bool:

@@ -69,7 +69,7 @@ class CollectedBlobs:
         where: the location of the store.
         deleted: the ids of the deleted blobs, and the names of abandoned uploads.
         size_bytes: their total size.
-        kept: how many blobs remain. None if there is a warning.
+        kept: how many blobs remain. None if an error stopped the collection.
         warning: why blobs could not be deleted. Usually empty.
     """
 

@@ -17,6 +17,7 @@ from inspect import iscoroutinefunction
 from pathlib import Path
 from typing import IO, Any, Final, Literal, TypeVar, overload
 
+from flowactor.blobs.authors import author_tag
 from flowactor.blobs.encryption import CHUNK_BYTES, Kind
 from flowactor.blobs.files import (
     AsyncBlobReader,
@@ -31,7 +32,7 @@ from flowactor.blobs.simulated import simulated_blobs
 from flowactor.blobs.system import random_hex
 from flowactor.blobs.transfers import Download, Upload
 from flowactor.codec import payloads
-from flowactor.codec.payload_context import ACTIVE
+from flowactor.codec.payload_context import ACTIVE, STEP_INFO
 from flowactor.codec.truncation import shown
 from flowactor.errors import ConfigurationError, InvalidInput, UnencodableValue, WorkflowMisuse
 from flowactor.stores import Location, Store, open_store
@@ -253,9 +254,9 @@ class Blobs:
 
     def _upload(self, method: str, kind: Kind) -> Upload:
         simulated = simulated_blobs()
-        return Upload(
-            self._current(method), kind, simulated.random_hex if simulated else random_hex
-        )
+        store, step = self._current(method), STEP_INFO.get(None)
+        author = author_tag(*step.cluster) if step and step.cluster else ""
+        return Upload(store, kind, simulated.random_hex if simulated else random_hex, author)
 
     @contextmanager
     def _uploading(self, method: str, kind: Kind) -> Iterator[Upload]:

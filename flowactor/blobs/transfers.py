@@ -7,11 +7,11 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
+from flowactor.blobs.authors import signed_id
 from flowactor.blobs.encryption import CHUNK_BYTES, Cipher, Decrypter, Kind
 from flowactor.blobs.reference import Blob
 from flowactor.codec.blob_ids import (
     BLOB_ID_DIGITS,
-    BLOB_ID_PREFIX,
     BLOB_KEY,
     BLOB_KEY_DIGITS,
     BLOB_KEY_PREFIX,
@@ -19,6 +19,7 @@ from flowactor.codec.blob_ids import (
 from flowactor.errors import BlobLost, InvalidInput, NotFound
 from flowactor.limits import BLOB_BYTES_MAX
 from flowactor.stores import MemoryStore, Store
+from flowactor.stores.store import check_answers
 
 QUEUED_CHUNKS_MAX: Final = 16
 """How many chunks (4 MiB) may wait for the store. A smaller blob is written in one request."""
@@ -41,11 +42,13 @@ class Upload:
         blob: the reference, after ``finish``.
     """
 
-    def __init__(self, store: Store, kind: Kind, random_hex: Callable[[int], str]) -> None:
+    def __init__(
+        self, store: Store, kind: Kind, random_hex: Callable[[int], str], author: str = ""
+    ) -> None:
         self.store: Final = store
         self.blob: Blob[Any] | None = None
         self.size_bytes = 0
-        self._id: Final = BLOB_ID_PREFIX + random_hex(BLOB_ID_DIGITS // 2)
+        self._id: Final = signed_id(random_hex(BLOB_ID_DIGITS // 2), author)
         self._key: Final = BLOB_KEY_PREFIX + random_hex(BLOB_KEY_DIGITS // 2)
         self._cipher: Final = Cipher(self._id, self._key, kind)
         self._content: Final = bytearray()
@@ -155,13 +158,20 @@ class Download:
     def __init__(self, store: Store, blob: Blob[Any]) -> None:
         self.store: Final = store
         self._blob: Final = blob
-        self._pieces: Final = self._read()
+        self._pieces = self._read()
         self._error: BaseException | None = None
 
     def begin(self) -> Kind:
         """Read the header."""
         where = f"{self.store.where}/{self._blob.id}"
-        self._decrypter = Decrypter(self._blob, self._pieces, where)
+        try:
+            self._decrypter = Decrypter(self._blob, self._pieces, where)
+        except BlobLost:
+            # It may be an outage. Believe it only if it happens again while the store works.
+            self._pieces.close()
+            check_answers(self.store)
+            self._pieces = self._read()
+            self._decrypter = Decrypter(self._blob, self._pieces, where)
         return self._decrypter.kind
 
     def next_chunk(self) -> bytes:

@@ -25,7 +25,13 @@ from flowactor.backups.blob_collection import (
 from flowactor.backups.blob_search import blob_ids_of
 from flowactor.backups.catalog import beyond_keep, list_backups
 from flowactor.backups.manifest import Backup
-from flowactor.backups.writer import BackupWriter, GroupWriter, check_writable, checked_keep
+from flowactor.backups.writer import (
+    CLEANUP_SECONDS,
+    BackupWriter,
+    GroupWriter,
+    check_writable,
+    checked_keep,
+)
 from flowactor.client.backup_age import record_backup
 from flowactor.client.connection.request_sender import PAUSE_SECONDS_MAX, RequestSender, expect
 from flowactor.cluster.protocol.backups import (
@@ -45,7 +51,8 @@ from flowactor.cluster.protocol.backups import (
     ReadCopy,
     ReadEntries,
 )
-from flowactor.cluster.protocol.requests import Answer
+from flowactor.cluster.protocol.requests import Answer, DescribeCluster
+from flowactor.cluster.protocol.views import ClusterView
 from flowactor.concurrency import Promise
 from flowactor.errors import (
     DeadlineExceeded,
@@ -95,24 +102,38 @@ async def make_backup(
     blobs: Sequence[Store] = (),
     blob_grace: float | timedelta | None = None,
     dry_run: bool = False,
+    take_over_blobs: bool = False,
 ) -> Backup:
     """See ``Client.backup``."""
     keep, grace_seconds = checked_keep(keep), checked_grace(blob_grace)
+    if take_over_blobs and not blobs:
+        raise InvalidInput("taking over blobs needs their location: give blobs= (--blobs) too")
     await check_writable(store)
     finish = partial(_finish, store, keep, lists_blobs=bool(blobs), dry_run=dry_run)
     take = partial(_take, sender, store, entropy, progress, finish)
     if not blobs:
         backup = await take()
         return backup if dry_run else await _recorded(sender, backup)
-    collector = BlobCollector(store, blobs, grace_seconds, entropy.token_hex(8), is_dry_run=dry_run)
+    view = expect(await sender.send_read(DescribeCluster(), 0), ClusterView)
+    collector = BlobCollector(
+        store,
+        blobs,
+        grace_seconds,
+        entropy.token_hex(8),
+        is_dry_run=dry_run,
+        takes_over=take_over_blobs,
+        ancestors=[each.cluster for each in view.restores],
+    )
     slowest = max((store, *blobs), key=lambda each: each.blocks)
-    await off_loop(slowest, collector.begin)
-    backup = await take()
-    backup = backup if dry_run else await _recorded(sender, backup)
     try:
+        await off_loop(slowest, collector.begin)
+        backup = await take()
+        backup = backup if dry_run else await _recorded(sender, backup)
         collected = await off_loop(slowest, partial(collector.collect, backup))
     finally:
         collector.is_cancelled = True  # a cancellation does not wait for the thread
+        with trio.move_on_after(CLEANUP_SECONDS, shield=True):
+            await off_loop(slowest, collector.end)
     warnings = (backup.warning, *(each.warning for each in collected))
     return evolve(backup, collected=collected, warning="; ".join(filter(None, warnings)))
 
@@ -406,6 +427,7 @@ class BackgroundBackup:
         blobs: BlobLocations,
         blob_grace: float | timedelta | None,
         dry_run: bool,
+        take_over_blobs: bool,
     ) -> None:
         given: object = progress  # callers need not respect the annotation
         if given is not None and (not callable(given) or iscoroutinefunction(given)):
@@ -420,6 +442,7 @@ class BackgroundBackup:
             blobs=checked_blobs(blobs),
             blob_grace=blob_grace,
             dry_run=dry_run,
+            take_over_blobs=take_over_blobs,
         )
         self._progress: Final = progress
         self._outcome: Final[Promise[Backup]] = Promise()

@@ -544,6 +544,7 @@ class Client:
         blobs: "BlobLocations" = (),
         blob_grace: Span | None = None,
         dry_run: bool = False,
+        take_over_blobs: bool = False,
     ) -> "Backup":
         """Back up the whole cluster to a directory or a bucket, such as ``"s3://bucket/orders"``.
 
@@ -564,6 +565,9 @@ class Client:
             blob_grace: younger blobs are never deleted. The default is 7 days.
             dry_run: discard the new backup and delete nothing. The result's ``deleted`` and
                 ``collected`` show what would have been deleted.
+            take_over_blobs: declare that no other cluster uses ``blobs``. From then on, backups at
+                ``url`` also delete blobs that clients, workers or the cluster before a restore have
+                written. Otherwise they delete only blobs from steps on this cluster's nodes.
 
         Raises:
             Unavailable: a group has no majority, or the store cannot be reached. The message names
@@ -576,7 +580,13 @@ class Client:
         from flowactor.client import backups  # most programs never need it
 
         job = backups.BackgroundBackup(
-            url, keep, progress, blobs=blobs, blob_grace=blob_grace, dry_run=dry_run
+            url,
+            keep,
+            progress,
+            blobs=blobs,
+            blob_grace=blob_grace,
+            dry_run=dry_run,
+            take_over_blobs=take_over_blobs,
         )
         try:
             while isinstance(report := await self._sender.run(job.next_report), tuple):

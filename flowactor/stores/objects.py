@@ -3,6 +3,7 @@
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
@@ -10,7 +11,7 @@ from urllib.parse import quote
 from flowactor.errors import ConfigurationError, FlowactorError, Unavailable
 from flowactor.fork_safety import FORKS
 from flowactor.limits import NANOSECONDS
-from flowactor.stores.store import CHUNK_BYTES, StoredObject, checked_key, missing
+from flowactor.stores.store import CHUNK_BYTES, StoredObject, check_answers, checked_key, missing
 
 T = TypeVar("T")
 
@@ -21,15 +22,26 @@ RETRIES_MAX: Final = 5
 """How often obstore repeats a failed request. The delays add up to a few seconds."""
 SILENCE_SECONDS_MAX: Final = 60
 """A request fails if the server sends nothing for this long. Its total time may be much longer."""
+UPLOAD_BYTES_PER_SECOND_MIN: Final = 8192
+"""obstore cannot see the progress of an upload, and counts the time that it takes as silence. So an
+upload gets additional time, which is enough at this speed.
+"""
+LISTING_ROUNDS_MAX: Final = 8
+"""How often a listing is repeated if its end cannot be confirmed."""
 
+_SMALL_BYTES: Final = 32 * 1024
+"""An upload of this size needs no additional time."""
 _SECRET_NAME: Final = re.compile(r"key|secret|token|password|sas|credential", re.IGNORECASE)
 _SECRET_CHARACTERS_MIN: Final = 4
 """Shorter values of settings are flags, and hiding them would garble a message."""
 _IS_ENDPOINT: Final = re.compile(r"endpoint(?:_url)?(?:_s3)?$", re.IGNORECASE)
 _ENDPOINT: Final = re.compile(r"https?://[!-~]+")
 _PANIC: Final = "PanicException"
-_REFUSALS: Final = ("PermissionDeniedError", "UnauthenticatedError", "FileNotFoundError", _PANIC)
-_REFUSED: Final = re.compile(r"status code: (?:30\d|40[0-7])|redirect|builder error")
+_REFUSALS: Final = ("PermissionDeniedError", "UnauthenticatedError", _PANIC)
+_NO_OBJECT: Final = re.compile("NoSuchKey|BlobNotFound")
+"""Only the store's own error code shows that an object is missing. A gateway can send a 404 too."""
+_NO_BUCKET: Final = re.compile("NoSuchBucket|ContainerNotFound")
+_REFUSED: Final = re.compile(r"status code: (?:30\d|40[0-35-7])|redirect|builder error")
 _TRANSIENT: Final = re.compile("RequestTimeout|NoSuchUpload")
 """The second is the answer if a slow request to complete an upload was repeated."""
 
@@ -61,13 +73,15 @@ class ObjectStore:
         self._bucket: Final = bucket
         self._prefix: Final = prefix
         self._options: Final = options
-        self._opened: Any = None
+        self._clients: Final[dict[int, Any]] = {}  # by the size of the largest request
 
     def put(self, key: str, data: bytes | Iterable[bytes]) -> None:
         """See ``Store``."""
         checked_key(key)
         if isinstance(data, bytes):
-            self._call("write", key, lambda store: store.put(key, data, use_multipart=False))
+            self._call(
+                "write", key, lambda store: store.put(key, data, use_multipart=False), len(data)
+            )
             return
         raised: list[BaseException] = []
 
@@ -80,7 +94,12 @@ class ObjectStore:
 
         limits = {"chunk_size": UPLOAD_PART_BYTES, "max_concurrency": UPLOADS_AT_ONCE}
         try:
-            self._call("write", key, lambda store: store.put(key, chunks(), **limits))
+            self._call(
+                "write",
+                key,
+                lambda store: store.put(key, chunks(), **limits),
+                UPLOAD_PART_BYTES * UPLOADS_AT_ONCE,
+            )
         except FlowactorError:
             if not raised:
                 raise
@@ -90,19 +109,29 @@ class ObjectStore:
     def get(self, key: str) -> Iterator[bytes]:
         """See ``Store``."""
         checked_key(key)
-        chunks = self._call("read", key, lambda store: iter(store.get(key).stream(CHUNK_BYTES)))
+
+        def begin(store: Any) -> Any:
+            answer = store.get(key)
+            if answer.attributes.get("Content-Type", "").startswith("text/html"):
+                raise ValueError("the answer is a web page, such as a gateway's maintenance page")
+            return iter(answer.stream(CHUNK_BYTES))
+
+        chunks = self._call("read", key, begin)
         while chunk := self._call("read", key, lambda _: next(chunks, None)):
             yield bytes(chunk)
 
     def list(self, folder: str = "") -> list[StoredObject]:
         """See ``Store``."""
         prefix = checked_key(folder) if folder else None
-        found = self._call("list", folder, lambda store: store.list(prefix).collect())
+        found = self._call("list", folder, lambda store: _whole_listing(store, prefix))
+        if not found:
+            with suppress(ConfigurationError):  # a policy may hide which objects are missing
+                check_answers(self)
         return [
             StoredObject(
                 each["path"], each["size"], int(each["last_modified"].timestamp() * NANOSECONDS)
             )
-            for each in sorted(found, key=lambda each: each["path"])
+            for each in found
         ]
 
     def delete(self, key: str) -> None:
@@ -113,23 +142,25 @@ class ObjectStore:
             try:
                 store.delete(key)
             except FileNotFoundError as error:
-                if "NoSuchBucket" in str(error):
+                if not _NO_OBJECT.search(str(error)):
                     raise
 
         self._call("delete", key, delete)
 
-    def _call(self, action: str, key: str, request: Callable[[Any], T]) -> T:
+    def _call(self, action: str, key: str, request: Callable[[Any], T], upload_bytes: int = 0) -> T:
         """Make a request, and translate its error."""
         obstore = self._import()
+        size = 1 << (upload_bytes - 1).bit_length() if upload_bytes > _SMALL_BYTES else 0
+        client = self._clients.get(size)
         try:
-            if self._opened is None:
-                self._opened = self._open(obstore)
-            return request(self._opened)
+            if client is None:
+                client = self._clients[size] = self._open(obstore, size)
+            return request(client)
         except BaseException as error:
             # obstore raises many built-in types too, and panics if it cannot build a request.
             if not isinstance(error, Exception) and type(error).__name__ != _PANIC:
                 raise
-            translated = self._translate(error, action, key)
+            translated = self._translate(error, action, key, is_open=client is not None)
         # This is outside the handler, because the original error may contain credentials.
         raise translated
 
@@ -149,7 +180,7 @@ class ObjectStore:
         _Runtime.depth = FORKS.depth
         return obstore.store
 
-    def _open(self, obstore: Any) -> Any:
+    def _open(self, obstore: Any, upload_bytes: int) -> Any:
         settings, options = self._settings(), dict(self._options)
         for name, value in settings.items():
             # obstore panics if it has to put such a value into a header.
@@ -157,7 +188,9 @@ class ObjectStore:
                 raise ValueError(f"{name} contains a line break or another control character")
         client: dict[str, object] = {
             "timeout": timedelta(days=1),
-            "read_timeout": timedelta(seconds=SILENCE_SECONDS_MAX),
+            "read_timeout": timedelta(
+                seconds=SILENCE_SECONDS_MAX + upload_bytes / UPLOAD_BYTES_PER_SECOND_MIN
+            ),
         }
         endpoints = [value for name, value in settings.items() if _IS_ENDPOINT.search(name)]
         if not all(map(_ENDPOINT.fullmatch, endpoints)):
@@ -179,17 +212,27 @@ class ObjectStore:
         inherited = {name: value for name, value in os.environ.items() if name.startswith(provider)}
         return {**inherited, **self._options}
 
-    def _translate(self, error: BaseException, action: str, key: str) -> FlowactorError:
+    def _translate(
+        self, error: BaseException, action: str, key: str, *, is_open: bool
+    ) -> FlowactorError:
         reason = self._reason(str(error))
-        if isinstance(error, FileNotFoundError) and action == "read" and "Bucket" not in reason:
+        if isinstance(error, FileNotFoundError) and action == "read" and _NO_OBJECT.search(reason):
             return missing(self, key)
         what = f"cannot {action} {f'{self.where}/{key}'.rstrip('/')} ({reason})"
-        is_refused = type(error).__name__ in _REFUSALS or _REFUSED.search(reason)
-        if self._opened is None or (is_refused and not _TRANSIENT.search(reason)):
-            return ConfigurationError(
+        is_refused = (
+            type(error).__name__ in _REFUSALS
+            or _REFUSED.search(reason)
+            or _NO_BUCKET.search(reason)
+        )
+        if not is_open or (is_refused and not _TRANSIENT.search(reason)):
+            refusal = ConfigurationError(
                 f"{what}: check the bucket, the endpoint, the region, the credentials and their"
                 " permissions"
             )
+            # A token expires, or a policy is briefly wrong. The next try reads the settings again.
+            refusal.may_be_temporary = "status code" in reason and not _NO_BUCKET.search(reason)
+            self._clients.clear()
+            return refusal
         return Unavailable(f"{what}: check the endpoint and the network, and try again")
 
     def _reason(self, message: str) -> str:
@@ -207,3 +250,22 @@ class ObjectStore:
                 message = message.replace(secret, "***").replace(quote(secret, safe=""), "***")
         message = re.sub(r"(?<=://)[^/\s]*@|\?\S+", "", message)
         return " ".join(message.split())[:300]
+
+
+def _whole_listing(client: Any, prefix: str | None) -> list[Any]:
+    """List all objects, sorted by key.
+
+    obstore takes any page with status 200 for the empty last page of a listing, even a gateway's
+    maintenance page. So this asks for the end again, which must be the same last key. Some servers
+    cannot start a listing at a key. There, two whole listings must end with the same key.
+    """
+    earlier = None
+    for _ in range(LISTING_ROUNDS_MAX):
+        found = sorted(client.list(prefix).collect(), key=lambda each: each["path"])
+        last = found[-1]["path"] if found else ""
+        after = client.list(prefix, offset=found[-2]["path"]).collect() if len(found) > 1 else ()
+        end = max((each["path"] for each in after), default="")
+        if (end and end == last) or (last == earlier and end <= last):
+            return found
+        earlier = last
+    raise ValueError("the listing does not reach its end")

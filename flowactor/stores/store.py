@@ -1,12 +1,13 @@
 """The interface of all stores."""
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Final, Protocol, TypeVar, runtime_checkable
 
 import trio
 from attrs import frozen
 
-from flowactor.errors import InvalidInput, NotFound
+from flowactor.errors import InvalidInput, NotFound, Unavailable
 
 T = TypeVar("T")
 
@@ -64,6 +65,18 @@ class Store(Protocol):
 def read_object(store: Store, key: str) -> bytes:
     """Return the whole content of an object. Raises like ``Store.get``."""
     return b"".join(store.get(key))
+
+
+def check_answers(store: Store) -> None:
+    """Raise ``Unavailable`` if a gateway answers in place of the store. Only the store itself says
+    that an object is missing.
+    """
+    with suppress(NotFound):
+        next(store.get("flowactor-absent"), None)
+        raise Unavailable(
+            f"{store.where} returns content even for objects that do not exist: check whether a"
+            " gateway answers in its place, and try again"
+        )
 
 
 async def off_loop(store: Store, job: Callable[[], T]) -> T:

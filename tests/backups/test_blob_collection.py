@@ -1,8 +1,10 @@
 """Deleting unreferenced blobs: what must stay, what goes, and when nothing may be deleted."""
 
 import json
+import re
 from contextlib import closing
 from hashlib import blake2b
+from itertools import count
 
 import apsw
 import pytest
@@ -13,6 +15,7 @@ from flowactor.backups.blob_collection import LOCATION_ID, OWNER, BlobCollector,
 from flowactor.backups.blob_search import blob_ids_of, check_blobs_exist
 from flowactor.backups.catalog import ABANDONED_SECONDS, find_backup
 from flowactor.backups.writer import BackupWriter
+from flowactor.blobs.authors import author_tag, signed_id
 from flowactor.codec.blob_ids import find_blob_ids
 from flowactor.errors import InvalidInput, StorageCorrupt
 from flowactor.raft import Entry, EntryKind
@@ -21,6 +24,7 @@ from flowactor.stores import read_object
 from tests.backups.test_writer import START, Store
 
 DAY = 86_400
+TOKENS = count()
 NOW = 100 * DAY
 A, B, C, D = (f"fablob_{number:032x}" for number in range(4))
 
@@ -43,6 +47,7 @@ class Site:
 
     def __init__(self, blobs=None):
         self.backups, self.blobs, self.count = Store(), blobs or Store(), 0
+        self.takes_over, self.ancestors = blobs is None, ()
         for blob_id in () if blobs else (A, B, C, D):
             self.blobs.put(blob_id, b"old")
         self.backups.seconds = self.blobs.seconds = NOW
@@ -65,14 +70,19 @@ class Site:
             return await writer.commit(keep=keep, blob_ids=found)
 
     def begin(self, grace=7 * DAY, is_dry_run=False):
-        token = f"{id(self):x}"
-        collector = BlobCollector(self.backups, [self.blobs], grace, token, is_dry_run=is_dry_run)
+        options = {"takes_over": self.takes_over, "ancestors": self.ancestors}
+        token = f"{next(TOKENS):x}"
+        collector = BlobCollector(
+            self.backups, [self.blobs], grace, token, is_dry_run=is_dry_run, **options
+        )
         collector.begin()
         return collector
 
     async def sweep(self, *ids, grace=7 * DAY, **options):
         collector = self.begin(grace)
         (result,) = collector.collect(await self.write(*ids, **options))
+        collector.end()
+        self.takes_over = False
         return result
 
     async def refuses(self, reason, **options):
@@ -155,20 +165,20 @@ async def test_a_backup_that_was_overtaken_keeps_what_the_newer_one_needs(site):
     """The newer backup has pruned it before it collects."""
     collector, older = site.begin(), await site.write(A)
     await site.write(B, keep=1)
-    collector.collect(older)
-    assert site.left() == [A, B]
+    assert "does not list the new backup" in collector.collect(older)[0].warning
+    assert site.left() == [A, B, C, D]
 
 
 @pytest.mark.parametrize("other", [{"cluster": "restored"}, {"origin": "founded again"}], ids=str)
 async def test_only_the_owner_deletes(site, other):
-    """Another cluster takes over only when an operator has removed the owner."""
+    """Another cluster takes over only when an operator says so."""
     await site.sweep(A, B, C, D)
     assert json.loads(read_object(site.blobs, OWNER))["cluster"] == "ours"
     for found in site.backups.list():
         if found.key != LOCATION_ID:
             site.backups.delete(found.key)
     await site.refuses("another cluster (ours)", **other)
-    site.blobs.delete(OWNER)
+    site.takes_over = True
     assert (await site.sweep(A, **other)).deleted == (B, C, D)
 
 
@@ -176,6 +186,7 @@ async def test_only_the_owner_deletes(site, other):
 async def test_an_unreadable_owner_is_respected(site, content):
     """It is not overwritten either."""
     site.blobs.put(OWNER, content)
+    site.takes_over = False
     await site.refuses("owner cannot be read")
     assert read_object(site.blobs, OWNER) == content
 
@@ -239,7 +250,9 @@ async def test_a_dry_run_changes_nothing(site):
     """It does not become the owner, and disregards the backups that would be pruned."""
     old, new = await site.write(B), await site.write(A)
     before = site.blobs.list(), site.backups.list()
-    (result,) = site.begin(is_dry_run=True).collect(evolve(new, deleted=(old.name,)))
+    collector = site.begin(is_dry_run=True)
+    (result,) = collector.collect(evolve(new, deleted=(old.name,)))
+    collector.end()
     assert result.deleted == (B, C, D)
     assert (site.blobs.list(), site.backups.list()) == before
 
@@ -248,14 +261,17 @@ async def test_failures_and_cancellation_stop_the_deletions(site):
     """The result lists exactly what is gone."""
     site.blobs.deletes_left = 0
     await site.refuses("the store is down")
-    site.blobs.deletes_left = 2  # the first is for reading the clock
+    site.blobs.seconds += ABANDONED_SECONDS + 1
+    site.blobs.deletes_left = 2  # the first is for the announcement that has expired
     result = await site.sweep()
     assert (result.deleted, site.left()) == ((A,), [B, C, D])
     assert "some unreferenced blobs were not deleted" in result.warning
     site.blobs.deletes_left = 100
+    site.blobs.seconds += ABANDONED_SECONDS + 1
     collector = site.begin()
     collector.is_cancelled = True
-    assert collector.collect(await site.write())[0].deleted == ()
+    (result,) = collector.collect(await site.write())
+    assert (result.deleted, result.warning) == ((), "")
 
 
 async def test_missing_blobs_are_named(site):
@@ -273,3 +289,49 @@ def test_an_invalid_grace_period_is_refused(grace):
     """None of these may end up as no grace period at all."""
     with pytest.raises(InvalidInput, match="blob_grace"):
         checked_grace(grace)
+
+
+async def test_a_cluster_deletes_what_it_wrote_and_inherits_only_on_request(site):
+    """A rehearsed restore leaves production's blobs alone, and nobody deletes a stranger's."""
+    authors = [
+        ("first", "ours"),
+        ("first", "production"),
+        ("first", "sibling"),
+        ("staging", "ours"),
+    ]
+    own, inherited, *foreign = (signed_id("0" * 32, author_tag(*each)) for each in authors)
+    site.blobs.seconds = 0
+    for blob_id in (own, inherited, *foreign):
+        site.blobs.put(blob_id, b"")
+    site.blobs.seconds, site.takes_over, site.ancestors = NOW, False, ["production"]
+    result = await site.sweep(A)
+    assert result.deleted == (own,)
+    assert re.search("4 unreferenced .* restored from .* --take-over-blobs", result.warning)
+    site.takes_over = True
+    assert (await site.sweep(A)).warning == ""
+    assert set(site.left()) == {A, *foreign}
+
+
+async def test_a_backup_elsewhere_is_safe_from_its_beginning(site):
+    """It is the first at its location, its cut is earlier, and it has not listed its blobs yet."""
+    second = Site(site.blobs)
+    collector, earlier = second.begin(), await second.write(B)
+    await site.refuses("another backup is in progress")
+    collector.collect(earlier)
+    collector.end()
+    assert (await site.sweep()).deleted == (A, C, D)
+
+
+@pytest.mark.parametrize("hidden", ["everything", "the end", "lists", "announcements"])
+async def test_an_incomplete_listing_prevents_all_deletions(site, monkeypatch, hidden):
+    """A gateway's maintenance page reads as an empty listing, or as the end of a long one."""
+    await site.write(A)
+    store = site.backups if hidden in ("everything", "the end") else site.blobs
+    asked = {"lists": "in-backups", "announcements": "in-progress"}.get(hidden, "")
+    whole = store.list
+
+    def partly(folder=""):
+        return whole(folder)[: int(hidden == "the end") if folder == asked else None]
+
+    monkeypatch.setattr(store, "list", partly)
+    await site.refuses("does not list an object")

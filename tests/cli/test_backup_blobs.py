@@ -32,9 +32,11 @@ def test_blobs_are_shown_collected_and_verified(command, tmp_path, monkeypatch):
             assert (kept.id[:15] in shown, kept.key[10:20] in shown) == (True, False)
         create = ("backup", "create", "backups", "--blobs", "files", *connect)
         assert command(*create, "--blob-grace", "-1").exit_code == 2
-        assert f"would delete {dropped.id}" in command(*create, "--dry-run").stdout
+        assert "--take-over-blobs" in command(*create, "--dry-run").stderr
+        owning = (*create, "--take-over-blobs")
+        assert f"would delete {dropped.id}" in command(*owning, "--dry-run").stdout
         assert command.json("backup", "list", "backups")["backups"] == []
-        (collected,) = command.json(*create, "--blob-grace", "30d")["collected"]
+        (collected,) = command.json(*owning, "--blob-grace", "30d")["collected"]
         assert (collected["deleted"], collected["kept"]) == ([dropped.id], 1)
         (tmp_path / "files" / "owner").write_text("?")
         assert "warning: no blobs were deleted" in command(*create).stderr

@@ -146,6 +146,5 @@ def test_a_server_that_is_down_is_unavailable(s3, monkeypatch):
 def test_a_lost_multipart_upload_can_be_retried():
     """The server's 404 does not mean that the bucket is wrong, which would end a step's retries."""
     store = ObjectStore("s3", "bucket", "", {})
-    store._opened = object()
     error = FileNotFoundError("status code: 404 Not Found: <Code>NoSuchUpload</Code>")
-    assert isinstance(store._translate(error, "write", "key"), Unavailable)
+    assert isinstance(store._translate(error, "write", "key", is_open=True), Unavailable)

@@ -98,6 +98,12 @@ def backup() -> None:
     help="Never delete younger blobs: 12h, 30d, or a number of seconds. The default is 7d.",
 )
 @click.option(
+    "--take-over-blobs",
+    is_flag=True,
+    help="Declare that no other cluster uses --blobs. From now on, also delete blobs that clients,"
+    " workers or the cluster before a restore have written.",
+)
+@click.option(
     "--dry-run",
     is_flag=True,
     help="Show what --keep and --blobs would delete. The new backup is discarded.",
@@ -111,6 +117,7 @@ async def create(
     keep: int | None,
     blobs: list[Store],
     blob_grace: float | None,
+    take_over_blobs: bool,
     dry_run: bool,
 ) -> None:
     """Back up one instant of the whole cluster while it keeps running.
@@ -121,7 +128,13 @@ async def create(
         raise InvalidInput("--blob-grace has no effect without --blobs URL")
     with _progress_bar(output, "backing up") as progress:
         made = await client.backup(
-            store, keep=keep, progress=progress, blobs=blobs, blob_grace=blob_grace, dry_run=dry_run
+            store,
+            keep=keep,
+            progress=progress,
+            blobs=blobs,
+            blob_grace=blob_grace,
+            dry_run=dry_run,
+            take_over_blobs=take_over_blobs,
         )
     if output.as_json:
         outcome = {"deleted": made.deleted, "warning": made.warning, "dry_run": dry_run}

@@ -68,12 +68,15 @@ def encode_failure(
         error: the exception. A field that cannot be stored is replaced by the name of its type.
             Values that are too large (``TEXT_BYTES_MAX``, ``FAILURE_BYTES_MAX``) are truncated.
         non_retryable: exception types (including subclasses) or type names that end a step at once.
-            ``CallerError`` and ``NonRetryableError`` always do.
+            ``NonRetryableError`` always does, and so does ``CallerError`` unless it may be
+            temporary.
         level: the level of the group that records the failure (see ``machine.level``).
     """
     errors = _leaves(error) if level >= TRACEBACKS else (error,)
     final = any(
-        isinstance(item, (CallerError, NonRetryableError)) or matches(item, non_retryable)
+        (isinstance(item, CallerError) and not item.may_be_temporary)
+        or isinstance(item, NonRetryableError)
+        or matches(item, non_retryable)
         for item in errors
     )
     try:

@@ -55,7 +55,7 @@ async def test_runs_actors_and_variables_keep_their_blobs(tmp_path, autojump_clo
             0
         ].kept == 4
         before = backups.list(), files.list()
-        options = {"keep": 1, "blobs": [blobs], "blob_grace": 1}
+        options = {"keep": 1, "blobs": [blobs], "blob_grace": 1, "take_over_blobs": True}
         dry = await client.backup(backups, dry_run=True, **options)
         assert (backups.list(), files.list()) == before
         real = await client.backup(backups, **options)
@@ -114,13 +114,20 @@ async def test_a_backup_is_visible_before_its_first_part(tmp_path, autojump_cloc
 async def test_scheduled_backups_collect(tmp_path, autojump_clock):
     """With virtual time, that is limited to stores in memory."""
     files = MemoryStore(lambda: round(trio.current_time() * 1e9))
-    await fa.Blobs(files).put("unreferenced")
+
+    @fa.step
+    async def litter() -> None:
+        await fa.Blobs(files).put("unreferenced")
+
     for number, blobs in enumerate(([fa.Blobs(files), tmp_path / "real"], fa.Blobs(files))):
-        assert ids(files)
-        app = fa.App([], backups=fa.Backups(MemoryStore(), every=5, blobs=blobs, blob_grace=1))
-        async with cluster(tmp_path / str(number), app, 1):
+        backups = fa.Backups(MemoryStore(), every=5, blobs=blobs, blob_grace=1)
+        async with cluster(
+            tmp_path / str(number), fa.App([litter], backups=backups), 1, seed=number
+        ) as c:
+            before = ids(files)
+            await c.client(1).execute(litter.run)
             await trio.sleep(12)
-    assert not ids(files)
+    assert ids(files) == before != set(), "the second cluster deletes only its own blob"
     assert not (tmp_path / "real").exists()
 
 
@@ -136,5 +143,7 @@ def test_collecting_in_s3(tmp_path, s3, options):  # noqa: F811
     config = fa.NodeConfig(data=tmp_path / "data", listen="127.0.0.1:0", bootstrap=True, **options)
     with fa.sync.Node(APP, config) as node:
         node.client.execute(hold_blob, kept, "x" * 20_000)
-        assert not node.client.backup(f"s3://{bucket}/backups", blobs=url).warning
+        assert not node.client.backup(
+            f"s3://{bucket}/backups", blobs=url, take_over_blobs=True
+        ).warning
     assert ids(open_store(url)) == {kept.id, young.id}
