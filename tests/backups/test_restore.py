@@ -138,6 +138,20 @@ async def test_an_empty_app_only_inspects(store, backup, tmp_path, autojump_cloc
         assert (await node.client.get_handle("w1").describe()).status is fa.RunStatus.PARKED
 
 
+async def test_a_state_of_many_parts_is_put_together(tmp_path, autojump_clock, monkeypatch):
+    """Each part goes to its own offset, which only the third and later ones can show."""
+    monkeypatch.setattr(parts, "PART_BYTES", 40_000)
+    store, content = MemoryStore(), Random(1).randbytes(200_000)
+    async with cluster(tmp_path, APP, 1) as c:
+        await c.client(1).variable("large", bytes).set(content)
+        await trio.sleep(10)  # until the value is in the state file
+        backup = await c.client(1).backup(store)
+    assert len(backup.groups[-1].state) >= 3
+    restore(store, backup, InlineDisk(tmp_path / "1"))
+    async with new_node(MemoryNetwork(), tmp_path, 1) as node:
+        assert await node.client.variable("large", bytes).get() == content
+
+
 def test_verify_counts_the_runs(store, backup):
     """It works on a simulated disk, and counts the runs of all groups."""
     assert verify(store, backup) == Verified({"completed": 1, "open": RUNS - 1}, 0)

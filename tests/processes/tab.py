@@ -3,15 +3,12 @@
 import json
 import time
 
-import pytest
-
+from tests.simulation.timeline import browser
 from tests.simulation.timeline.browser import Browser, find_browser
 
 PATIENCE_SECONDS = 30
 
-needs_browser = pytest.mark.skipif(
-    find_browser() is None, reason="install Chromium or Chrome, or name one in CHROME_BIN"
-)
+needs_browser = browser.needs_browser
 
 
 class Tab(Browser):

@@ -20,6 +20,7 @@ from flowactor.security.certificates import AUTHORITY_FILE, CERTIFICATE_FILE, KE
 from flowactor.security.tokens import Tokens
 from flowactor.web.routes import PAGES
 from tests.processes.tab import Tab, needs_browser
+from tests.simulation.timeline.browser import needs
 from tests.web.conftest import Visitor
 from tests.web.workflows import Fickle, Order, app
 
@@ -213,7 +214,7 @@ def install(site, name, home):
 
 @pytest.mark.long
 @needs_browser
-@pytest.mark.skipif(not shutil.which("certutil"), reason="install libnss3-tools")
+@needs(shutil.which("certutil"), "install libnss3-tools")
 @pytest.mark.parametrize("name", ["reader", "", "wrong", "expired"])
 def test_a_real_browser_needs_a_valid_certificate(site, name, tmp_path, monkeypatch):
     """With one, it has the role that the certificate states."""

@@ -67,6 +67,34 @@ async def test_a_retry_inside_the_attempt_reuses_nested_calls():
     assert keys[0] == keys[1]
 
 
+async def test_nested_calls_belong_to_their_outer_call():
+    """A retry skips a finished outer call together with its inner calls. That shifts neither the
+    inner calls of the next outer call, nor calls of the same name at other depths.
+    """
+    executed = []
+
+    def fetch(what: str) -> str:
+        executed.append(what)
+        return what
+
+    async def chapter(name: str) -> list[str]:
+        pages = [await fa.compute("page", fetch, f"{name}{number}") for number in (1, 2)]
+        return fail() if (name, fa.step_info().attempt) == ("b", 1) else pages
+
+    async def book() -> list[object]:
+        return [await fa.compute("page", chapter, name) for name in "abc"]
+
+    async def body() -> list[object]:
+        cover = await fa.compute("page", fetch, "cover")
+        return [cover, await fa.compute("book", book), await fa.compute("page", fetch, "back")]
+
+    with step_attempt() as first, pytest.raises(ConnectionError):
+        await body()
+    with step_attempt(attempt=2, checkpoints=first.checkpoints):
+        assert await body() == ["cover", [["a1", "a2"], ["b1", "b2"], ["c1", "c2"]], "back"]
+    assert executed == ["cover", "a1", "a2", "b1", "b2", "c1", "c2", "back"]
+
+
 async def test_each_call_has_its_own_key_whatever_its_name():
     """Names that look like numbers or nested calls collide with neither."""
 

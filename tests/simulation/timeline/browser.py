@@ -11,6 +11,8 @@ import shutil
 import subprocess
 import time
 
+import pytest
+
 NAMES = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable", "chrome")
 FLAGS = (
     "--headless=new",
@@ -33,6 +35,16 @@ def find_browser():
     return shutil.which(named) or next(filter(None, map(shutil.which, NAMES)), None)
 
 
+def needs(program, reason):
+    """A mark that skips a test if ``program`` was not found. In CI, the test fails instead."""
+    is_required = bool(os.environ.get("CI") or os.environ.get("FLOWACTOR_CI"))
+    return pytest.mark.skipif(program is None and not is_required, reason=reason)
+
+
+NO_BROWSER = "this test needs Chromium or Chrome: install one, or name it in CHROME_BIN"
+needs_browser = needs(find_browser(), NO_BROWSER)
+
+
 class Browser:
     """A browser with one page. Use it as a context manager.
 
@@ -41,6 +53,8 @@ class Browser:
     """
 
     def __init__(self, path, folder, *, width=1400, height=1100):
+        if path is None:
+            pytest.fail(NO_BROWSER)
         self.errors = []
         self._number = 0
         self._buffer = b""

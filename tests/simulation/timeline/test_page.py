@@ -7,17 +7,13 @@ import pytest
 from flowactor.simulation.timeline import render_html
 from flowactor.simulation.timeline.scale import STEPS, Scale
 from tests.simulation.timeline import sample
-from tests.simulation.timeline.browser import Browser, find_browser
+from tests.simulation.timeline.browser import Browser, find_browser, needs_browser
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.processes,
     pytest.mark.timeout(30),
-    pytest.mark.skipif(
-        find_browser() is None,
-        reason="these tests look at the page in Chromium or Chrome, and neither is installed:"
-        " install one, or name it in CHROME_BIN",
-    ),
+    needs_browser,
 ]
 
 HOSTILE = "</script><b></script x><!--<script>"
