@@ -92,8 +92,8 @@ def time_ns() -> int:
 
 
 def random() -> random_module.Random:
-    """Return a deterministic random number generator. Each run has its own, and so has each
-    handler of a message.
+    """Return a deterministic random number generator. Each task and each handler of a message has
+    its own, so its numbers do not depend on how tasks interleave.
     """
     scheduler = current("random")
     scheduler.check_writable("random")

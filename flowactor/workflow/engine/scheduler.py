@@ -223,10 +223,16 @@ class Scheduler:
 
     @property
     def random(self) -> random.Random:
-        """The generator of the run, or of the message that the caller serves. It is created on
-        first use because it is large.
+        """The caller's generator, which is created on first use because it is large. Below level 7,
+        the whole run shares one.
         """
-        if (cause := (self.task or self).cause) is not None:
+        task, cause = self.task, (self.task or self).cause
+        if task is not None and self.level >= STABLE_KEYS:
+            serves, place = self._place_of(task)
+            if place:  # it was spawned in a nursery
+                task.random = task.random or random.Random(digest_of(self.seed, serves, place))
+                return task.random
+        if cause is not None:
             if cause.random is None:
                 cause.random = random.Random(f"{self.seed}/{cause.identity.hex()}")
             return cause.random
@@ -240,10 +246,14 @@ class Scheduler:
         cause = task.cause
         if (cause is None and not self.identity and not self.era) or self.level < STABLE_KEYS:
             return b""
-        path, name, occurrence = key
-        serves = self.generation if cause is None else cause.identity
-        place = path[len(self.root_path) if cause is None else cause.depth :]
-        return digest_of(self.identity or self.info.run_id, serves, place, name, occurrence)
+        _, name, occurrence = key
+        return digest_of(self.identity or self.info.run_id, *self._place_of(task), name, occurrence)
+
+    def _place_of(self, task: Task) -> tuple[int | bytes, tuple[int, ...]]:
+        """What a task serves, and the part of its path that does not depend on timing."""
+        if task.cause is None:
+            return self.generation, task.path[len(self.root_path) :]
+        return task.cause.identity, task.path[task.cause.depth :]
 
     @property
     def outbox(self) -> Outbox:

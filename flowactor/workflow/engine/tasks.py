@@ -2,6 +2,7 @@
 
 import contextvars
 from collections.abc import Coroutine, Generator
+from random import Random
 from types import coroutine
 from typing import Any, Protocol
 
@@ -60,6 +61,7 @@ class Task:
         "keys",
         "parent",
         "path",
+        "random",
         "site",
         "spawned",
         "status",
@@ -88,6 +90,7 @@ class Task:
         self.site = site
         self.values = values
         self.spawned = 0
+        self.random: Random | None = None
         self.keys: dict[str, int] = {}
         self.wait: Wait | None = None
         self.value: Any = None

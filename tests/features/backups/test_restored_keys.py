@@ -96,10 +96,31 @@ async def purchase() -> None:
     await fa.execute_child(parcel)
 
 
+@fa.workflow
+class Basket:
+    """Pays for each item in a task of its own, as soon as the item is packed."""
+
+    def __init__(self) -> None:
+        self.packed: set[str] = set()
+
+    async def run(self) -> None:
+        async with fa.open_nursery() as nursery:
+            for item in ("tea", "cake"):
+                nursery.start_soon(self.buy, item)
+
+    async def buy(self, item: str) -> None:
+        await fa.wait_condition(lambda: item in self.packed)
+        await charge(item, fa.uuid4())
+
+    @fa.signal
+    def pack(self, item: str) -> None:
+        self.packed.add(item)
+
+
 @asynccontextmanager
 async def restorable(tmp_path, *, schedules=(), ring=None, seed=1):
     """Yield a cluster, and a function that replaces it with the restore of a backup."""
-    app, store = fa.App([Purse, Tab, parcel, purchase], schedules=schedules), MemoryStore()
+    app, store = fa.App([Basket, Purse, Tab, parcel, purchase], schedules=schedules), MemoryStore()
 
     async def restore(backup):
         await trio.sleep(1)
@@ -179,6 +200,21 @@ async def test_a_signal_without_an_id_is_always_new(tmp_path, autojump_clock):
             await restored.get_handle("tab").signal(Tab.tip)
         await trio.sleep(1)
     check_calls(repeated=0, distinct=2)
+
+
+@pytest.mark.long
+async def test_random_arguments_of_concurrent_tasks(tmp_path, autojump_clock):
+    """Each task draws the same UUID again, although the tasks run in another order."""
+    async with restorable(tmp_path) as (client, store, restore):
+        basket = await client.start(Basket, id="basket")
+        backup = await client.backup(store)
+        for item in ("tea", "cake"):
+            await basket.signal(Basket.pack, item)
+        basket = (await restore(backup)).get_handle("basket")
+        for item in ("cake", "tea"):
+            await basket.signal(Basket.pack, item)
+        await basket.result()
+    check_calls(repeated=2, distinct=2)
 
 
 async def test_a_start_that_is_repeated(tmp_path, autojump_clock):

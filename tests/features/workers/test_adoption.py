@@ -287,11 +287,16 @@ async def test_held_results_are_bounded_in_size_and_time(sites, autojump_clock, 
     monkeypatch.setattr(bodies, "WORKER_RESULTS_BYTES_MAX", 10_000)
     async with sites() as site:
         await site.start("w")
-        handles = [await site.client.start(remote.nap.run, 0.0) for _ in range(8)]
-        await trio.sleep(2)
-        held = {key.partition(":")[0] for key in site.pool()._links[0].held}
-        assert handles[-1].run_id in held
-        assert handles[0].run_id not in held
+        keys = []
+        for _ in range(8):
+            await site.client.start(remote.nap.run, 0.05)
+            await trio.sleep(0.02)
+            keys += site.pool()._loans
+            await trio.sleep(0.05)
+        await trio.sleep(1.5)
+        held = site.pool()._links[0].held
+        assert keys[-1] in held
+        assert keys[0] not in held
         await trio.sleep(10)
         assert not site.pool()._links[0].held
 
@@ -300,7 +305,7 @@ async def test_held_results_are_bounded_in_size_and_time(sites, autojump_clock, 
 async def test_a_worker_cannot_adopt_a_step_that_it_was_not_lent(sites, autojump_clock, event):
     """Its key is not a secret, so listing it in a beat proves nothing."""
     async with sites() as site:
-        handle = await site.client.start(ship.run, PARCEL, id="s")
+        await site.client.start(ship.run, PARCEL, id="s")
         await trio.sleep(0.1)
         (key,) = site.pool()._loans
         if event != "nobody had it":
