@@ -128,12 +128,13 @@ class Round:
         state = await self._recover(restores)
         is_pruning = self._keep < math.inf
         while anyio.current_time() < until:
+            next_poll = min(anyio.current_time() + POLL_SECONDS, until)
             has_more = await self.deliver_batch()
             is_pruning = is_pruning and await self._prune(state)
             if not (has_more or is_pruning):
                 if not is_scheduled:
                     break
-                await anyio.sleep(min(POLL_SECONDS, max(until - anyio.current_time(), 0)))
+                await anyio.sleep_until(next_poll)
         return await self._report(state)
 
     # -- the state in the cluster -----------------------------------------------------------------

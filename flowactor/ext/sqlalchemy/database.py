@@ -117,8 +117,8 @@ class Database:
         Raises:
             InvalidInput: an argument is invalid. Nothing has been written.
         """
-        insert = self.starts.insert().values(attrs.asdict(outbox.Start.of(call, id, delay)))
-        return sessions.insert("start", session, self._engine, insert)
+        values = attrs.asdict(outbox.Start.of(call, id, delay), recurse=False)
+        return sessions.insert("start", session, self._engine, self.starts, values)
 
     @overload
     def send(
@@ -143,8 +143,8 @@ class Database:
         Raises:
             InvalidInput: an argument is invalid. Nothing has been written.
         """
-        insert = self.messages.insert().values(outbox.Message.values_of(message))
-        return sessions.insert("send", session, self._engine, insert)
+        values = outbox.Message.values_of(message)
+        return sessions.insert("send", session, self._engine, self.messages, values)
 
     async def _use_tables(self, function: Callable[[outbox.Tables], R], /) -> R:
         def use(connection: sql.Connection) -> R:

@@ -14,7 +14,11 @@ if TYPE_CHECKING:  # importing this needs greenlet
 
 
 def insert(
-    caller: str, session: Any, engine: "sql.Engine | AsyncEngine", statement: sql.Insert
+    caller: str,
+    session: Any,
+    engine: "sql.Engine | AsyncEngine",
+    table: sql.Table,
+    values: dict[str, Any],
 ) -> Coroutine[Any, Any, None] | None:
     """Execute an insert in the transaction of a session or a connection.
 
@@ -22,7 +26,7 @@ def insert(
         caller: the name of the public method, for error messages.
         session: a session or a connection, sync or async.
         engine: the engine through which the relay reads the table.
-        statement: an insert into one of flowactor's tables.
+        table, values: one of flowactor's tables, and the row to insert.
 
     Returns:
         A coroutine that does the work if the session is async, otherwise None.
@@ -32,12 +36,12 @@ def insert(
         ConfigurationError: the relay could not find the table.
     """
     ours: Any = getattr(engine, "sync_engine", engine)
-    table: Any = statement.table
+    statement = table.insert()
 
     def execute(target: Any) -> None:
         connection = _connection_to(ours, target, statement, caller)
         options = engines.home_options(ours, table, connection)
-        connection.execute(statement, execution_options=options)
+        connection.execute(statement, values, execution_options=options)
 
     if is_scoped(session):
         session = session()
