@@ -26,7 +26,8 @@ def insert(
         caller: the name of the public method, for error messages.
         session: a session or a connection, sync or async.
         engine: the engine through which the relay reads the table.
-        table, values: one of flowactor's tables, and the row to insert.
+        table: one of flowactor's tables.
+        values: the row to insert.
 
     Returns:
         A coroutine that does the work if the session is async, otherwise None.
