@@ -16,7 +16,7 @@ from flowactor.cluster.api.access import Access
 from flowactor.cluster.api.client_connection import refuse_unanswered, serve_client
 from flowactor.cluster.api.token_connection import REVOKED, TokenConnections
 from flowactor.cluster.peers.connections import PeerConnections
-from flowactor.cluster.peers.disk_marks import OLD_COPY, DiskMarks
+from flowactor.cluster.peers.disk_marks import DiskMarks
 from flowactor.cluster.protocol.validation import Serve, readable_at
 from flowactor.cluster.protocol.workers import WORKER_FACT, WORKER_PROTOCOL
 from flowactor.cluster.runs.workers import WorkerPool
@@ -27,6 +27,7 @@ from flowactor.placement import Topology
 from flowactor.ports import Connection
 from flowactor.security import EVERYTHING, Account, Role, TokenFile
 from flowactor.transport import CLIENT, PEER, Hello, OtherCluster, facts_of, greet, level_of
+from flowactor.transport.hello import OLD_COPY
 
 
 class ConnectionAcceptor:

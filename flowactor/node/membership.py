@@ -10,7 +10,7 @@ from attrs import evolve
 from flowactor.cluster.bootstrap import Bootstrap, NodeIdentity, identity_facts, old_copy
 from flowactor.cluster.discovery import discover_peers
 from flowactor.cluster.peers.connections import PeerConnections
-from flowactor.cluster.peers.disk_marks import MARK_DIGITS, OLD_COPY, DiskMarks
+from flowactor.cluster.peers.disk_marks import MARK_DIGITS, DiskMarks
 from flowactor.cluster.protocol.peer_messages import MARKS_LEVEL
 from flowactor.cluster.protocol.views import ClusterView
 from flowactor.codec.sealing import Sealer
@@ -25,6 +25,7 @@ from flowactor.placement import NodeState, Topology
 from flowactor.ports import Disk
 from flowactor.storage import OUTDATED, Mark, remember
 from flowactor.transport import PEER, Hello, with_facts
+from flowactor.transport.hello import OLD_COPY
 
 
 class Membership:

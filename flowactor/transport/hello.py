@@ -35,6 +35,10 @@ KNOCK: Final = "knock"
 ends after the replies.
 """
 HELLO_TAG: Final = 300
+OLD_COPY: Final = "an old copy of its directory, which was at mark "
+"""The start of ``HelloReply.gone`` for a hello with an outdated disk mark. The latest mark follows,
+and the sender compares it with its directory.
+"""
 
 
 @record(HELLO_TAG)
@@ -231,6 +235,17 @@ async def _exchange(
     return theirs
 
 
+def outdated_hello(node: int, known_mark: str) -> str:
+    """The reason to refuse a hello whose disk mark is not the latest. It accuses nobody: the hello
+    may have been delayed, and only its sender can tell.
+    """
+    return (
+        f"node {node} sent a greeting from before its disk mark {known_mark}. This is harmless if"
+        " the network delayed it, and the node then connects again. If the node stops instead, its"
+        " own log says why"
+    )
+
+
 def _are_nodes(mine: Hello, theirs: Hello) -> bool:
     return CLIENT not in (mine.role, theirs.role)
 
@@ -273,6 +288,8 @@ def _judge(data: bytes, mine: Hello, accept: Accept, gone: Gone) -> tuple[Hello 
     difference = _find_difference(mine, theirs)
     if difference is None and (state := gone(theirs)):
         text = f"node {theirs.node} was taken out of the cluster: it is {state}"
+        if state.startswith(OLD_COPY):
+            text = outdated_hello(theirs.node, state.removeprefix(OLD_COPY))
         return theirs, HelloReply(text, gone=state)
     return theirs, HelloReply(difference or accept(theirs) or "")
 

@@ -138,6 +138,7 @@ async def test_an_empty_app_only_inspects(store, backup, tmp_path, autojump_cloc
         assert (await node.client.get_handle("w1").describe()).status is fa.RunStatus.PARKED
 
 
+@pytest.mark.long
 async def test_a_state_of_many_parts_is_put_together(tmp_path, autojump_clock, monkeypatch):
     """Each part goes to its own offset, which only the third and later ones can show."""
     monkeypatch.setattr(parts, "PART_BYTES", 40_000)

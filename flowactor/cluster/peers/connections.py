@@ -58,6 +58,7 @@ from flowactor.transport import (
     pump,
 )
 from flowactor.transport import message_batches as frames
+from flowactor.transport.hello import OLD_COPY, outdated_hello
 
 _REQUESTING: Final = encode(Heartbeat(asks=True))
 _ANSWERING: Final = encode(Heartbeat(asks=False))
@@ -379,6 +380,9 @@ class PeerConnections:
             connection, theirs = await dial_and_greet(self._transport, link.address, hello, accept)
         except TakenOut as error:
             self._on_removed(error.state)
+            if error.state.startswith(OLD_COPY):  # older versions word it as a fact
+                mark = error.state.removeprefix(OLD_COPY)
+                raise Unavailable(outdated_hello(self._node, mark)) from None
             raise
         except OtherCluster as error:
             if error.theirs.cluster != link.other_cluster:

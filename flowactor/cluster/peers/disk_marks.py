@@ -9,7 +9,8 @@ synced anything since. A mark is an increasing count and a random word chosen at
 node states its mark in every hello and sends each new one to its connected peers, which store the
 latest. A node with a lower count, or with the same count and another word, is refused before any
 Raft message. It is told the expected mark, and stops for good if it has never had that one. A copy
-passes if no mark was written after it was taken.
+passes if no mark was written after it was taken. A hello that the network has delayed is refused in
+the same way, so only the node itself ever reports an old copy.
 
 The peers that know the latest mark may be down when an old copy starts, and others let it in. So
 each new mark is sent together with all known marks of other nodes. A node that finds a mark of its
@@ -29,11 +30,10 @@ from flowactor.ports import Clock, Disk
 from flowactor.storage import Mark, Marks, MarksFile
 from flowactor.storage.background_jobs import ask
 from flowactor.transport import Hello, facts_of
+from flowactor.transport.hello import outdated_hello
 
 MARK_DIGITS: Final = 6
 """Length of the random word, which distinguishes two processes started from the same directory."""
-OLD_COPY: Final = "an old copy of its directory, which was at mark "
-"""The start of the reason sent to a refused node. The expected mark follows."""
 
 
 def is_behind(mark: Mark | None, known: Mark | None) -> bool:
@@ -129,14 +129,7 @@ class DiskMarks:
     def refusal(self, theirs: Hello) -> str | None:
         """Returns why the sender of a hello must be refused, or None."""
         known = self.expected(theirs)
-        if known is None:
-            return None
-        return (
-            f"node {theirs.node} has an old copy of its data directory (mark {_mark_of(theirs)},"
-            f" expected {known}), which lacks later votes and acknowledgements: start it with its"
-            " latest directory or, if that is lost, let it join as a new node. If all nodes were"
-            " restored from copies, see `flowactor restore`"
-        )
+        return None if known is None else outdated_hello(theirs.node, str(known))
 
     def on_greeted(self, theirs: Hello) -> None:
         """Record the mark of an accepted peer."""

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.cluster.peers.disk_marks import DiskMarks
 from flowactor.errors import Refused
 from flowactor.limits import LEVEL, MARK_SECONDS
 from tests.cluster.harness import cluster
@@ -115,3 +116,27 @@ async def test_restart_is_not_taken_for_a_copy(tmp_path, autojump_clock):
             await c.start(1, 2, 3)
         await c.settle()
         assert len(c.running) == 3
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", [1, 3])
+async def test_a_late_hello_accuses_nobody(tmp_path, autojump_clock, monkeypatch, number):
+    """A healthy node's hellos arrive after its later marks, whichever side connects."""
+    async with cluster(tmp_path, fa.App([]), 3) as c:
+        await c.settle()
+        stale, current = {}, DiskMarks.own.fget
+        own = property(lambda marks: stale.get(marks._node) or current(marks))
+        monkeypatch.setattr(DiskMarks, "own", own)
+        stale[number] = c.node(number)._assembly.membership.disk_marks.own
+        await work(c)
+        c.isolate(number, silent=False)
+        c.heal()
+        await trio.sleep(10)
+        stale.clear()
+        await work(c, 5)
+        await c.converge()
+        assert len(c.running) == 3
+    said = str(c.events)
+    assert "from before its disk mark" in said
+    assert "old copy" not in said
+    assert "taken out" not in said
