@@ -1,9 +1,13 @@
 """Builds the ``App`` of a Django project."""
 
+import warnings
 from collections.abc import Iterable
+from datetime import datetime
 from importlib.util import find_spec
 from typing import Any
+from zoneinfo import ZoneInfo
 
+from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS
 
 import flowactor as fa
@@ -26,7 +30,7 @@ def make_app(
     Besides ``workflows``, the app runs the project's tasks and starts the runs in the outbox of
     each database. It closes the database connections of a step when the step ends. Its async steps
     run under asyncio, unless you pass ``loop``. A queue in ``queues`` replaces the task queue of
-    the same name.
+    the same name. If ``TIME_ZONE`` is not UTC, a cron schedule without a zone gets a warning.
 
     Raises:
         ConfigurationError: as for ``fa.App``.
@@ -46,13 +50,34 @@ def make_app(
         replaced = {getattr(queue, "name", None) for queue in queues}
         queues += [queue for queue in config.queues if queue.name not in replaced]
         workflows.append(run_task)
-    return fa.App(
+    app = fa.App(
         workflows,
         queues=queues,
         schedules=schedules,
         around=[OwnConnections(), *around],
         **{"loop": "asyncio", "release": config.release, **options},
     )
+    _warn_of_utc(app.schedules)
+    return app
+
+
+def _warn_of_utc(schedules: Iterable[fa.Schedule]) -> None:
+    """Following ``TIME_ZONE`` instead would move the schedules that already exist."""
+    zone = settings.TIME_ZONE
+    for schedule in schedules:
+        if schedule.has_default_timezone and zone and not _is_utc(zone):
+            warnings.warn(
+                f"the schedule {schedule.name} has no timezone, so it follows UTC, although"
+                f" TIME_ZONE is {zone!r}. For local time, pass timezone=settings.TIME_ZONE and"
+                " increase the option 'release'. To keep UTC, pass timezone=\"UTC\"",
+                stacklevel=3,
+            )
+
+
+def _is_utc(name: str) -> bool:
+    """True if the zone agrees with UTC in winter and in summer."""
+    zone = ZoneInfo(name)
+    return not any(datetime(2025, month, 1, tzinfo=zone).utcoffset() for month in (1, 7))
 
 
 def _listed(name: str, given: object) -> list[Any]:

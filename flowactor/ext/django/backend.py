@@ -48,11 +48,6 @@ class Backend(BaseTaskBackend):
     supports_get_result = True
     supports_priority = True
 
-    def __init__(self, alias: str, params: dict[str, Any]) -> None:
-        super().__init__(alias, params)
-        # To Django, an empty list allows any name. But nodes have to declare their queues.
-        self.queues = self.queues or {"default"}
-
     def enqueue(
         self, task: "Task[P, R]", args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> "TaskResult[P, R]":
@@ -72,10 +67,12 @@ class Backend(BaseTaskBackend):
             task.run_after,
             timezone.now(),
         )
+        # "QUEUES": [] allows any name, but nodes have to declare their queues.
+        is_declared = any(queue.name == job.queue for queue in conf.load().queues)
         call = fa.call(
             run_task.run,
             job,
-            queue=job.queue,
+            queue=job.queue if is_declared else "default",
             priority=job.priority,
             attributes={"task": job.task},
             retention=conf.load().retention,

@@ -21,7 +21,7 @@ from django.dispatch import receiver
 from django.utils.module_loading import import_string
 
 import flowactor as fa
-from flowactor.ext import outbox
+from flowactor.ext import home, outbox
 from flowactor.ext.django import under_test
 from flowactor.extending import on_change
 
@@ -193,6 +193,8 @@ def _checked(where: str, given: object) -> Mapping[str, Any]:
 
 def _queues(concurrency: int | Mapping[str, int]) -> tuple[fa.Queue, ...]:
     names = {name for each in _backends().values() for name in each.get("QUEUES") or ["default"]}
+    if isinstance(concurrency, Mapping) and any(_allows_any_queue(x) for x in _backends().values()):
+        names.update(concurrency)
     limits = dict.fromkeys(names, concurrency) if isinstance(concurrency, int) else concurrency
     if unknown := sorted(set(limits) - names):
         raise ImproperlyConfigured(
@@ -201,6 +203,10 @@ def _queues(concurrency: int | Mapping[str, int]) -> tuple[fa.Queue, ...]:
     return tuple(
         fa.Queue(name, concurrency=limits.get(name, CONCURRENCY)) for name in sorted(names)
     )
+
+
+def _allows_any_queue(backend: Mapping[str, Any]) -> bool:
+    return not backend.get("QUEUES", ["default"])
 
 
 def _databases(given: list[str] | None) -> tuple[str, ...]:
@@ -218,6 +224,14 @@ def _databases(given: list[str] | None) -> tuple[str, ...]:
         for alias, database in settings.DATABASES.items()
         if database.get("ENGINE", "") not in ("", "django.db.backends.dummy")
         and not database.get("TEST", {}).get("MIRROR")  # a replica
-        and router.allow_migrate(alias, "flowactor", model_name="start")
     ]
+    if router.routers:  # their answer may depend on the tenant of the current request
+        usable = home.without_tenant(functools.partial(_migrated, usable))
     return tuple(sorted(usable, key=lambda alias: alias != DEFAULT_DB_ALIAS))
+
+
+def _migrated(aliases: list[str]) -> list[str]:
+    try:
+        return [x for x in aliases if router.allow_migrate(x, "flowactor", model_name="start")]
+    finally:
+        connections.close_all()  # this thread ends

@@ -5,15 +5,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from flowactor.ext import home
 
 _HOMES: Final[dict[tuple[str, ...], str]] = {}
-"""The schemas that have been found, by alias, address of the database and table."""
-_TABLE: Final = re.compile(r'\b(FROM|INTO|UPDATE) (?="flowactor_\w+")')
+"""The schemas that have been found, by the alias and the address of the database."""
+_TABLES: Final = "SELECT tablename FROM pg_catalog.pg_tables WHERE schemaname = %s"
+_TABLE_NAME: Final = re.compile(r'\b(FROM|INTO|UPDATE) (?="flowactor_\w+")')
 
 
 @contextmanager
@@ -25,25 +25,33 @@ def at_home(alias: str) -> Iterator[None]:
         ImproperlyConfigured: only the schemas of tenants have the tables.
     """
     connection = connections[alias]
-    if connection.vendor != "postgresql" or (schema := home_of(alias)) is None:
+    if (schema := _home_of(connection)) is None:
         yield
         return
     prefix = '"{}".'.format(schema.replace('"', '""').replace("%", "%%"))
 
     def qualify(execute: Callable[..., Any], sql: str, *rest: object) -> Any:
-        return execute(_TABLE.sub(lambda found: found[0] + prefix, sql), *rest)
+        return execute(_TABLE_NAME.sub(lambda found: found[0] + prefix, sql), *rest)
 
     with connection.execute_wrapper(qualify):
         yield
 
 
-def home_of(alias: str, table: str = "") -> str | None:
-    """Return the schema of one of flowactor's tables in a PostgreSQL database, or None if the table
-    does not exist. Raises like ``at_home``.
-    """
-    table = table or apps.get_model("flowactor", "Start")._meta.db_table  # noqa: SLF001
+def table_names(alias: str) -> list[str]:
+    """Return the tables in the schema that holds flowactor's tables. Raises like ``at_home``."""
     connection = connections[alias]
-    key = (alias, table, *(str(connection.settings_dict[x]) for x in ("HOST", "PORT", "NAME")))
+    if connection.vendor != "postgresql":
+        return connection.introspection.table_names()
+    schema = _home_of(connection)
+    return [] if schema is None else _query(connection, _TABLES, [schema])
+
+
+def _home_of(connection: Any) -> str | None:
+    """The schema of flowactor's tables. None if there are none, or this is not PostgreSQL."""
+    if connection.vendor != "postgresql":
+        return None
+    table, settings = "flowactor_start", connection.settings_dict
+    key = (connection.alias, *(str(settings[name]) for name in ("HOST", "PORT", "NAME")))
     if key not in _HOMES:
         schemas = _query(connection, home.ALL_SCHEMAS.format(table=table))
         if not schemas:
@@ -74,9 +82,9 @@ def _visible_schema(connection: Any, table: str) -> str:
     )
 
 
-def _query(connection: Any, sql: str) -> list[str]:
+def _query(connection: Any, sql: str, parameters: list[str] | None = None) -> list[str]:
     """This bypasses Django's log of queries, where it would upset ``assertNumQueries``."""
     connection.ensure_connection()
     with connection.wrap_database_errors, connection.connection.cursor() as cursor:
-        cursor.execute(sql)
-        return [schema for (schema,) in cursor.fetchall()]
+        cursor.execute(sql, parameters)
+        return [name for (name,) in cursor.fetchall()]

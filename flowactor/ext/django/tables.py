@@ -11,6 +11,7 @@ from django.apps import apps
 from django.db import connections, transaction
 
 from flowactor.ext import outbox
+from flowactor.ext.django.schemas import at_home, table_names
 
 if TYPE_CHECKING:
     from django.db.models import QuerySet
@@ -42,7 +43,7 @@ class Tables:
 
     @property
     def steps(self) -> "QuerySet[Any]":
-        """The rows of ``once``."""
+        """The rows of ``once``. Query them inside ``at_home``."""
         return self._rows("steps")
 
     async def use(self, function: Callable[[outbox.Tables], R], /) -> R:
@@ -68,7 +69,7 @@ class Tables:
         connection = connections[self.alias]
         name = self._rows(table).model._meta.db_table  # noqa: SLF001  # Django's public API
         if name not in _SEEN.get(connection, ()):
-            _SEEN[connection] = connection.introspection.table_names()
+            _SEEN[connection] = table_names(self.alias)
         return name in _SEEN[connection]
 
     def select(
@@ -81,31 +82,36 @@ class Tables:
     ) -> Sequence[Sequence[Any]]:
         """See ``outbox.Tables``."""
         rows = self._rows(table, where).order_by(*order)
-        return list(rows.values_list(*map(_field, columns))[:limit])
+        with at_home(self.alias):
+            return list(rows.values_list(*map(_field, columns))[:limit])
 
     def count(self, table: outbox.Table, *where: outbox.Condition) -> int:
         """See ``outbox.Tables``."""
-        return self._rows(table, where).count()
+        with at_home(self.alias):
+            return self._rows(table, where).count()
 
     def insert(self, table: outbox.Table, rows: Sequence[Mapping[str, Any]]) -> None:
         """See ``outbox.Tables``."""
         self._before_write()
         target = self._rows(table)
         fields = [{_field(name): value for name, value in row.items()} for row in rows]
-        if len(fields) == 1:  # unlike bulk_create, this needs no transaction of its own
-            target.create(**fields[0])
-        else:
-            target.bulk_create(target.model(**each) for each in fields)
+        with at_home(self.alias):
+            if len(fields) == 1:  # unlike bulk_create, this needs no transaction of its own
+                target.create(**fields[0])
+            else:
+                target.bulk_create(target.model(**each) for each in fields)
 
     def update(self, table: outbox.Table, *where: outbox.Condition, **values: Any) -> int:
         """See ``outbox.Tables``."""
         self._before_write()
-        return self._rows(table, where).update(**values)
+        with at_home(self.alias):
+            return self._rows(table, where).update(**values)
 
     def delete(self, table: outbox.Table, *where: outbox.Condition) -> None:
         """See ``outbox.Tables``."""
         self._before_write()
-        self._rows(table, where).delete()
+        with at_home(self.alias):
+            self._rows(table, where).delete()
 
     def _rows(self, table: outbox.Table, where: Sequence[outbox.Condition] = ()) -> "QuerySet[Any]":
         model = apps.get_model("flowactor", _MODELS[table])

@@ -71,6 +71,8 @@ def configure(databases):
     with pytest.MonkeyPatch.context() as patch:
 
         def change(alias, changes):
+            if changes.get("OPTIONS", {}).get("pool"):
+                pytest.importorskip("psycopg_pool")
             disconnect()
             for name, value in changes.items():
                 patch.setitem(connections.settings[alias], name, value)

@@ -152,3 +152,18 @@ def test_the_app_declares_the_queues_of_all_backends():
         app = make_app(queues=[fa.Queue("mails", concurrency=1)])
     limits = {queue.name: queue.concurrency for queue in app.queues}
     assert limits == {"default": 3, "mails": 1, "reports": 3}
+
+
+def test_an_empty_list_allows_any_queue(client):
+    """Queues that have no ``concurrency`` of their own share the queue ``default``."""
+    backend = {
+        "BACKEND": "flowactor.ext.django.Backend",
+        "QUEUES": [],
+        "OPTIONS": {"concurrency": {"single": 1}},
+    }
+    with override_settings(TASKS={"default": backend}):
+        assert [queue.name for queue in make_app().queues] == ["default", "single"]
+        for name, used in (("reports", "default"), ("single", "single")):
+            done = finished(tasks.write.using(queue_name=name).enqueue(f"in {name}"))
+            assert (done.status, done.task.queue_name) == (Status.SUCCESSFUL, name)
+            assert client.get_handle(done.id).describe().attributes["queue"] == used

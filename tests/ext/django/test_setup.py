@@ -3,6 +3,7 @@
 import json
 import runpy
 import sys
+from contextlib import nullcontext
 from importlib.util import find_spec
 
 import django
@@ -67,6 +68,26 @@ def test_the_settings_must_name_an_app_from_make_app():
         load(f"{__name__}:PLAIN_APP")
     with pytest.raises(ImproperlyConfigured, match="Write MODULE:NAME"):
         load(workflows.__name__)
+
+
+@pytest.mark.parametrize(
+    ("project_zone", "options", "warns"),
+    [
+        ("Asia/Tokyo", {"cron": "0 2 * * *"}, True),
+        ("Europe/London", {"cron": "0 2 * * *"}, True),
+        ("Etc/UTC", {"cron": "0 2 * * *"}, False),
+        ("Asia/Tokyo", {"cron": "0 2 * * *", "timezone": "UTC"}, False),
+        ("Asia/Tokyo", {"every": 60}, False),
+    ],
+)
+def test_a_schedule_without_a_zone_gets_a_warning(project_zone, options, warns):
+    """It stays in UTC, and its declaration is the same as with an explicit ``"UTC"``."""
+    call = fa.call(workflows.echo.run, "a")
+    expected = pytest.warns(UserWarning, match=project_zone) if warns else nullcontext()
+    with override_settings(TIME_ZONE=project_zone), expected:
+        app = make_app(schedules=[fa.Schedule("nightly", call, **options)])
+    explicit = fa.Schedule("nightly", call, **{"timezone": "UTC", **options})
+    assert app.declarations == make_app(schedules=[explicit]).declarations
 
 
 def test_commands_reach_the_cluster_from_the_settings(client, capsys, monkeypatch):
