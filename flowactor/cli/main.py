@@ -42,6 +42,7 @@ COMMAND_PATHS: Final = {
     "resolve": "commands.calls:resolve",
     "restore": "commands.restore:restore",
     "result": "commands.runs:result",
+    "retry": "commands.bulk:retry",
     "schedules": "commands.schedules:schedules",
     "show": "commands.runs:show",
     "signal": "commands.runs:signal",

@@ -7,7 +7,7 @@ from typing import Final
 
 from flowactor.cli.output import Output
 from flowactor.client.views.json_shapes import payload, time
-from flowactor.client.views.runs import failed_count, failure_line
+from flowactor.client.views.runs import failed_count, failure_line, sequel
 from flowactor.client.views.values import brief
 from flowactor.cluster.protocol.calls import CallsView, FailedMessage
 from flowactor.cluster.protocol.requests import EventView
@@ -41,10 +41,11 @@ def day_and_time(stamp_ns: int) -> str:
 
 
 def run_row(view: RunView) -> Sequence[object]:
+    notes = ("queued" * bool(view.repair.queued_in), "paused" * view.paused, sequel(view))
     return (
         view.workflow_id,
         _type_of(view),
-        view.status.value + ", queued" * bool(view.repair.queued_in) + ", paused" * view.paused,
+        ", ".join(filter(None, (view.status.value, *notes))),
         owner(view),
         day_and_time(view.started_ns),
         day_and_time(view.closed_ns),

@@ -39,6 +39,7 @@ SUMMARIES: Final = {
     "restore": "Create a new cluster from what is left of a lost one.",
     "result": "Wait until a run ends, and print its result.",
     "resume": "Continue a paused run, or a parked one after the cause has been fixed.",
+    "retry": "Retry a failed run from its failed step.",
     "retry-now": "Retry the failed steps of a run now, without waiting for their back-off.",
     "schedules": "Show, create and control schedules.",
     "show": "Show a run in detail: owner, steps, timers, children, history.",

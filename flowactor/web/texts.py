@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from flowactor.client.search import term_of
 from flowactor.client.views.json_shapes import payload
-from flowactor.client.views.runs import failed_count
+from flowactor.client.views.runs import failed_count, sequel
 from flowactor.client.views.values import size, without_declared_types, without_outer_type
 from flowactor.cluster.protocol.group_health import node_state
 from flowactor.cluster.protocol.run_views import RunView
@@ -160,6 +160,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "duration": duration,
     "iso": iso,
     "note": note,
+    "sequel": sequel,
     "node_state": node_state,
     "one_line": one_line,
     "pretty": pretty,

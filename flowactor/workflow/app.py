@@ -1,12 +1,13 @@
 """The registry of workflow types and versions that a node can run."""
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import cached_property
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from flowactor.codec.declared_classes import declare
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
-from flowactor.identity import BUILT_IN_TYPES, describe_types, describe_version
+from flowactor.identity import BACKUP_TYPE, BUILT_IN_TYPES, describe_types, describe_version
 from flowactor.lazy_names import FIRST_USE, import_everything
 from flowactor.workflow.attributes import Retention, encode_retention
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
@@ -202,6 +203,19 @@ class App:
     def registered(self) -> tuple[tuple[str, int], ...]:
         """All (type, version) pairs, sorted."""
         return tuple(self._definitions)
+
+    @cached_property
+    def housekeeping_types(self) -> frozenset[str]:
+        """The workflow types that flowactor itself schedules in this app, such as the relay of an
+        outbox. Lists and statistics leave out their runs, unless you ask for them.
+        """
+        polled = {schedule.call.name for schedule in self.schedules if schedule.is_polling}
+        own = (
+            step.name
+            for step in self.steps
+            if str(getattr(step.function, "__module__", "")).startswith("flowactor.")
+        )
+        return frozenset(polled.intersection(own) | {BACKUP_TYPE})
 
     @property
     def definitions(self) -> tuple[WorkflowDefinition, ...]:

@@ -39,6 +39,8 @@ async def test_the_schedule_takes_and_prunes_backups(tmp_path, autojump_clock):
         assert len(names) >= 3
         assert [backup.name for backup in list_backups(store).backups] == names[-2:]
         assert (await ages(c))[0] < 5
+        assert not (await c.client(1).list()).runs, "housekeeping is listed only on request"
+        assert (await c.client(1).list(type="flowactor.Backup")).runs
 
 
 @pytest.mark.long
@@ -69,6 +71,7 @@ async def test_the_age_grows_if_no_backup_ever_succeeds(tmp_path, autojump_clock
         await trio.sleep(1)
         with pytest.raises(fa.WorkflowFailed, match="the store is down"):
             await (await c.client(1).schedules.trigger("flowactor.backups")).result()
+        assert (await c.client(1).list()).total == 1, "a failed backup is always listed"
         await c.stop()
         await trio.sleep(4000)
         await c.start()

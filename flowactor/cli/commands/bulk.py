@@ -163,3 +163,11 @@ async def fork(
     else:
         output.text(f"{new.id} forked (run {new.run_id})")
     return Exit.OK
+
+
+retry: Final = click.Command(
+    "retry",
+    callback=fork.callback,
+    params=fork.params,
+    help="Retry a failed run from its failed step. This is another name for fork.",
+)

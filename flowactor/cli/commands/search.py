@@ -83,7 +83,11 @@ async def list_runs(
     after: str | None,
     count: bool,
 ) -> None:
-    """List the runs that match all TERMS, newest first."""
+    """List the runs that match all TERMS, newest first.
+
+    flowactor's own housekeeping, such as the relay of an outbox, is listed only if you search for
+    it, for example with type=django_outbox.
+    """
     given: dict[str, Any] = {"type": workflow_type, "failing": failing}
     given["status"] = status and RunStatus(status)
     if not (terms or after or count):  # older nodes can answer this, too
@@ -136,15 +140,22 @@ def _show(
         as_json = run_views.failing_run if failing else run_views.run
         output.document(summary | {"runs": [as_json(run) for run in runs]})
         return
-    texts = [describe_attributes(run.filing.attributes) if run.filing else "" for run in runs]
     if failing:
         rows = [row for run in runs for row in run_tables.failing_rows(run)]
         output.table("", run_tables.FAILING_COLUMNS, rows)
-    elif any(texts):
-        rows = [(*run_tables.run_row(run), text) for run, text in zip(runs, texts, strict=True)]
-        output.table("", (*run_tables.RUN_COLUMNS, "attributes"), rows)
     else:
-        output.table("", run_tables.RUN_COLUMNS, map(run_tables.run_row, runs))
+        optional = {
+            "successor": [run.repair.replaced_by for run in runs],
+            "attributes": [
+                describe_attributes(x.filing.attributes) if x.filing else "" for x in runs
+            ],
+        }
+        used = {name: texts for name, texts in optional.items() if any(texts)}
+        rows = [
+            (*run_tables.run_row(run), *texts)
+            for run, *texts in zip(runs, *used.values(), strict=True)
+        ]
+        output.table("", (*run_tables.RUN_COLUMNS, *used), rows)
     more = "" if summary.get("exact", True) else "more than "
     output.text(f"{len(runs)} of {more}{summary['total']} runs")
     if summary.get("next"):

@@ -14,7 +14,7 @@ from flowactor.cluster.protocol.requests import Ended, EventView
 from flowactor.cluster.protocol.run_views import RunView, StepView
 from flowactor.codec.escaping import escaped, escaped_message
 from flowactor.machine.failures import Failure
-from flowactor.machine.replies import Started
+from flowactor.machine.replies import RunStatus, Started
 from flowactor.workflow import failure_lines, members_of, summary
 from flowactor.workflow.engine.tracebacks import frame_lines
 
@@ -89,6 +89,10 @@ def run(view: RunView) -> Json:
         document["queued_in"] = view.repair.queued_in
     if view.paused:
         document["paused"] = True
+    if view.repair.replaced_by:
+        document["replaced_by"] = view.repair.replaced_by
+    if view.fork_status:
+        document["fork_status"] = view.fork_status
     if view.filing is None:
         return document
     attributes = {
@@ -122,6 +126,13 @@ def run_in_full(
         **shape(view.repair, {"note": "pause_note"}),
         "failure": failure(ended_with),
     }
+
+
+def sequel(view: RunView) -> str:
+    """One word for what has become of a run whose workflow id another run has taken over."""
+    if not view.fork_status:
+        return "replaced" if view.repair.replaced_by else ""
+    return "repaired" if view.fork_status == RunStatus.COMPLETED.value else "retried"
 
 
 def failed_count(view: RunView) -> str:

@@ -9,7 +9,8 @@ from flowactor.machine.forks.plan import ForkedFrom
 @record(745)
 @frozen
 class RepairView:
-    """A part of ``RunView``. A list of runs does not have ``forked_from`` and ``replaced_by``.
+    """A part of ``RunView``. A list of runs does not have ``forked_from``, and has ``replaced_by``
+    only for runs that did not complete.
 
     Attributes:
         note: why it is paused.

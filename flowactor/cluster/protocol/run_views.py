@@ -18,6 +18,8 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Attribute, Filing, decode_attributes
 
 WAITING_FOR_A_WORKER: Final = "waiting for a worker"
+FORK_STATUSES: Final = 7
+"""From this level on, every node can read a ``fork_status`` in the lists that it merges."""
 
 
 @record(232)
@@ -51,6 +53,9 @@ class RunView:
             can be read on its own.
         replayed, replay_total: history rows, while the run is being replayed.
         failed_messages: how many failed messages a keyed actor has.
+        fork_status: the status of the fork that has taken over the workflow id of a run that did
+            not complete. If that fork was forked in turn, it is the status of the latest fork.
+            It is empty if there is no such fork.
     """
 
     workflow_id: str
@@ -77,6 +82,7 @@ class RunView:
     replayed: int = since(4, default=0)
     replay_total: int = since(4, default=0)
     failed_messages: int = since(6, default=0)
+    fork_status: str = since(FORK_STATUSES, default="")
 
     @property
     def attributes(self) -> dict[str, Attribute]:

@@ -7,7 +7,7 @@ that it returns (``docs/internals/decisions/0026``).
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from attrs import evolve
@@ -19,7 +19,7 @@ from flowactor.cluster.service.range_sql import check_bounds
 from flowactor.cluster.service.views import run_view
 from flowactor.codec import records
 from flowactor.errors import InvalidInput
-from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, QUEUE_TYPE
+from flowactor.identity import ACTOR_VERSION, BACKUP_TYPE, BUILT_IN_TYPES, QUEUE_TYPE
 from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import check_attributes
@@ -80,9 +80,16 @@ def check_selection(asked: SelectRuns) -> None:
         raise InvalidInput(f"limit must be 0 to {PAGE_ITEMS_MAX}, count_max 0 or more")
 
 
-def select_runs(asked: SelectRuns, offset: int, select: Select) -> SelectedRuns:
-    """Answer from one snapshot of the file. The first ``offset`` runs are skipped."""
-    cells, found = _Cells(asked.criteria, select), _Found(asked, offset)
+def select_runs(
+    asked: SelectRuns, offset: int, select: Select, housekeeping: Collection[str] = ()
+) -> SelectedRuns:
+    """Answer from one snapshot of the file. The first ``offset`` runs are skipped.
+
+    ``housekeeping`` has the types whose runs only a specific search finds.
+    """
+    criteria = asked.criteria
+    hidden = () if _is_specific(criteria) else housekeeping
+    cells, found = _Cells(criteria, select, hidden), _Found(asked, offset)
     for part in _parts(asked.criteria, select):
         for cell, search, size in cells.searches(part):
             found.add(cell, search, size)
@@ -97,6 +104,20 @@ def select_runs(asked: SelectRuns, offset: int, select: Select) -> SelectedRuns:
         tuple(select(_LISTED_SLOTS, {})),
         tuple(count for count in versions if not types or count.workflow_type in types),
     )
+
+
+def _is_specific(criteria: Criteria) -> bool:
+    """True if the search names what it looks for, rather than only a status or a period."""
+    names = (criteria.types, criteria.id_prefix, criteria.parent, criteria.error_type)
+    return any((*names, criteria.attributes, criteria.bounds, criteria.queue))
+
+
+def _needs_attention(name: str, status: str) -> bool:
+    """True for housekeeping that is listed anyway: a parked run, which ``flowactor status`` counts,
+    and a failed backup, which nothing else would show.
+    """
+    has_failed = status in (RunStatus.FAILED.value, RunStatus.TIMED_OUT.value)
+    return status == RunStatus.PARKED.value or (name == BACKUP_TYPE and has_failed)
 
 
 def _parts(criteria: Criteria, select: Select) -> list[_Part]:
@@ -130,8 +151,9 @@ def _versions(select: Select) -> Iterator[VersionCount]:
 class _Cells:
     """The cells that may have matches, by their types, statuses, versions and flags."""
 
-    def __init__(self, criteria: Criteria, select: Select) -> None:
+    def __init__(self, criteria: Criteria, select: Select, housekeeping: Collection[str]) -> None:
         self._criteria: Final = criteria
+        self._housekeeping: Final = housekeeping
         self._select: Final = select
         self._hidden: Final = {(name, status): n for name, status, n in select(_HIDDEN, {})}
         self._sizes: Final[dict[Cell, dict[int, int]]] = defaultdict(dict)
@@ -149,6 +171,7 @@ class _Cells:
         criteria = self._criteria
         return (
             (name in criteria.types if criteria.types else name not in BUILT_IN_TYPES)
+            and (name not in self._housekeeping or _needs_attention(name, status))
             and (not criteria.statuses or status in criteria.statuses)
             and (not (criteria.failing or criteria.paused) or RunStatus(status).is_open)
         )

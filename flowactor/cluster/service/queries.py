@@ -5,7 +5,7 @@ everything that was acknowledged before the request. Following events needs no p
 that finds no new events sleeps until the next flush.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final, TypeVar
 
@@ -52,6 +52,7 @@ from flowactor.cluster.service.views import (
     run_view,
     with_hold,
     with_lineage,
+    with_successor,
 )
 from flowactor.cluster.user_code import UserCode
 from flowactor.codec import records
@@ -161,8 +162,10 @@ class RunQueries:
             raise NotFound(f"run {summary.workflow_id} has no variable {name!r}; it has: {known}")
         return PayloadAnswer(variables[name])
 
-    async def list_runs(self, asked: ListRuns, reveal: Reveal) -> RunPage:
-        """Return a page of runs, newest first.
+    async def list_runs(
+        self, asked: ListRuns, reveal: Reveal, housekeeping: Collection[str]
+    ) -> RunPage:
+        """Return a page of runs, newest first. ``housekeeping`` is as for ``select_runs``.
 
         Raises:
             InvalidInput: unknown status, or a limit or offset out of range.
@@ -175,27 +178,37 @@ class RunQueries:
             asked.failing,
         )
         found = await self._find(
-            SelectRuns(criteria, asked.limit, REQUEST_NUMBER_MAX), asked.offset
+            SelectRuns(criteria, asked.limit, REQUEST_NUMBER_MAX), housekeeping, asked.offset
         )
         runs = self._with_reasons(found.runs, reveal)
         return RunPage(self._with_steps(runs, reveal) if asked.failing else runs, found.total)
 
-    async def select(self, asked: SelectRuns, reveal: Reveal) -> SelectedRuns:
+    async def select(
+        self, asked: SelectRuns, reveal: Reveal, housekeeping: Collection[str]
+    ) -> SelectedRuns:
         """Return the matching runs after a list position. Raises like ``list_runs``."""
-        found = await self._find(asked)
+        found = await self._find(asked, housekeeping)
         return evolve(found, runs=self._with_steps(self._with_reasons(found.runs, reveal), reveal))
 
-    async def statistics(self, asked: GetStatistics) -> RunStatistics:
+    async def statistics(
+        self, asked: GetStatistics, housekeeping: Collection[str]
+    ) -> RunStatistics:
         """Count the runs of a period. Raises ``InvalidInput`` if the period is not valid."""
         check_period(asked)
-        return await self._read_in_background(partial(compute_statistics, asked))
+        return await self._read_in_background(
+            partial(compute_statistics, asked, housekeeping=housekeeping)
+        )
 
-    async def _find(self, asked: SelectRuns, offset: int = 0) -> SelectedRuns:
+    async def _find(
+        self, asked: SelectRuns, housekeeping: Collection[str], offset: int = 0
+    ) -> SelectedRuns:
         check_selection(asked)
-        found = await self._read_in_background(partial(select_runs, asked, offset))
+        found = await self._read_in_background(
+            partial(select_runs, asked, offset, housekeeping=housekeeping)
+        )
         machine = self._group.machine
         runs = (listed_view(with_hold(machine, run), machine.actors) for run in found.runs)
-        return evolve(found, runs=tuple(runs))
+        return evolve(found, runs=tuple(with_successor(machine, run) for run in runs))
 
     async def _read_in_background(self, job: Callable[[Select], T]) -> T:
         await self._flushed()

@@ -80,7 +80,9 @@ async def run_variable(context: RequestContext, request: Request, body: ReadRunV
 async def list_runs(context: RequestContext, request: Request, body: ListRuns) -> Answer:
     """Return a page of this group's runs, selected by offset."""
     await context.barrier(request)
-    return await context.queries.list_runs(body, context.reveal(request))
+    return await context.queries.list_runs(
+        body, context.reveal(request), context.app.housekeeping_types
+    )
 
 
 async def select_runs(context: RequestContext, request: Request, body: SelectRuns) -> Answer:
@@ -88,13 +90,15 @@ async def select_runs(context: RequestContext, request: Request, body: SelectRun
     if BUILT_IN_TYPES.keys() & body.criteria.types:
         await context.leases.announced()  # the announcement declares queues and schedules
     await context.barrier(request)
-    return await context.queries.select(body, context.reveal(request))
+    return await context.queries.select(
+        body, context.reveal(request), context.app.housekeeping_types
+    )
 
 
 async def statistics(context: RequestContext, request: Request, body: GetStatistics) -> Answer:
     """Return the statistics of this group's runs."""
     await context.barrier(request)
-    return await context.queries.statistics(body)
+    return await context.queries.statistics(body, context.app.housekeeping_types)
 
 
 async def history(context: RequestContext, request: Request, body: GetHistory) -> Answer:

@@ -7,7 +7,7 @@ runs before it.
 
 import json
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 from attrs import evolve
@@ -63,9 +63,12 @@ def check_period(asked: GetStatistics) -> None:
         raise InvalidInput("the period must have a positive length, and lie between 1970 and 2262")
 
 
-def compute_statistics(asked: GetStatistics, select: Select) -> RunStatistics:
-    """Answer from one snapshot of the file."""
-    stored = select_runs(SelectRuns(Criteria(asked.types, actors=False), 0, 0), 0, select)
+def compute_statistics(
+    asked: GetStatistics, select: Select, housekeeping: Collection[str] = ()
+) -> RunStatistics:
+    """Answer from one snapshot of the file. ``housekeeping`` is as for ``select_runs``."""
+    counting = SelectRuns(Criteria(asked.types, actors=False), 0, 0)
+    stored = select_runs(counting, 0, select, housekeeping)
     reader = _Reader(asked, select)
     sizes: dict[str, Counter[RunStatus]] = {}
     for name, status, count in stored.counts:
@@ -105,7 +108,7 @@ class _Reader:
         starts = (self._series(_BY_START, "started_ns", name, status) for status in sizes)
         started, completed = added(starts, self._buckets), ended(RunStatus.COMPLETED)
         failed = ended(RunStatus.FAILED, RunStatus.TIMED_OUT)
-        recent = self._recent(name, recent_max)
+        recent = self._recent(name, recent_max) if sizes[RunStatus.COMPLETED] else ()
         now_open = sum(count for status, count in sizes.items() if status.is_open)
         spans = (self._retention(name, status) for status in sizes if not status.is_open)
         return RunStatistics(

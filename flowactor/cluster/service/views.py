@@ -17,7 +17,7 @@ from flowactor.cluster.protocol.calls import (
 )
 from flowactor.cluster.protocol.family import ChildView, FamilyView, MessageView
 from flowactor.cluster.protocol.repair_views import RepairView
-from flowactor.cluster.protocol.run_views import RunView, StepView
+from flowactor.cluster.protocol.run_views import FORK_STATUSES, RunView, StepView
 from flowactor.codec import records
 from flowactor.codec.sealing import plain_size
 from flowactor.codec.truncation import shortened
@@ -43,6 +43,7 @@ from flowactor.machine.forks.imported import RunDetails
 from flowactor.machine.interaction.promises import token_of
 from flowactor.machine.level import IMPORTS
 from flowactor.machine.messages.kinds import describe_message
+from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep
 from flowactor.workflow import (
     message_of,
@@ -233,6 +234,9 @@ def _heartbeats(machine: Machine, run_id: RunId) -> Iterator[HeartbeatView]:
 
 # -- pauses, delays and forks ---------------------------------------------------------------------
 
+_FORKS_FOLLOWED_MAX: Final = 20
+"""Limits the reads for one run in a list. A run with more forks is only shown as retried."""
+
 
 def with_hold(machine: Machine, view: RunView) -> RunView:
     """Add the run's pause or delay to its view. This reads nothing from disk."""
@@ -254,7 +258,26 @@ def with_lineage(machine: Machine, view: RunView) -> RunView:
         forked_from=machine.lineage.origin_of(view.run_id),
         replaced_by=machine.lineage.successor_of(view.workflow_id, view.run_id),
     )
-    return evolve(view, repair=repair)
+    return with_successor(machine, evolve(view, repair=repair))
+
+
+def with_successor(machine: Machine, view: RunView) -> RunView:
+    """Add what has become of a run that ended without completing. Other runs cost no reads."""
+    lineage, workflow_id = machine.lineage, view.workflow_id
+    if view.status.is_open or view.status is RunStatus.COMPLETED:
+        return view
+    replaced_by = successor = lineage.successor_of(workflow_id, view.run_id)
+    latest, status = view.run_id, ""
+    for _ in range(_FORKS_FOLLOWED_MAX if machine.level >= FORK_STATUSES else 0):
+        fork = machine.find(workflow_id, successor) if successor else None
+        origin = fork and lineage.origin_of(fork.run_id)
+        if not (fork and origin and origin.run_id == latest):
+            break
+        latest, status = fork.run_id, fork.status.value
+        if fork.status is RunStatus.COMPLETED:
+            break
+        successor = lineage.successor_of(workflow_id, latest)
+    return evolve(view, repair=evolve(view.repair, replaced_by=replaced_by), fork_status=status)
 
 
 def details_of(machine: Machine, run: RunSummary) -> RunDetails | None:

@@ -196,10 +196,10 @@ async def test_the_node_works_while_a_list_is_read(tmp_path, monkeypatch):
     """A list that takes long delays neither commits nor flushes, and sees one state."""
     entered, release = threading.Event(), threading.Event()
 
-    def slowly(*arguments):
+    def slowly(*arguments, **options):
         entered.set()
         assert release.wait(30)
-        return select_runs(*arguments)
+        return select_runs(*arguments, **options)
 
     async def count():
         assert await node.client.select().count() == 1

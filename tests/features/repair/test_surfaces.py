@@ -109,6 +109,33 @@ def test_the_dashboard_forks_pauses_and_resumes(node):
 
 
 @pytest.mark.long
+def test_lists_say_what_has_become_of_a_failed_run(node):
+    """It is repaired once its latest fork has completed. A new start only replaces it."""
+    command = Commands(node.address)
+    fail(node, "fixed", "anew")
+    first = node.client.get_handle("fixed").describe().run_id
+    node.client.execute(Line.run, [], id="anew", if_closed="replace")
+    assert "failed, replaced" in command("list", "id_prefix=anew").stdout
+    BROKEN.add("b")
+    second = command.json("retry", "fixed")["run_id"]
+    node.client.get_handle("fixed").wait(30)
+    BROKEN.clear()
+    assert "failed, retried" in command("list", "id_prefix=fixed").stdout
+    third = command.json("retry", "fixed")["run_id"]
+    node.client.get_handle("fixed").result(30)
+    runs = command.json("list", "id_prefix=fixed")["runs"]
+    assert {run["run_id"]: (run.get("replaced_by"), run.get("fork_status")) for run in runs} == {
+        first: (second, "completed"),
+        second: (third, "completed"),
+        third: (None, None),
+    }
+    lines = command("list", "--status", "failed").stdout.splitlines()
+    assert any("failed, repaired" in line and third in line for line in lines)
+    with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+        assert f'run={third}">repaired by run' in visitor.get("/?status=failed").text
+
+
+@pytest.mark.long
 def test_import_reports_each_run_and_goes_on_after_a_refusal(node, tmp_path):
     """A folder with a deleted run, one that is there, an open one, and a damaged file."""
     command = Commands(node.address)
