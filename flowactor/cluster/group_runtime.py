@@ -25,7 +25,7 @@ from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.dispatch import GroupService
 from flowactor.cluster.service.queries import RunQueries
 from flowactor.cluster.user_code import UserCode
-from flowactor.identity import ACTOR_VERSION, NodeId, RunId
+from flowactor.identity import NodeId, RunId
 from flowactor.machine.notices import Notice
 from flowactor.observability.events import Observer
 from flowactor.observability.tracing import SpanRecorder
@@ -93,11 +93,8 @@ class GroupRuntime:
         runner = StepRunner(
             group, observer, steps, calls, self._spans, others.request, step_client, workers
         )
-        runner.cluster = cluster
-        runner.run_by_size = LargeSealing(replica, code).run
-        make = _actor_factory(
-            group, app, node, incarnation, runner, calls, clock, observer, code, cluster
-        )
+        runner.cluster, runner.run_by_size = cluster, LargeSealing(replica, code).run
+        make = _actor_factory(group, app, node, incarnation, runner, calls, clock, observer, code)
         young = YoungRuns(node, app, clock, warm_seconds)
         self.run_actors: Final = self._run_actors(replica, node, make, observer, calls, idle, young)
         self.leases: Final = OwnerLeases(
@@ -122,12 +119,7 @@ class GroupRuntime:
             group=group,
             run_actors=self.run_actors,
             variables=self.variables,
-            queries=RunQueries(
-                group=group,
-                run_actors=self.run_actors,
-                states=replica.states,
-                loan_of=runner.loan_of,
-            ),
+            queries=self._queries(replica, runner),
             leases=self.leases,
             peers=peers,
             spans=self._spans,
@@ -136,6 +128,14 @@ class GroupRuntime:
         )
         self.service: Final = GroupService(context)
         self._connect(replica.callbacks, others)
+
+    def _queries(self, replica: Replica, runner: StepRunner) -> RunQueries:
+        return RunQueries(
+            group=self.group,
+            run_actors=self.run_actors,
+            states=replica.states,
+            loan_of=runner.loan_of,
+        )
 
     def _run_actors(
         self,
@@ -214,7 +214,6 @@ def _actor_factory(
     clock: Clock,
     observer: Observer,
     code: UserCode,
-    cluster: Callable[[], tuple[str, str]],
 ) -> Callable[[RunId], RunActor]:
     def make(run_id: RunId) -> RunActor:
         """Create the actor of an open run, with the definition that the run was started with."""
@@ -230,7 +229,6 @@ def _actor_factory(
             observer=observer,
             side=code,
             call=calls.caller(run_id),
-            origin=cluster()[0] if run.version == ACTOR_VERSION else "",
         )
 
     return make

@@ -102,9 +102,7 @@ def replay_of(group: ExecutionGroup, run_id: RunId, side: UserCode) -> Replay:
     return Replay(rows, actors.rows.page(run_id, b""))
 
 
-def with_state(
-    source: CodeSource, group: ExecutionGroup, side: UserCode, origin: str = ""
-) -> CodeSource:
+def with_state(source: CodeSource, group: ExecutionGroup, side: UserCode) -> CodeSource:
     """Let the code read its rows, if it belongs to a keyed actor."""
     if source.info.version != ACTOR_VERSION:
         return source
@@ -112,7 +110,7 @@ def with_state(
     def read(start: bytes) -> StatePage:
         return group.machine.actors.rows.page(source.info.run_id, start)
 
-    return evolve(source, read_state=side.in_engine(read), origin=origin)
+    return evolve(source, read_state=side.in_engine(read))
 
 
 def source_of(

@@ -109,7 +109,6 @@ class RunActor:
         observer: called when this node's code disagrees with the committed history.
         side: runs the workflow code.
         call: calls it there.
-        origin: the origin of the cluster, for the keys of a keyed actor's steps.
     """
 
     def __init__(
@@ -125,7 +124,6 @@ class RunActor:
         observer: Observer,
         side: UserCode | None = None,
         call: CallUserCode = without_trio,
-        origin: str = "",
     ) -> None:
         self.run_id: Final = run_id
         self.name: Final = f"run {run_id}"
@@ -144,7 +142,7 @@ class RunActor:
         self._is_keyed: Final = run.version == ACTOR_VERSION
         source = None if definition is None else source_of(run, definition, group.sealer, call)
         self._side: Final = side or InlineCode()
-        source = source and with_state(source, group, self._side, origin)
+        source = source and with_state(source, group, self._side)
         self._code: Final = CodeSession(run_id, source, self._side, self)
         if not run.position and self._follows(run):
             self._code.open()  # without activations, there is nothing to replay
@@ -514,6 +512,8 @@ class RunActor:
             may_take=self._may_take,
         )
         if request is not None:
+            if self._is_keyed and (cluster := self._steps.runner.cluster()):
+                request = evolve(request, origin=cluster[0])
             self._code.activate(run, request)
 
     def _may_take(self, run: RunState, size: int) -> bool:

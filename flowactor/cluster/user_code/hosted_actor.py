@@ -67,14 +67,7 @@ class _HostedActor(HostedRun):
 
     def _open(self, first: StatePage) -> None:
         definition, rows = _parts(self._source, first)
-        source = self._source
-        self._actor = ActorInterpreter(
-            definition,
-            source.info,
-            rows,
-            source.call,
-            identity=digest_of(source.origin, source.info.workflow_id),
-        )
+        self._actor = ActorInterpreter(definition, self._source.info, rows, self._source.call)
 
     @property
     def progress(self) -> int:
@@ -104,6 +97,7 @@ class _HostedActor(HostedRun):
     def _activate(self, ticket: Ticket, request: Activate) -> Generator[None, None, Activated]:
         actor, now_ns = self._actor, request.now_ns
         actor.live = True
+        actor.identity = digest_of(request.origin, self._source.info.workflow_id)
         consumed, commands = yield from actor.activate_in_slices(
             now_ns, request.consumed, self._events(request), request.level
         )

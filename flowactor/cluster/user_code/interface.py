@@ -73,6 +73,7 @@ class Activate:
         consumed: ``events`` as the ``Advance`` refers to them.
         last_turn: see ``Interpreter.activate``.
         level: the group's level, for the messages that a keyed actor begins.
+        origin: the origin of the cluster, for the same messages.
     """
 
     now_ns: int
@@ -80,6 +81,7 @@ class Activate:
     events: tuple[RunEvent, ...]
     last_turn: int | None = None
     level: int = 1
+    origin: str = ""
 
 
 @frozen
@@ -203,7 +205,7 @@ OnAnswer = Callable[[Ticket, Answer], None]
 class CodeSource:
     """What the workflow side needs to interpret a run. ``call`` calls the code, and
     ``read_state`` reads the rows of a keyed actor. Requests and answers have values in their stored
-    form, and ``sealer`` converts them for the interpreter. ``origin`` is the cluster's.
+    form, and ``sealer`` converts them for the interpreter.
     """
 
     definition: WorkflowDefinition
@@ -211,7 +213,6 @@ class CodeSource:
     call: CallUserCode
     sealer: Sealer
     read_state: Callable[[bytes], StatePage] | None = None
-    origin: str = ""
 
 
 class RunCode(Protocol):

@@ -133,8 +133,8 @@ def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], boo
 def _repeat(book: ActorBook, fact: Advanced) -> None:
     advance, definition = fact.advance, book.definition
     bounds = (each for each in advance.commands if isinstance(each, BeginMessage | EndMessage))
-    identity, rows = max((each.identity for each in bounds), default=b""), state_rows(book.rows)
-    interpreter = ActorInterpreter(definition, book.info, rows, strict=True, identity=identity)
+    interpreter = ActorInterpreter(definition, book.info, state_rows(book.rows), strict=True)
+    interpreter.identity = max((each.identity for each in bounds), default=b"")
     problem: object = None
     try:
         interpreter.replay(book.current)

@@ -35,10 +35,10 @@ class ActorInterpreter:
     Args:
         rows: the state after the last message that has ended.
         call_user_code, strict: see ``Interpreter``.
-        identity: see ``machine.call_identities``.
 
     Attributes:
         live: see ``Interpreter``.
+        identity: for the messages that it begins; see ``machine.call_identities``.
         begun: how many messages it has begun.
     """
 
@@ -50,9 +50,8 @@ class ActorInterpreter:
         call_user_code: CallUserCode = call_directly,
         *,
         strict: bool = False,
-        identity: bytes = b"",
     ) -> None:
-        self._identity: Final = identity
+        self.identity = b""
         self.live = False
         self.begun = 0
         self._definition: Final = definition
@@ -96,7 +95,7 @@ class ActorInterpreter:
             if self._message or size >= ACTIVATION_BYTES_MAX or counted >= ACTIVATION_COMMANDS_MAX:
                 break
             assert isinstance(item, InboxRef), "messages come through the inbox"
-            identity = self._identity if level >= STABLE_KEYS else b""
+            identity = self.identity if level >= STABLE_KEYS else b""
             begin = BeginMessage(item.number, event, level=level, identity=identity)
             message = self._begin(begin, validates=True)
             try:
