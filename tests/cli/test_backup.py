@@ -156,7 +156,7 @@ def test_the_commands_of_the_page_work(command, starter, s3, tmp_path, monkeypat
     addresses = free_addresses(len(written))
     text = re.sub(r"127\.0\.0\.1:\d+", lambda found: addresses[written.index(found[0])], text)
     steps = commands_in(text)
-    assert len(steps) == 13
+    assert len(steps) == 14
     with ExitStack() as stack:
 
         def start(*options):

@@ -14,7 +14,7 @@ from flowactor.errors import FlowactorError, NotFound, Unavailable
 from flowactor.stores import objects, open_store, read_object
 from flowactor.workflow import encode_failure
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.processes]
 
 PAGE = (200, "text/html", b"<html><body>Back soon</body></html>")
 OUTAGES = {
