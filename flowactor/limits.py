@@ -215,9 +215,31 @@ EXPANDED_ELEMENTS_MAX: Final = 65_536
 lists. ``range(10**9)`` takes 20 bytes, and its list 40 GB.
 """
 COLLECTIONS_MAX: Final = 1_000_000
-"""Lists, maps and objects in a caller's value or frame. An empty list takes one byte, and 140 bytes
-while it is decoded.
+"""Lists, maps and objects in a caller's value or frame, weighted by ``MAP_WEIGHT``. An empty list
+takes one byte, and 140 bytes while it is decoded.
 """
+MAP_WEIGHT: Final = 3
+"""A small map or object takes as much memory as this many lists."""
+JSON_VALUES_MAX: Final = 1_200_000
+"""Values in a caller's JSON. Only small integers could be more and still fit a payload."""
+FRAME_ITEMS_MAX: Final = 2_000_000
+"""Items in a client's frame. Only the history in a fork or an import has very many."""
+WORKER_FRAME_ITEMS_MAX: Final = 600_000
+"""Items in a worker's frame. That is more than the bytes of ``FRAME_BYTES_TARGET``."""
+DESCRIPTION_ITEMS_MAX: Final = 50_000
+"""Items in a caller's description of types. A class with 20 fields takes about 50."""
+EQUAL_HASHES_MAX: Final = 64
+"""Different keys with the same hash in a caller's value. A dict needs quadratic time for them."""
+FIELDS_MAX: Final = 2_000_000
+"""Fields of all objects in a caller's value, with their defaults. Fewer would fill a payload."""
+WORK_MIN: Final = 300_000
+WORK_PER_ITEM: Final = 50
+WORK_MAX: Final = 8_000_000
+"""The units of work (see ``codec.input_work``) that a caller's value may cost: a fixed allowance,
+more for each of its items, and a limit for both together.
+"""
+NUMBER_BITS_MAX: Final = 16_384
+"""A caller's integer that may be converted to a decimal, which takes quadratic time."""
 EXPONENT_MAX: Final = 400
 """The exponent of a caller's number that may be converted to an integer or a fraction. Every float
 fits, and ``1e999999999`` would take 400 MB.

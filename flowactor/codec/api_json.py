@@ -10,7 +10,6 @@ import functools
 import json
 import math
 import re
-import sys
 import typing
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -20,14 +19,16 @@ from typing import Any, Final
 
 from cbor2 import CBORTag
 
-from flowactor.codec import model_json, payloads
+from flowactor.codec import bounded_models, model_json, payloads
 from flowactor.codec.cbor import load_one
 from flowactor.codec.compact_form import expanded, may_have_short_models
 from flowactor.codec.declared_classes import classes_in, declare
 from flowactor.codec.description_envelope import split_description
 from flowactor.codec.descriptions import is_unchanged
-from flowactor.codec.json_numbers import JsonNumber, numbers_for_decimals
+from flowactor.codec.input_work import FAILED_ATTEMPT
+from flowactor.codec.json_numbers import JsonNumber, numbers_for_decimals, with_plain_floats
 from flowactor.codec.merged_keys import merged_keys
+from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_converters import CONVERTERS, has_converter
 from flowactor.codec.payload_decoder import Decode, Reader, from_wire
 from flowactor.codec.payload_encoder import to_wire
@@ -49,6 +50,7 @@ from flowactor.codec.payload_types import (
     inside,
     is_any,
     is_fielded,
+    is_flat,
     is_model,
     is_named_tuple,
     is_typed_dict,
@@ -328,6 +330,7 @@ class _ApiReader(Reader):
             return super().first_fit(value, members, hint)
         complaints, models = [], []
         for member in members:
+            CALL.work.spend(2 * FAILED_ATTEMPT)
             try:
                 made = self.hook(member)(value, member)
             except Exception as error:  # noqa: BLE001  # runs users' validators
@@ -347,8 +350,8 @@ class _ApiReader(Reader):
         except Exception as error:  # noqa: BLE001  # runs users' validators
             mismatch = first_mismatch(error)
         try:
-            plain = from_json_form(json.loads(key))
-        except ValueError:
+            plain = from_json_form(with_plain_floats(payloads.parse_json(key, "a key")))
+        except InvalidInput:
             raise mismatch from None
         return super().key(plain, hint) if hint not in BUILTIN else super().key(key, hint)
 
@@ -404,8 +407,7 @@ def _for_pydantic(cls: Any, hint: Any, value: Any) -> Any:
     if _is_strict(cls):
         check_model_input(cls, value)
         with suppress(Exception):  # the model names the mistake
-            adapter = sys.modules["pydantic"].TypeAdapter(hint)
-            return adapter.validate_json(json.dumps(value), strict=True)
+            return bounded_models.validate_strict_json(hint, json.dumps(value))
     return value
 
 
@@ -433,7 +435,7 @@ def _has_type(plain: Any, is_chosen: Callable[[Any], bool] = lambda _: True) -> 
     if isinstance(plain, CBORTag):
         return is_chosen(plain.value[0]) or _has_type(plain.value[1], is_chosen)
     parts = plain.values() if isinstance(plain, dict) else plain if type(plain) is list else ()
-    return any(_has_type(part, is_chosen) for part in parts)
+    return not is_flat(parts) and any(_has_type(part, is_chosen) for part in parts)
 
 
 def _is_class_name(name: Any) -> bool:

@@ -7,19 +7,24 @@ It also refuses the CBOR tags with which a few bytes can stand for a large value
 """
 
 import io
+import re
 import sys
 from typing import Any, Final, NoReturn
 
 import cbor2
 
-from flowactor.limits import COLLECTIONS_MAX
+from flowactor.codec.payload_context import CALL
 
 if sys.version_info >= (3, 15):
     FrozenMap = frozendict  # noqa: F821  # cbor2 uses the builtin type where there is one
 else:
     FrozenMap = cbor2.frozendict
 
+HARMLESS_BYTES: Final = 2048
+"""Input of this size is cheap to decode, whatever it contains."""
+
 _OPENS_NOTHING: Final = bytes([*range(0x80), *range(0xE0, 0x100)])
+_LONG_INTEGER: Final = re.compile(rb"[\xc2\xc3][\x59-\x5f]")
 _PAIR: Final = b"\x82"
 _MARK: Final = b"one item"
 _MARK_BYTES: Final = cbor2.dumps(_MARK)
@@ -53,8 +58,10 @@ def load_one(data: bytes, *, depth_max: int, immutable: bool = False) -> Any:
     """
     if data and _SIZES.get(data[0]) == len(data):
         return cbor2.loads(data)
+    if len(data) > HARMLESS_BYTES and CALL.work:
+        CALL.work.check_bytes(data)
     if data.endswith(_MARK_BYTES):
-        return _load_slowly(data, depth_max, immutable=immutable)
+        return load_unchecked(data, depth_max, immutable=immutable)
     # Decode the item as the first half of a pair whose second half is a fixed mark. This is three
     # times as fast as asking a file object for the decoder's position.
     item, mark = cbor2.loads(
@@ -74,29 +81,13 @@ def count_opening_bytes(data: bytes) -> int:
     return len(data.translate(None, _OPENS_NOTHING))
 
 
-def has_too_many_collections(data: bytes) -> bool:
-    """True if ``data`` has more than ``COLLECTIONS_MAX`` arrays and maps. It decodes nothing, and
-    leaves it to the decoder to refuse malformed bytes.
-    """
-    if len(data) <= COLLECTIONS_MAX or count_opening_bytes(data) <= COLLECTIONS_MAX:
-        return False
-    at, count, end = 0, 0, len(data)
-    while at < end and count <= COLLECTIONS_MAX:
-        head = data[at]
-        number, at = head & 0x1F, at + 1
-        if 24 <= number <= 27:  # the number is in the next 1, 2, 4 or 8 bytes
-            size = 1 << (number - 24)
-            number, at = int.from_bytes(data[at : at + size]), at + size
-        elif number > 27:  # the item has no length: its parts follow, up to a stop byte
-            number = 0
-        if 0x40 <= head < 0x80:  # a string
-            at += number
-        elif 0x80 <= head < 0xC0:
-            count += 1
-    return count > COLLECTIONS_MAX
+def may_have_long_integer(data: bytes) -> bool:
+    """False if ``data`` has no integer with so many digits that Python refuses to print it."""
+    return _LONG_INTEGER.search(data) is not None
 
 
-def _load_slowly(data: bytes, depth_max: int, *, immutable: bool) -> Any:
+def load_unchecked(data: bytes, depth_max: int, *, immutable: bool) -> Any:
+    """Like ``load_one``, but slower, and without the limits of ``CALL.work``."""
     file = io.BytesIO(data)
     item = cbor2.load(
         file,

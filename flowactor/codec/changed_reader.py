@@ -34,7 +34,8 @@ from flowactor.codec.descriptions import (
     outline,
     outline_of,
 )
-from flowactor.codec.payload_context import DESCRIBED_VALUES, level_in_effect
+from flowactor.codec.input_work import size_of
+from flowactor.codec.payload_context import CALL, DESCRIBED_VALUES, level_in_effect
 from flowactor.codec.payload_converters import CONVERTERS, has_converter, is_converted
 from flowactor.codec.payload_decoder import Decode, Reader
 from flowactor.codec.payload_fields import cattrs_overrides
@@ -81,6 +82,7 @@ _ARRAY_CLASSES: Final[dict[str, type]] = {
     "deque": collections.deque,
 }
 _MODEL_PARTS: Final = 4
+_PART_UNITS: Final = 10
 _PATH_CLASS: Final = type(pathlib.Path())
 
 
@@ -209,6 +211,8 @@ class _Part:
         self._stored: Final = stored
         self._reading: Final[Reading] = stored.reading
         self.plain, self.old, self.label = stored.plain, stored.type, ""
+        if work := CALL.work:  # the caller has chosen the description, too
+            work.spend(_PART_UNITS + size_of(self.old))
         if type(self.old) is list and self.old[0] == "union":
             self._choose_member(self.old[1:])
         self.name, self.body = "", self.plain
@@ -229,6 +233,8 @@ class _Part:
             self.old = self._resolved(self.old)
             if self.name in types.by_name and getattr(self.old, "name", "") != self.name:
                 self.old = types.by_name[self.name]
+            if work and type(self.old) is StoredClass:
+                work.spend(self.old.size // 4)
             if self._kind(self.old) == ENUM and self.name != self.old.name:
                 self.name, self.body = "", self.plain  # the name is the type of the member's value
 

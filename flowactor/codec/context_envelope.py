@@ -32,6 +32,8 @@ _HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps("fa.context")
 _PAIR: Final = b"\x82"
 _TWO_BYTES: Final = b"\x42"
 _TAIL_BYTES: Final = 3
+_JSON_PER_BYTE: Final = 6
+"""JSON may escape each byte of a string."""
 _SEPARATOR: Final = "\x1e"
 _MALFORMED: Final = "the context is malformed: it must map names to strings"
 
@@ -125,6 +127,8 @@ def split_json(text: str) -> tuple[str, Context]:
     if not has_context(text):
         return text, NO_CONTEXT
     first, _, arguments = text[1:].partition(_SEPARATOR)
+    if len(first) > _JSON_PER_BYTE * MERGED_CONTEXT_BYTES_MAX:
+        _check_size(len(first))
     try:
         return arguments, _checked(json.loads(first))
     except (ValueError, RecursionError):

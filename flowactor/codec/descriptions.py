@@ -35,9 +35,11 @@ import attrs
 import cbor2
 from attrs import frozen
 
-from flowactor.codec.cbor import load_one
+from flowactor.codec.cbor import load_one, load_unchecked
 from flowactor.codec.class_changes import Names, names_of
 from flowactor.codec.description_envelope import tail_of
+from flowactor.codec.input_shape import excess_in_payload
+from flowactor.codec.input_work import size_of
 from flowactor.codec.payload_converters import has_converter
 from flowactor.codec.payload_fields import descriptor_fields, field_hints, layout_of
 from flowactor.codec.payload_forms import DEPTH_MAX
@@ -69,6 +71,7 @@ from flowactor.codec.payload_types import (
     type_name,
 )
 from flowactor.lazy_annotations import read_annotations
+from flowactor.limits import DESCRIPTION_ITEMS_MAX
 
 OBJECT: Final = "object"
 MODEL: Final = "model"
@@ -81,6 +84,7 @@ PATH: Final = "Path"
 _COMPRESSED_FROM_BYTES: Final = 512
 _BYTES_MAX: Final = 1 << 20
 """The limit for a description after decompression. A caller may have chosen its bytes."""
+_SMALL_BYTES: Final = 16 * 1024
 _CLASSES_MAX: Final = 2000
 """Ends the description of a generic class that refers to itself with ever longer arguments."""
 _CACHE_MAX: Final = 4096
@@ -275,7 +279,7 @@ def hints_by_field(hint: Any) -> dict[str, Any]:
 # -- reading a description ------------------------------------------------------------------------
 
 
-@frozen
+@frozen(slots=False)
 class StoredClass:
     """A class as it was when a value was written. ``fields`` is as in the module's docstring."""
 
@@ -283,6 +287,11 @@ class StoredClass:
     name: str
     fields: Mapping[str, Any]
     names: Names
+
+    @functools.cached_property
+    def size(self) -> int:
+        """The number of its names, which bounds the work of comparing it with a class."""
+        return size_of((self.fields, self.names.other, self.names.removed))
 
 
 @frozen
@@ -295,18 +304,48 @@ class StoredTypes:
     by_name: Mapping[str, StoredClass]
 
 
-@functools.lru_cache(64)
 def stored_types(tail: bytes) -> StoredTypes:
     """Parse the tail of a described payload.
 
     Raises:
         TypeMismatch: it is malformed.
     """
+    small = _parsed_if_small(tail) if len(tail) <= _SMALL_BYTES else None
+    return small or _parsed_large(tail)
+
+
+def excess_in_description(tail: bytes) -> str:
+    """Why a caller's description is too expensive to parse, or ""."""
+    return (_excess_cached if len(tail) <= _SMALL_BYTES else _excess_cached.__wrapped__)(tail)
+
+
+@functools.lru_cache(256)
+def _excess_cached(tail: bytes) -> str:
+    if reason := excess_in_payload(tail, DESCRIPTION_ITEMS_MAX):
+        return reason
+    return excess_in_payload(_uncompressed(tail), DESCRIPTION_ITEMS_MAX)
+
+
+def _uncompressed(tail: bytes) -> bytes:
+    """The description in a tail; empty if that is malformed."""
     try:
-        data, _ = load_one(tail, depth_max=2)
+        data: bytes = load_unchecked(tail, 2, immutable=False)[0]
         if not data.startswith(_ARRAY_OF_THREE):
             data = zlib.decompressobj().decompress(data, _BYTES_MAX)
-        root, entries, named = load_one(data[:_BYTES_MAX], depth_max=DEPTH_MAX)
+        return data[:_BYTES_MAX]
+    except Exception:  # noqa: BLE001  # cbor2 raises errors of many types on malformed input
+        return b""
+
+
+@functools.lru_cache(64)
+def _parsed_if_small(tail: bytes) -> StoredTypes | None:
+    """A short tail can stand for a description of several megabytes, so few of those are kept."""
+    return _parsed(tail) if len(_uncompressed(tail)) <= _SMALL_BYTES else None
+
+
+def _parsed(tail: bytes) -> StoredTypes:
+    try:
+        root, entries, named = load_one(_uncompressed(tail), depth_max=DEPTH_MAX)
         classes = tuple(
             StoredClass(kind, name, fields, Names(fields.keys(), *declared))
             for kind, name, fields, *declared in entries
@@ -315,6 +354,9 @@ def stored_types(tail: bytes) -> StoredTypes:
         return StoredTypes(root, classes, tuple(map(str, named)), by_name)
     except Exception:  # noqa: BLE001  # cbor2 raises errors of many types on malformed input
         raise TypeMismatch("the description of its types is malformed") from None
+
+
+_parsed_large: Final = functools.lru_cache(4)(_parsed)
 
 
 def outline(stored: Any, types: StoredTypes) -> Any:

@@ -10,7 +10,7 @@ from typing import Any, Final, Self
 from cbor2 import CBORTag
 
 from flowactor.codec.payload_fields import layout_of
-from flowactor.codec.payload_types import TypeMismatch, is_fielded, is_model
+from flowactor.codec.payload_types import BUILTIN, TypeMismatch, is_fielded, is_model
 
 _ARE_DECIMALS: Final = ContextVar("numbers are decimals", default=True)
 
@@ -69,12 +69,15 @@ def with_plain_floats(value: Any) -> Any:
     changed in place.
     """
     kind: Any = type(value)
+    if kind in BUILTIN:
+        return value
     if kind is JsonNumber:
         return float(value)
     if kind is CBORTag:
         return CBORTag(value.tag, with_plain_floats(value.value))
     if isinstance(value, dict | list | deque):
-        for key, item in list(value.items() if isinstance(value, dict) else enumerate(value)):
+        items: Any = value.items() if isinstance(value, dict) else enumerate(value)
+        for key, item in [each for each in items if type(each[1]) not in BUILTIN]:
             if (plain := with_plain_floats(item)) is not item:
                 value[key] = plain
     elif isinstance(value, tuple | set | frozenset):

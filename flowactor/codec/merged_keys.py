@@ -50,7 +50,8 @@ def _parts(given: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
     """The path, the JSON and the converted value of each item or field."""
     if isinstance(given, list):
         if isinstance(value, list | tuple | deque) and len(value) == len(given):
-            yield from ((f"[{at}]", given[at], item) for at, item in enumerate(value))
+            nested = (x for x in enumerate(value) if type(given[x[0]]) in (dict, list))
+            yield from ((f"[{at}]", given[at], item) for at, item in nested)
     elif not isinstance(given, dict):
         return
     elif isinstance(value, Mapping):

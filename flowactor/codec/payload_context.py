@@ -65,6 +65,7 @@ class _Call(threading.local):
         refusal: why that value must be refused, even if the error was caught on the way, as a union
             does when it tries its next member.
         elements: how many elements the ranges and networks in that value stand for.
+        work: the ``input_work.Work`` of a value that has limits, else None.
         named: the classes whose names the encoder has written, because no hint names them.
         doubts: see ``class_changes.collecting_doubts``.
         in_attributes: the encoder is inside an attribute that is not a field.
@@ -75,6 +76,7 @@ class _Call(threading.local):
     source = ""
     refusal = ""
     elements = 0
+    work: Any = None
     named: frozenset[type] = frozenset()
     doubts: list[str] | None = None
     in_attributes = False

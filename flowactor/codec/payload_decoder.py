@@ -20,6 +20,7 @@ from cbor2 import CBORTag
 
 from flowactor.codec import numpy_values
 from flowactor.codec.declared_classes import declare
+from flowactor.codec.input_work import FAILED_ATTEMPT
 from flowactor.codec.json_numbers import (
     JsonNumber,
     is_for_decimal,
@@ -96,6 +97,7 @@ from flowactor.codec.payload_types import (
     is_any,
     is_enum,
     is_fielded,
+    is_flat,
     is_foreign,
     is_instance,
     is_mapping,
@@ -137,7 +139,19 @@ def _from_base64(text: str) -> bytes:
 def _items(value: Any, hint: Any) -> Any:
     if not isinstance(value, ARRAYS):
         raise expected(describe(hint), value)
-    return value
+    return _counted(value)
+
+
+def _counted(collection: Any) -> Any:
+    """Return a collection whose items are about to be read."""
+    if work := CALL.work:
+        work.spend(len(collection) + 1)
+    return collection
+
+
+def _count_object(fields: int) -> None:
+    if work := CALL.work:
+        work.count_fields(fields)
 
 
 def _tagged_collection(value: Any, hint: Any) -> Any:
@@ -279,8 +293,9 @@ class Reader:
         if kind in BUILTIN or kind in TEXTS:
             return value
         if isinstance(value, ARRAYS):
-            return [self.any(item) for item in value]
+            return list(value) if is_flat(_counted(value)) else [self.any(item) for item in value]
         if kind is dict or (kind is not CBORTag and isinstance(value, Mapping)):
+            _counted(value)
             return {
                 key if type(key) is str else check_hashing(self.any(key)): self.any(item)
                 for key, item in value.items()
@@ -395,7 +410,7 @@ class Reader:
             _cattrs_detailed_validation=True,
             **lazy,
         )
-        has_code = needs_check(cls)
+        has_code, field_count = needs_check(cls), len(layout_of(cls).fields)
 
         def decode(value: Any, _: Any) -> Any:
             if isinstance(value, CBORTag):
@@ -409,13 +424,16 @@ class Reader:
                     return self.hook(found)(value, found)
             if not isinstance(value, Mapping):
                 raise expected(type_name(cls), value)
-            value = dict(value)
+            value = dict(_counted(value))
             if has_code:
                 check_constructor(cls, value.keys() - others)
             if not (self.json and others):
-                return read(value, hint)
+                made = read(value, hint)
+                _count_object(field_count)
+                return made
             given = self.fields({x: value.pop(x) for x in others & value.keys()}, others_hints)
             made = read(value, hint)
+            _count_object(field_count)
             for name, field in given.items():
                 object.__setattr__(made, name, field)
             return made
@@ -450,7 +468,7 @@ class Reader:
                 raise TypeMismatch(f"{name} has no field {min(unknown, key=repr)!r}")
             if missing := required - value.keys():
                 raise TypeMismatch(f"the field {min(missing)!r} is missing")
-            return self.fields(value, hints)
+            return self.fields(_counted(value), hints)
 
         return decode
 
@@ -516,13 +534,16 @@ class Reader:
             made = _tagged_collection(value, hint) or build
             result = []
             for index, item in enumerate(_items(untagged(value, made.__name__), hint)):
+                if type(item) is element and element in (str, int, float):
+                    result.append(item)
+                    continue
                 try:
                     result.append(hook(item, element))
                 except Exception as error:  # noqa: BLE001  # runs users' validators
                     raise inside(f"[{index}]", error) from None
             if made is list:
                 return result
-            return made(map(check_hashing, result) if CALL.source and made in SETS else result)
+            return made(map(check_hashing, result) if CALL.work and made in SETS else result)
 
         return decode
 
@@ -575,7 +596,7 @@ class Reader:
             if hook is None:
                 hook = self.hook(value_hint)
             result = {}
-            for key, item in value.items():
+            for key, item in _counted(value).items():
                 try:
                     result[self.key(key, key_hint)] = hook(item, value_hint)
                 except Exception as error:  # noqa: BLE001  # runs users' validators
@@ -588,9 +609,10 @@ class Reader:
         """Decode a key of a mapping. JSON keys are text, so numbers and booleans are parsed."""
         if self.json and hint in (int, float, bool):
             try:
-                return {"true": True, "false": False}[key] if hint is bool else hint(key)
+                parsed = {"true": True, "false": False}[key] if hint is bool else hint(key)
             except (ValueError, KeyError):
                 raise expected(hint.__name__, key) from None
+            return check_hashing(parsed)
         if hint is str and type(key) is str:
             return key
         return check_hashing(self.hook(hint)(key, hint))
@@ -631,6 +653,8 @@ class Reader:
                 return self.hook(member)(value, member)
             except Exception as error:  # noqa: BLE001  # runs users' validators
                 complaint = first_mismatch(error)
+            if work := CALL.work:
+                work.spend(FAILED_ATTEMPT)
         if complaint is not None and len(members) == 1:
             raise complaint
         raise expected(describe(hint), value)
@@ -708,6 +732,7 @@ class Reader:
             check_constructor(cls, values)
         check_rebuild(cls, values)
         made = rebuild(cls, values, initialize=initialize)
+        _count_object(len(layout_of(cls).fields))
         if attributes is not None:
             set_attributes(made, self.any(attributes))
         return made
@@ -745,7 +770,7 @@ class Reader:
                 content = self.any(_items(rest["items"], cls))
             else:
                 content = self.hook(inner)(first, inner)
-            if CALL.source:
+            if CALL.work:
                 _check_content(base, content)
             if cls in (dict, list, tuple, set, frozenset):
                 return content if type(content) is cls else cls(content)
@@ -770,7 +795,7 @@ def _registered(name: str, hint: Any) -> Converter:
 
 def _check_content(base: type, content: Any) -> None:
     """Call this before a builtin or its subclass is filled with a caller's ``content``."""
-    if type(content) not in (*BUILTIN, dict, list, tuple):
+    if CALL.source and type(content) not in (*BUILTIN, dict, list, tuple):
         refuse(f"the content of a {base.__name__} is malformed")
     if base in SETS:
         for item in content:

@@ -16,18 +16,19 @@ import re
 import sys
 import types
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 
 import attrs
 
 from flowactor.codec.declared_classes import classes_in, is_declared, was_sent
+from flowactor.codec.input_work import Work, WorkExceeded
 from flowactor.codec.key_methods import only_reads_fields
 from flowactor.codec.payload_context import CALL
 from flowactor.codec.payload_fields import layout_of
 from flowactor.codec.payload_types import BUILTIN, TypeMismatch, is_fielded, is_model, type_name
-from flowactor.limits import EXPANDED_ELEMENTS_MAX, EXPONENT_MAX
+from flowactor.limits import EXPANDED_ELEMENTS_MAX, EXPONENT_MAX, NUMBER_BITS_MAX
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -42,6 +43,7 @@ _LIBRARIES: Final = frozenset(
 )
 """Packages that implement value classes. Their methods are not code of the class."""
 _LAZY: Final = (range, ipaddress.IPv4Network, ipaddress.IPv6Network)
+_SMALL: Final = frozenset({str, bytes, float, bool, types.NoneType})
 _COLLECTIONS: Final = (list, tuple, set, frozenset, collections.deque)
 _EXPONENT: Final = re.compile(r"\s*[-+]?[\d_.]+[eE][-+]?([\d_]+)\s*")
 
@@ -71,7 +73,7 @@ def from_caller(source: str, decode: Callable[[*Ts], T], /, *args: *Ts) -> T:
     before = call.source, call.refusal, call.elements
     call.source, call.refusal, call.elements = source, "", 0
     try:
-        value = decode(*args)
+        value = with_work_limit(decode, *args)
         if call.refusal:
             raise TypeMismatch(call.refusal)  # noqa: TRY301
     except TypeMismatch as error:
@@ -81,6 +83,24 @@ def from_caller(source: str, decode: Callable[[*Ts], T], /, *args: *Ts) -> T:
     finally:
         call.source, call.refusal, call.elements = before
     return value
+
+
+def with_work_limit(decode: Callable[[*Ts], T], /, *args: *Ts) -> T:
+    """Call ``decode`` with the limits of ``input_work`` for a value that is among ``args``.
+
+    Raises:
+        TypeMismatch: a limit was exceeded.
+    """
+    call = CALL
+    if call.work:
+        return decode(*args)
+    call.work = Work(args)
+    try:
+        return decode(*args)
+    except WorkExceeded as error:
+        raise TypeMismatch(str(error)) from None
+    finally:
+        call.work = None
 
 
 def refuse(text: str) -> NoReturn:
@@ -152,9 +172,18 @@ def check_hashing(value: T, *also: str) -> T:
     """Return ``value``, which is about to be hashed and compared, as keys are. ``also`` names
     other methods that will be called for it and its parts.
     """
+    if type(value) is not str and (work := CALL.work):
+        _check_key_code(value, *also)
+        if not also:
+            with suppress(TypeError):  # whoever hashes it reports that
+                work.count_key(value)
+    return value
+
+
+def _check_key_code(value: Any, *also: str) -> None:
     cls: Any = type(value)
     if cls in BUILTIN or not CALL.source:
-        return value
+        return
     _permit(cls, _key_code(cls) or _own_method(cls, also))
     parts: Iterable[Any] = ()
     if is_fielded(cls):
@@ -166,8 +195,7 @@ def check_hashing(value: T, *also: str) -> T:
     elif isinstance(value, (dict, *_COLLECTIONS)):
         parts = _items_of(value)
     for part in parts:
-        check_hashing(part, *also)
-    return value
+        _check_key_code(part, *also)
 
 
 @functools.cache
@@ -259,7 +287,7 @@ def _is_builtin_type(factory: Any) -> bool:
 @functools.cache
 def _model_code(model: type) -> str | None:
     """The code that Pydantic calls for a model, also for the classes of its fields."""
-    for node in _schema_nodes(getattr(model, "__pydantic_core_schema__", None), set()):
+    for node in schema_nodes(getattr(model, "__pydantic_core_schema__", None), set()):
         if node.get("custom_init"):
             return "__init__"
         factory = node.get("default_factory")
@@ -285,7 +313,8 @@ def _class_code(cls: Any) -> str | None:
     return _own_method(cls, (*hooks, "__getattr__", *OBJECT_HOOKS))
 
 
-def _schema_nodes(schema: Any, seen: set[int]) -> Iterator[dict[str, Any]]:
+def schema_nodes(schema: Any, seen: set[int]) -> Iterator[dict[str, Any]]:
+    """The parts of a Pydantic core schema that are used for validation."""
     if id(schema) in seen:
         return
     seen.add(id(schema))
@@ -294,10 +323,10 @@ def _schema_nodes(schema: Any, seen: set[int]) -> Iterator[dict[str, Any]]:
             yield schema
             schema = {k: x for k, x in schema.items() if k not in ("serialization", "metadata")}
         for part in schema.values():
-            yield from _schema_nodes(part, seen)
+            yield from schema_nodes(part, seen)
     elif isinstance(schema, list | tuple):
         for part in schema:
-            yield from _schema_nodes(part, seen)
+            yield from schema_nodes(part, seen)
 
 
 # -- small values that stand for large ones -------------------------------------------------------
@@ -307,7 +336,7 @@ def check_expansion(value: T) -> T:
     """Return ``value``, whose parts are about to be converted to lists or integers."""
     if not CALL.source:
         return value
-    for part in _leaves(value):
+    for part in _leaves(value, _SMALL):
         if isinstance(part, _LAZY):
             CALL.elements += _length(part)
             if CALL.elements > EXPANDED_ELEMENTS_MAX:
@@ -317,6 +346,8 @@ def check_expansion(value: T) -> T:
                 )
         elif isinstance(part, decimal.Decimal) and abs(part.adjusted()) > EXPONENT_MAX:
             refuse(f"a Decimal in this place may have an exponent of at most {EXPONENT_MAX}")
+        elif type(part) is int and part.bit_length() > NUMBER_BITS_MAX:
+            refuse(f"an integer in this place may have at most {NUMBER_BITS_MAX} bits")
     return value
 
 
@@ -349,19 +380,26 @@ def _length(lazy: Any) -> int:
     return count
 
 
-def _leaves(value: Any) -> Iterator[Any]:
-    """The parts of a value that are not collections."""
+def _leaves(value: Any, ignored: Collection[object] = ()) -> Iterator[Any]:
+    """The parts of a value that are not collections, and not of the ``ignored`` types."""
     waiting = [value]
     while waiting:
         item = waiting.pop()
-        if isinstance(item, (dict, *_COLLECTIONS)):
-            waiting.extend(_items_of(item))
-        else:
+        if type(item) is int or not isinstance(item, (dict, *_COLLECTIONS)):
             yield item
+            continue
+        items = _items_of(item)
+        kinds = set(map(type, items))
+        if kinds == {int}:  # only the extremes matter to the callers
+            waiting += (min(items), max(items))
+        elif not kinds.issubset(ignored):
+            waiting += [each for each in items if type(each) not in ignored]
 
 
-def _items_of(collection: Any) -> Iterable[Any]:
+def _items_of(collection: Any) -> Collection[Any]:
     """The elements, or the keys and values. Calls no method of a subclass."""
+    if type(collection) is list:
+        return collection
     if isinstance(collection, dict):
         return (*dict.keys(collection), *dict.values(collection))
     base: Any = next(base for base in _COLLECTIONS if isinstance(collection, base))

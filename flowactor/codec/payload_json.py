@@ -14,7 +14,7 @@ from flowactor.codec.payload_forms import (
     is_annotated,
     reordered,
 )
-from flowactor.codec.payload_types import BUILTIN, TEXTS, object_in
+from flowactor.codec.payload_types import BUILTIN, TEXTS, is_flat, object_in
 
 _TYPE_KEY: Final = "$type"
 """Tag 27 in JSON: ``{"$type": name, ...fields}`` or ``{"$type": name, "$value": x}``."""
@@ -24,7 +24,7 @@ VALUE_KEY: Final = "$value"
 def from_json_form(value: Any) -> Any:
     """Convert JSON to the wire form. ``{"$type": name, ...}`` is an object with a type name."""
     if isinstance(value, list):
-        return [from_json_form(item) for item in value]
+        return list(value) if is_flat(value) else [from_json_form(item) for item in value]
     if isinstance(value, dict):
         inner = {key: from_json_form(item) for key, item in value.items() if key != _TYPE_KEY}
         if _TYPE_KEY not in value:
@@ -39,7 +39,7 @@ def without_types(plain: Any) -> Any:
     if isinstance(plain, CBORTag):
         return without_types(plain.value[1])
     if isinstance(plain, list):
-        return [without_types(item) for item in plain]
+        return list(plain) if is_flat(plain) else [without_types(item) for item in plain]
     if isinstance(plain, dict):
         return {key: without_types(item) for key, item in plain.items()}
     return plain

@@ -65,12 +65,17 @@ def _bytearray(plain: Any) -> bytearray:
     return bytearray(plain)
 
 
+_WIDE_RANGE: Final = re.compile(r"-(?:[^\x00-\u0fff]|\\[uUN])")
+
+
 def _pattern(plain: Any) -> re.Pattern[Any]:
     source, flags = plain[0], 0 if len(plain) == 1 else plain[1]
     if CALL.source and (len(source) > PATTERN_CHARACTERS_MAX or flags & re.DEBUG):
         raise TypeMismatch(
             f"a pattern may have at most {PATTERN_CHARACTERS_MAX} characters, and not re.DEBUG"
         )
+    if CALL.work:  # the compiler visits every character of a range
+        CALL.work.spend(3 * len(source) + 10_000 * len(_WIDE_RANGE.findall(str(source))))
     return re.compile(source, flags)
 
 

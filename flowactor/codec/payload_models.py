@@ -6,7 +6,9 @@ from typing import Any, Final
 
 from cbor2 import CBORTag
 
+from flowactor.codec import bounded_models
 from flowactor.codec.class_changes import with_current_names
+from flowactor.codec.input_work import FAILED_ATTEMPT, MODEL_FIELDS
 from flowactor.codec.json_numbers import with_plain_floats
 from flowactor.codec.payload_context import CALL, DESCRIBED_VALUES, FAITHFUL_VALUES, level_in_effect
 from flowactor.codec.payload_forms import (
@@ -30,6 +32,9 @@ from flowactor.limits import LEVEL
 
 Hook = Callable[[Any], Callable[[Any], Any]]
 
+_ERRORS_MAX: Final = 20_000
+"""Pydantic can only list all of its errors, and each takes a kilobyte."""
+_ERROR_UNITS: Final = 10
 _SET: Final = "__pydantic_fields_set__"
 _EXTRA: Final = "__pydantic_extra__"
 _PRIVATE: Final = "__pydantic_private__"
@@ -128,6 +133,8 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
         or cls.__private_attributes__.keys() - (private or {}).keys()
     ):
         check_validation(cls)
+        if CALL.work:
+            CALL.work.count_fields(MODEL_FIELDS + len(declared))
         newest = cls.model_construct(**values)
         missing = [name for name in declared if not hasattr(newest, name)]
         if missing:
@@ -213,11 +220,14 @@ def model_from_input(cls: Any, value: Any) -> Any:
     value = with_current_names(value, cls)
     check_model_input(cls, value)
     try:
-        try:
-            return with_plain_floats(cls.model_validate(value, by_alias=True, by_name=True))
-        except TypeError:  # before Pydantic 2.11
-            return with_plain_floats(cls.model_validate(value))
+        return with_plain_floats(bounded_models.validate(cls, value, CALL.work))
     except Exception as error:
+        if CALL.work:
+            count = getattr(error, "error_count", int)()
+            if count > _ERRORS_MAX:
+                text = f"{type_name(cls)} has {count} invalid or unknown fields"
+                raise TypeMismatch(text) from None
+            CALL.work.spend(3 * FAILED_ATTEMPT + _ERROR_UNITS * count)
         details: list[Any] = getattr(error, "errors", list)()
         if not details:
             raise TypeMismatch(str(error)) from error

@@ -163,6 +163,14 @@ TEXTS: Final[dict[type, tuple[str, Callable[[Any], str], Callable[[str], Any]]]]
 """Types encoded as text: (tag name, to text, from text)."""
 
 BUILTIN: Final = (str, int, float, bool, bytes, types.NoneType)
+_BUILTIN_SET: Final = frozenset(BUILTIN)
+
+
+def is_flat(items: "abc.Iterable[Any]") -> bool:
+    """True if all items are numbers, strings and the like. This is much faster than a loop."""
+    return _BUILTIN_SET.issuperset(map(type, items))
+
+
 SEQUENCES: Final = (list, abc.Sequence, abc.MutableSequence, abc.Iterable, abc.Collection)
 MAPPINGS: Final = (dict, abc.Mapping, abc.MutableMapping)
 SETS: Final = (set, frozenset, abc.Set, abc.MutableSet)

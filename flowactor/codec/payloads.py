@@ -7,17 +7,15 @@ every node, whatever its hash seed (rule *canonical_bytes*), because standbys co
 """
 
 import json
-import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 import cbor2
 
 from flowactor.codec import numpy_values
 from flowactor.codec.blob_ids import BLOB_KEY_PREFIX, without_blob_keys
-from flowactor.codec.cbor import count_opening_bytes, has_too_many_collections, load_one
+from flowactor.codec.cbor import count_opening_bytes, load_one
 from flowactor.codec.changed_reader import (
     Reading,
     argument_types,
@@ -34,7 +32,14 @@ from flowactor.codec.description_envelope import (
     split_description,
     without_descriptions,
 )
-from flowactor.codec.descriptions import StoredTypes, description_of, is_unchanged, stored_types
+from flowactor.codec.descriptions import (
+    StoredTypes,
+    description_of,
+    excess_in_description,
+    is_unchanged,
+    stored_types,
+)
+from flowactor.codec.input_shape import excess_in_json, excess_in_payload
 from flowactor.codec.json_numbers import parse_number
 from flowactor.codec.payload_context import (
     ACTIVE,
@@ -68,7 +73,7 @@ from flowactor.codec.payload_types import TypeMismatch
 from flowactor.codec.payload_writers import head, writer_of
 from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, UnencodableValue, WorkflowMisuse
-from flowactor.limits import COLLECTIONS_MAX, LEVEL, PAYLOAD_BYTES_MAX
+from flowactor.limits import LEVEL, PAYLOAD_BYTES_MAX
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -79,11 +84,7 @@ _ARRAY: Final = 0x80
 _TAG: Final = b"\xd8"
 _LEFT_OUT_BYTES: Final = cbor2.dumps(annotated(LEFT_OUT_NAME, NO_FIRST_FORM))
 _TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
-_TOO_MANY: Final = (
-    f"it has more than {COLLECTIONS_MAX} lists, maps and objects: pass it as bytes, or store it"
-    " with fa.Blobs and pass the reference"
-)
-_JSON_STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+_REFUSED_DESCRIPTION: Final = "the description of its types is refused"
 _NO_CLASSES: Final[frozenset[type]] = frozenset()
 _FLAT: Final = frozenset({str, int, bool, bytes, type(None)})
 
@@ -234,6 +235,8 @@ def decode_payload(
 
 def _changed_types(tail: bytes, hint: Any, where: str) -> StoredTypes | None:
     """The types that a value was written with, or None if they are the current ones."""
+    if CALL.work and (reason := excess_in_description(tail)):
+        raise InvalidInput(f"{where}: {_REFUSED_DESCRIPTION}: {reason}")
     try:
         return None if is_unchanged(tail, hint) else stored_types(tail)
     except TypeMismatch as error:
@@ -407,7 +410,8 @@ def without_extra_hints(data: bytes, hints: Mapping[str, Any]) -> bytes:
     value, tail = split_description(without_context(data))
     if not tail or tail == description_of((*hints.values(),)).tail:
         return data
-    with suppress(TypeMismatch):  # decoding reports it
+    with suppress(TypeMismatch, InvalidInput):  # decoding reports it
+        check_description(data, "")
         written = zip(argument_types(stored_types(tail)), hints.values(), strict=False)
         if any(old is not None and not description_of(hint).tail for old, hint in written):
             return with_context(value, context_of(data))
@@ -415,9 +419,17 @@ def without_extra_hints(data: bytes, hints: Mapping[str, Any]) -> bytes:
 
 
 def check_collections(data: bytes, where: str) -> None:
-    """Raise ``InvalidInput`` if decoding a caller's payload would take too much memory."""
-    if has_too_many_collections(data):
-        raise InvalidInput(f"{where}: {_TOO_MANY}")
+    """Raise ``InvalidInput`` if decoding a caller's payload would take too much memory or time."""
+    if reason := excess_in_payload(data):
+        raise InvalidInput(f"{where}: {reason}")
+    check_description(data, where)
+
+
+def check_description(data: bytes, where: str) -> None:
+    """Like ``check_collections``, for only the description of a payload."""
+    tail = split_description(without_context(data))[1] if data[:1] == _TAG else b""
+    if tail and (reason := excess_in_description(tail)):
+        raise InvalidInput(f"{where}: {_REFUSED_DESCRIPTION}: {reason}")
 
 
 def payload_from_json(
@@ -453,18 +465,14 @@ def parse_json(text: str, where: str) -> Any:
     Raises:
         InvalidInput: it is not JSON, is nested too deeply, or has too many collections.
     """
-    if _opens_too_many(text) and _opens_too_many(_JSON_STRING.sub("", text)):
-        raise InvalidInput(f"{where}: {_TOO_MANY}")
+    if reason := excess_in_json(text):
+        raise InvalidInput(f"{where}: {reason}")
     try:
         return json.loads(text, parse_float=parse_number)
     except ValueError as error:
         raise InvalidInput(f"{where}: not JSON: {error}") from None
     except RecursionError:
         raise InvalidInput(f"{where}: {_TOO_DEEP}") from None
-
-
-def _opens_too_many(text: str) -> bool:
-    return len(text) > COLLECTIONS_MAX and text.count("[") + text.count("{") > COLLECTIONS_MAX
 
 
 def payload_to_json(data: bytes) -> Any:
@@ -482,7 +490,7 @@ def payload_to_json(data: bytes) -> Any:
 def _to_json(plain: Any) -> Any:
     try:
         return to_json_form(plain)
-    except (ValueError, TypeError, LookupError) as error:
+    except (ValueError, TypeError, LookupError, AttributeError, ArithmeticError) as error:
         raise InvalidInput(f"payload: it is malformed: {error}") from error
 
 
@@ -623,8 +631,9 @@ def _decode_value(
         pass
     try:
         if type(plain) is Stored:
-            read = partial(read_changed, plain, hint, strict)
-            return from_caller(source, read) if source else read()
+            if source:
+                return from_caller(source, read_changed, plain, hint, strict)
+            return read_changed(plain, hint, strict)
         if not source:
             return (read_undescribed if undescribed else from_wire)(
                 expanded(plain) if short else plain, hint

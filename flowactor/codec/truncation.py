@@ -1,6 +1,14 @@
 """Truncates texts to a size that may be recorded."""
 
+from itertools import takewhile
+from typing import Any
+
+from cbor2 import CBORTag
+
 from flowactor.codec.blob_ids import without_blob_keys
+from flowactor.codec.cbor import FrozenMap
+from flowactor.codec.payload_context import CALL
+from flowactor.codec.payload_forms import Stored
 
 
 def shortened(text: str, bytes_max: int) -> str:
@@ -21,6 +29,28 @@ def shown(value: object) -> str:
     """The beginning of a value's ``repr``, for an error message."""
     try:
         # Hiding keys shortens the text. A key that the slice cuts in two must stay out of view.
-        return f"{without_blob_keys(repr(value)[:1000]):.80}"
+        return (
+            f"{without_blob_keys(repr(_clipped(value, [80]) if CALL.work else value)[:1000]):.80}"
+        )
     except ValueError:  # Python does not print integers of thousands of digits
         return f"a very large {type(value).__name__}"
+
+
+def _clipped(value: Any, room: list[int]) -> Any:
+    """The first items of a caller's value. A union makes an error for each member that it tries,
+    and the ``repr`` of the whole value could take a second each time.
+    """
+    kind = type(value)
+    room[0] -= 2
+    if kind in (str, bytes):
+        return value[:1000]
+    if kind in (list, tuple):
+        return kind(_clipped(x, room) for x in takewhile(lambda _: room[0] > 0, value))
+    if kind in (dict, FrozenMap):
+        items = takewhile(lambda _: room[0] > 0, value.items())
+        return kind(
+            {key[:1000] if type(key) is str else key: _clipped(x, room) for key, x in items}
+        )
+    if kind is CBORTag:
+        return CBORTag(value.tag, _clipped(value.value, room))
+    return _clipped(value.plain, room) if kind is Stored else value

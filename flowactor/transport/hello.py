@@ -21,7 +21,7 @@ import attrs
 import trio
 
 from flowactor.codec import records
-from flowactor.codec.cbor import has_too_many_collections
+from flowactor.codec.input_shape import excess_in_frame
 from flowactor.codec.payload_marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.errors import MalformedDataError, Refused, Unavailable
@@ -274,7 +274,7 @@ def _judge(data: bytes, mine: Hello, accept: Accept, gone: Gone) -> tuple[Hello 
     """Decode the other side's hello and return it with this side's verdict. The text is written for
     both sides.
     """
-    plain = None if has_too_many_collections(data) else records.decode_plain(data)
+    plain = None if excess_in_frame(data) else records.decode_plain(data)
     if not isinstance(plain, tuple) or plain[:1] != (HELLO_TAG,):
         raise MalformedDataError("the first message is no hello")
     if plain[1:2] != (mine.protocol,):

@@ -34,6 +34,7 @@ from flowactor.limits import (
 )
 from flowactor.observability.connection_events import ConnectionRefused, ignore
 from flowactor.ports import Connection
+from flowactor.security.tokens import without_tokens
 from flowactor.transport import websocket_frames as framing
 from flowactor.transport.addresses import format_address, parse_address
 from flowactor.transport.handshake import NothingSaid, accept_handshake, offer_handshake
@@ -502,7 +503,8 @@ def _describe(error: BaseException) -> str:
     error = _first_cause(error)
     if isinstance(error, trio.TooSlowError):
         return f"no WebSocket handshake within {CONNECT_TIMEOUT_SECONDS:g} s"
-    return str(error) if isinstance(error, FlowactorError) else repr(error)
+    # The error may quote a malformed hello or address, and the token in it.
+    return without_tokens(str(error) if isinstance(error, FlowactorError) else repr(error))
 
 
 def _explain(error: OSError) -> str:

@@ -239,6 +239,7 @@ RULES: Final = (
     "old_nodes_read_values",
     "slot_hand_off",
     "backup_is_one_instant",
+    "only_the_holder_adopts",
     "adopts_only_whole_bodies",
     "body_ends_with_its_lease",
     "worker_keeps_its_slots",

@@ -7,6 +7,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.cluster.runs.worker_offers import Offers
+from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.simulation.faults import Crash, WorkerPartition
 from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.steps import TakenSlots
@@ -54,6 +55,14 @@ def worker_adopts_a_cancelled_body(original: Original, body: Body) -> bool:
 def worker_adopts_a_body_that_streamed(original: Original, body: Body) -> bool:
     """A new owner takes over a body whose stream values may have died with the old owner."""
     return not (body.has_failed or body.is_cancelled)
+
+
+@mutant(WorkerPool._on_beat, rule="only_the_holder_adopts", workload=Workload(_owner_crashes))
+def any_worker_adopts(original: Original, pool: Any, link: Any, beat: Any) -> None:
+    """Every worker claims every step, and the node believes it."""
+    for loan in pool._repeated.values():
+        loan.holder = None
+    original(pool, link, evolve(beat, keys=tuple(pool._repeated)))
 
 
 @mutant(bodies.lease_end, rule="body_ends_with_its_lease", workload=Workload(_workers_are_cut_off))

@@ -3,8 +3,9 @@
     python -m tests.codec.fuzz SEED CASES
 
 It mutates valid values, as trees and as bytes. For every input, a decoder must return a value or
-raise its typed error, take memory in proportion to the input, and run no code of an undeclared
-class. A value that a node accepts must also be harmless when a run reads it.
+raise its typed error, take memory and time in proportion to the input, and run no code of an
+undeclared class. A value that a node accepts must also be harmless when a run reads it.
+``fuzz_requests`` does the same for Pydantic validation, forms and workers.
 """
 
 import collections
@@ -18,6 +19,7 @@ import random
 import re
 import resource
 import sys
+import time
 import tracemalloc
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -41,6 +43,8 @@ from tests.codec.unusual_values import UNUSUAL
 CAP_BYTES = 512 * 2**20
 CASE_BYTES_MAX = 2 * 2**20
 """Inputs have a few hundred bytes. What only the first use of a class takes is not counted."""
+CASE_SECONDS_MAX = 2.0
+"""CPU time, with the first use of a class and the tracing of memory."""
 LARGE = 30_000_000
 
 
@@ -199,11 +203,14 @@ def fuzz(seed: int, cases: int) -> int:
     for case in inputs(seed, cases):
         undeclared.RAN.clear()
         tracemalloc.clear_traces()
+        began = time.process_time()
         try:
             accepted += read_everywhere(*case)
             fault = f"ran {undeclared.RAN}" if undeclared.RAN else ""
         except Exception as error:  # noqa: BLE001  # any other than the typed error is a fault
             fault = f"raised {error!r:.200}"
+        if (seconds := time.process_time() - began) > CASE_SECONDS_MAX:
+            fault += f" took {seconds:.1f} s"
         if tracemalloc.get_traced_memory()[1] > CASE_BYTES_MAX and not fault:
             re.purge()
             tracemalloc.clear_traces()

@@ -18,7 +18,7 @@ import pytest
 from cbor2 import CBORTag, undefined
 
 from flowactor.cluster.api.client_connection import _requests_in
-from flowactor.codec import cbor, payloads, records
+from flowactor.codec import input_shape, records
 from flowactor.codec.payload_types import TypeMismatch, type_name
 from flowactor.codec.payloads import (
     decode_arguments,
@@ -206,8 +206,8 @@ def test_fuzzed_input_under_a_memory_cap():
 
 @pytest.fixture
 def few_collections(monkeypatch) -> int:
-    for module in (cbor, payloads):
-        monkeypatch.setattr(module, "COLLECTIONS_MAX", 10)
+    for name, value in (("COLLECTIONS_MAX", 10), ("MAP_WEIGHT", 1), ("HARMLESS_BYTES", 0)):
+        monkeypatch.setattr(input_shape, name, value)
     return 10
 
 

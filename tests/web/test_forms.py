@@ -458,3 +458,11 @@ def test_the_forms_in_a_browser(node, tmp_path):
         tab.press("#send")
         tab.see("completed", ".status")
         assert [error for error in tab.errors if "Failed to load resource" not in error] == []
+
+
+def test_a_form_can_quote_half_of_a_surrogate_pair(node, visitor):
+    """The page has no UTF-8 form for it, so it keeps the escape of JSON."""
+    fields = {"arg.text": "a", "arg.extra": '"\\ud83d"', "edit": "json"}
+    page = visitor.send_form("/start?type=Assorted", **fields)
+    assert (page.status_code, "\\ud83d" in page.text) == (200, True)
+    assert visitor.get("/run?id=%ff").status_code == 400

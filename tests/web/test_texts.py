@@ -4,6 +4,7 @@ import json
 from dataclasses import dataclass
 from typing import Annotated, Any
 
+import cbor2
 import pytest
 from pydantic import BaseModel
 
@@ -11,7 +12,8 @@ from flowactor.cli.run_tables import shortened
 from flowactor.client.views.values import brief, without_declared_types
 from flowactor.codec.blob_ids import HIDDEN_KEY
 from flowactor.codec.payloads import encode_payload, payload_to_json
-from flowactor.web.texts import ago, duration, shown
+from flowactor.web.http_api.problems import readable_json
+from flowactor.web.texts import ago, duration, pretty, shown
 
 SECOND, HOUR, DAY = 1_000_000_000, 3600, 86_400
 
@@ -102,3 +104,10 @@ def test_without_a_hint_the_class_is_a_caption():
     assert (json.loads(text), caption) == ([{"last": 1}] * 2, f"list of {__name__}.Card")
     assert shortened(data) == "[Card(last=1), Card(last=1)]"
     assert payload_to_json(data)[0] == {"$type": f"{__name__}.Card", "last": 1}
+
+
+def test_a_value_that_cannot_be_read_is_replaced_by_the_reason():
+    """The rest of a page or of a stream is still useful."""
+    for data in (b"\xff", b'"text"', cbor2.dumps(10**5000)):
+        assert "$error" in pretty(data)
+        assert list(readable_json(data)) == ["$error"]

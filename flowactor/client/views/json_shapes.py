@@ -1,6 +1,7 @@
 """Converts records to JSON, with one rule for each kind of field."""
 
 import enum
+import json
 from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from types import MappingProxyType
@@ -9,6 +10,8 @@ from typing import Any, Final
 import attrs
 
 from flowactor.codec import payloads
+from flowactor.codec.cbor import may_have_long_integer
+from flowactor.errors import InvalidInput
 from flowactor.limits import NANOSECONDS
 
 Json = dict[str, Any]
@@ -24,8 +27,16 @@ def time(stamp_ns: int) -> str | None:
 
 
 def payload(data: bytes) -> Any:
-    """A payload as a JSON value; None if it is empty."""
-    return payloads.payload_to_json(data) if data else None
+    """A payload as a JSON value; None if it is empty. A value that cannot be shown is replaced by
+    the reason, because the rest of its page or document is still useful.
+    """
+    try:
+        value = payloads.payload_to_json(data) if data else None
+        if may_have_long_integer(data):
+            json.dumps(value)  # Python does not print thousands of digits
+    except (InvalidInput, ValueError) as error:
+        return {"$error": f"{error!s:.300}"}
+    return value
 
 
 def shape(

@@ -16,7 +16,7 @@ from attrs import evolve
 from flowactor.cluster.protocol.requests import Answer, Ended, Request, Response
 from flowactor.cluster.protocol.run_views import RunView, StepView
 from flowactor.cluster.protocol.validation import Serve, respond
-from flowactor.codec.cbor import has_too_many_collections
+from flowactor.codec.input_shape import excess_in_frame
 from flowactor.codec.records import encode
 from flowactor.errors import FlowactorError, MalformedDataError, Unavailable
 from flowactor.limits import (
@@ -102,8 +102,8 @@ async def _begin_all(
 
 
 def _requests_in(frame: bytes) -> list[Request]:
-    if has_too_many_collections(frame):  # values are bytes here, so no request comes close
-        raise MalformedDataError("a frame with too many arrays and maps")
+    if reason := excess_in_frame(frame):
+        raise MalformedDataError(reason)
     return frames.unpack(frame, Request)
 
 

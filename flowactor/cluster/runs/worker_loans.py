@@ -7,6 +7,7 @@ the same as for a local body, so the epoch and the attempt number also fence the
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, Protocol
 
 import trio
@@ -41,9 +42,7 @@ from flowactor.limits import (
     CHECKPOINTS_BYTES_MAX,
     FRAMES_INNER_MAX,
     FRAMES_OUTER_MAX,
-    HEARTBEAT_BYTES_MAX,
     NANOSECONDS,
-    PAYLOAD_BYTES_MAX,
     STEP_GRACE_SECONDS,
     TEXT_BYTES_MAX,
 )
@@ -52,9 +51,8 @@ from flowactor.machine.level import CHECKPOINT_POSITIONS, STEP_CHECKPOINTS
 from flowactor.steps import Outcome
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import Cancelled, StepCall, StepInfo, encode_failure
-from flowactor.workflow.checkpoint_positions import POSITION_BYTES_MAX, without_note
+from flowactor.workflow.checkpoint_positions import without_note
 from flowactor.workflow.checkpoints import checkpoint_bytes
-from flowactor.workflow.names import checked_name
 
 _LATE_SECONDS: Final = 2 * STEP_GRACE_SECONDS
 """The node ends an attempt this long after its time limit. That leaves the worker time to end it
@@ -265,8 +263,31 @@ class Loan:
 
     # -- what the worker says ---------------------------------------------------------------------
 
+    async def checked(
+        self, message: Report | SaveCheckpoint, info: StepInfo, *, is_large: bool
+    ) -> Report | SaveCheckpoint | None:
+        """Validate the values of a message; large ones on the workflow side. Return None if the
+        message is dealt with: a value is invalid, or the attempt has ended meanwhile.
+        """
+        where = f"step {info.name} on worker {self.worker}"
+        check = partial(worker_values.checked_values, message, where)
+        try:
+            valid = await self._code.call(check) if is_large else check()
+        except FlowactorError as error:
+            if isinstance(message, Report):
+                self._fail(error)
+            elif self._borrower is not None:
+                ids = (message.number, message.request)
+                self._borrower.taker.send(CheckpointAnswer(*ids, error=encode_failure(error)))
+            return None
+        return None if self._borrower is None else valid
+
+    def _fail(self, error: FlowactorError) -> None:
+        self.close(cancels=True)
+        self._answer.set(encode_failure(error))
+
     def on_report(self, report: Report, info: StepInfo) -> None:
-        """Pass on heartbeats and stream values. An invalid value fails the attempt."""
+        """Pass on the heartbeat and the stream values of a report that is ``checked``."""
         reports = info.reporter
         assert isinstance(reports, AttemptReports), "the runner collects reports"
         if report.is_preparing != self._is_preparing:
@@ -274,23 +295,15 @@ class Loan:
             reports.alive_at = math.inf if report.is_preparing else trio.current_time()
             if self._limit is not None:
                 self._limit.deadline = reports.alive_at + self._seconds
-        where = f"step {info.name} on worker {self.worker}"
         try:
             with suppress(Cancelled):  # the attempt has just ended
                 for stream, value in report.values:
-                    what = f"{where}: value of stream {checked_name(stream, 'stream')}"
-                    payload = worker_values.reported_payload(value, PAYLOAD_BYTES_MAX, what)
-                    reports.send(stream, payload)
-                if report.details is not None:
-                    what, details = f"{where}: details of the heartbeat", report.details
-                    size_max = HEARTBEAT_BYTES_MAX + POSITION_BYTES_MAX
-                    payload = worker_values.reported_payload(details, size_max, what)
-                    reports.heartbeat(payload)
-                elif report.is_heartbeat:
-                    reports.heartbeat(b"")
+                    assert isinstance(value, bytes), "it was checked"
+                    reports.send(stream, value)
+                if isinstance(report.details, bytes) or report.is_heartbeat:
+                    reports.heartbeat(report.details if isinstance(report.details, bytes) else b"")
         except (InvalidInput, Overloaded, Refused) as error:
-            self.close(cancels=True)
-            self._answer.set(encode_failure(error))
+            self._fail(error)
 
     async def answer(self, asked: SaveCheckpoint | LoadCheckpoints, info: StepInfo) -> None:
         """Save or load checkpoints, and answer unless the attempt ends first."""
@@ -318,7 +331,6 @@ class Loan:
         self._checkpoint_bytes += checkpoint_bytes(asked.key, asked.value)
         if self._checkpoint_bytes > 2 * CHECKPOINTS_BYTES_MAX or len(asked.key) > TEXT_BYTES_MAX:
             raise InvalidInput(f"the checkpoints of step {self.kind.step} are too large")
-        worker_values.reported_payload(asked.value, PAYLOAD_BYTES_MAX, f"compute {asked.key}")
 
     def on_ended(self, ended: Ended, info: StepInfo) -> None:
         """Take the outcome of the body.
@@ -330,7 +342,9 @@ class Loan:
         if isinstance(outcome, OutOfTime):
             if math.isinf(self._seconds):
                 raise MalformedDataError("OutOfTime for an attempt that has no time limit")
-            info.stopped_at[:] = outcome.frames[: FRAMES_OUTER_MAX + FRAMES_INNER_MAX + 1]
+            frames = outcome.frames[: FRAMES_OUTER_MAX + FRAMES_INNER_MAX + 1]
+            worker_values.checked_error(Failure("", "", traceback=frames), info.level)
+            info.stopped_at[:] = frames
             self._answer.set(None)
         elif isinstance(outcome, Raised | Failure):
             self._answer.set(worker_values.checked_error(outcome, info.level))

@@ -23,19 +23,22 @@ from flowactor.cluster.protocol.workers import (
     Ended,
     FromWorker,
     Join,
+    LoadCheckpoints,
     Logged,
     Nodes,
     Report,
+    SaveCheckpoint,
     Take,
     Unknown,
 )
 from flowactor.cluster.runs.recent_logs import RecentLogs
 from flowactor.cluster.runs.worker_loans import CountAttempt, Loan
 from flowactor.cluster.runs.worker_offers import Offers, StepQueue, Taker
+from flowactor.cluster.runs.worker_values import value_bytes
 from flowactor.cluster.user_code import UserCode
 from flowactor.codec import records
-from flowactor.codec.cbor import has_too_many_collections
 from flowactor.codec.description_envelope import without_descriptions
+from flowactor.codec.input_shape import excess_in_frame
 from flowactor.codec.payload_context import DESCRIBED_VALUES
 from flowactor.codec.payload_forms import with_payloads
 from flowactor.codec.truncation import shortened
@@ -49,12 +52,17 @@ from flowactor.errors import (
 from flowactor.identity import NodeId
 from flowactor.limits import (
     CONNECT_TIMEOUT_SECONDS,
+    FRAME_BYTES_MAX,
     FRAME_MESSAGES_MAX,
+    LARGE_BYTES_MIN,
     LEVEL,
     LOG_LINE_BYTES_MAX,
     LOG_LINES_MAX,
+    LOOK_SECONDS,
     NAME_BYTES_MAX,
+    REQUEST_NUMBER_MAX,
     WORKER_BEAT_SECONDS,
+    WORKER_FRAME_ITEMS_MAX,
     WORKER_LEASE_SECONDS_MAX,
     WORKER_LEASE_SECONDS_MIN,
     WORKER_OFFER_SECONDS,
@@ -84,6 +92,8 @@ class _Link:
 
     Attributes:
         held: the keys in the worker's last beat.
+        requests: how many requests for checkpoints have no answer yet.
+        is_waiting: the node is checking a message, so it cannot hear the worker.
     """
 
     def __init__(self, connection: Connection, join: Join, account: Account) -> None:
@@ -92,6 +102,8 @@ class _Link:
         self.taker: Taker[Loan] = Taker(join, account, self.send)
         self.loans: dict[int, Loan] = {}
         self.held: set[str] = set()
+        self.requests, self.is_waiting = 0, False
+        self._loading: Final = trio.Lock()
         self.joined_at: Final = trio.current_time()
         self.heard_at = self.joined_at
 
@@ -99,6 +111,19 @@ class _Link:
         if self.taker.level < DESCRIBED_VALUES:
             message = with_payloads(message, without_descriptions)
         self.outbox.put(records.encode(message))
+
+    async def answer(
+        self, loan: Loan, asked: SaveCheckpoint | LoadCheckpoints, info: StepInfo
+    ) -> None:
+        """A page of checkpoints may be large, so the next one waits until there is room for it."""
+        if isinstance(asked, SaveCheckpoint):
+            await loan.answer(asked, info)
+        else:
+            async with self._loading:
+                while self.outbox.statistics().bytes > FRAME_BYTES_MAX:  # noqa: ASYNC110  # rare
+                    await trio.sleep(LOOK_SECONDS)
+                await loan.answer(asked, info)
+        self.requests -= 1
 
     def hear(self) -> None:
         self.heard_at = trio.current_time()
@@ -109,6 +134,8 @@ class _Link:
         due = self.heard_at + seconds
         while due > trio.current_time():
             await trio.sleep_until(due)
+            if self.is_waiting:
+                self.hear()
             due = self.heard_at + seconds
         raise Unavailable(f"it was silent for its lease of {seconds:g} s")
 
@@ -391,14 +418,37 @@ class WorkerPool:
         tasks: trio.Nursery,
     ) -> None:
         while True:
+            checked_bytes = 0
             for message in messages:
                 if isinstance(message, Beat):
                     self._on_beat(link, message)
+                elif isinstance(message, Report | SaveCheckpoint):
+                    checked_bytes += await self._check_and_handle(link, message, tasks)
+                    if checked_bytes >= LARGE_BYTES_MIN:
+                        checked_bytes = 0
+                        await trio.lowlevel.checkpoint()
                 else:
                     self._handle(link, message, tasks)
             link.outbox.flush()
             messages = _messages_in(await connection.receive())
             link.hear()
+
+    async def _check_and_handle(
+        self, link: _Link, message: Report | SaveCheckpoint, tasks: trio.Nursery
+    ) -> int:
+        """Handle a message with values, and return their size. Later messages wait for it."""
+        size, loan = value_bytes(message), link.loans.get(message.number)
+        valid: Report | SaveCheckpoint | None = message
+        if loan is not None and loan.info is not None:
+            link.is_waiting = True
+            valid = await loan.checked(message, loan.info, is_large=size >= LARGE_BYTES_MIN)
+            link.is_waiting = False
+            link.hear()
+            if valid is None and isinstance(message, Report):
+                self._keep_lines(message.lines, loan.info)
+        if valid is not None:
+            self._handle(link, valid, tasks)
+        return size
 
     def _handle(self, link: _Link, message: Join | AboutAttempt, tasks: trio.Nursery) -> None:
         if isinstance(message, Join):
@@ -422,7 +472,10 @@ class WorkerPool:
         elif isinstance(message, Unknown):
             loan.on_unknown()
         else:
-            tasks.start_soon(loan.answer, message, loan.info)
+            link.requests += 1
+            if link.requests > FRAME_MESSAGES_MAX or abs(message.request) > REQUEST_NUMBER_MAX:
+                raise MalformedDataError("too many requests for checkpoints, or a number too large")
+            tasks.start_soon(link.answer, loan, message, loan.info)
 
     def _on_take(self, link: _Link, number: int) -> None:
         loan = self._offers.take(link.taker, number)
@@ -434,6 +487,8 @@ class WorkerPool:
         self._stirred.set()
 
     def _on_beat(self, link: _Link, beat: Beat) -> None:
+        if abs(beat.count) > 2 * REQUEST_NUMBER_MAX:
+            raise MalformedDataError("the count of a beat must fit into 64 bits")
         link.held = set(beat.keys)
         if beat.is_draining:
             self._stop_offering(link)
@@ -465,8 +520,8 @@ class WorkerPool:
 
 
 def _messages_in(frame: bytes) -> list[FromWorker]:
-    if has_too_many_collections(frame):
-        raise MalformedDataError("a frame with too many arrays and maps")
+    if reason := excess_in_frame(frame, WORKER_FRAME_ITEMS_MAX):
+        raise MalformedDataError(reason)
     return frames.unpack(frame, FromWorker)
 
 

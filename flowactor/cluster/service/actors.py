@@ -157,7 +157,9 @@ def _check_later_starts(
     for given in handler.signature.decode(arguments)[0]:
         if not isinstance(given, Schedule | bytes):
             continue
-        call = Call.from_bytes(given if isinstance(given, bytes) else given.start)
+        start = given if isinstance(given, bytes) else given.start
+        validation.check_from_caller("the call", Call.from_bytes, start)
+        call = Call.from_bytes(start)
         validation.check_context_level(
             call.arguments, context.group.machine.level, context.group.name
         )

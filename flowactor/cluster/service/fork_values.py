@@ -24,8 +24,9 @@ from flowactor.codec.declared_classes import is_declared
 from flowactor.codec.description_envelope import without_description
 from flowactor.codec.payload_decoder import from_wire
 from flowactor.codec.payload_forms import DEPTH_MAX
-from flowactor.codec.payload_guard import check_hashing, from_caller
+from flowactor.codec.payload_guard import check_hashing, from_caller, with_work_limit
 from flowactor.codec.payload_types import TypeMismatch, find_imported
+from flowactor.codec.payloads import check_collections
 from flowactor.errors import InvalidInput, MalformedDataError, by_code
 from flowactor.identity import SessionId
 from flowactor.machine.forks.plan import ForkedFrom
@@ -40,15 +41,17 @@ _COPIES_MAX: Final = 40
 
 
 def refusals_in(record: object) -> dict[bytes, str]:
-    """Return the payloads in a record that would run undeclared code, each with the reason. This
-    function may call code of declared classes.
+    """Return the payloads in a record that would run undeclared code or cost too much, each with
+    the reason. This function may call code of declared classes.
     """
     found = {}
     for data in dict.fromkeys(_payloads_in(record)):
         try:
-            _check(data)
-        except TypeMismatch as error:
-            found[data] = error.text
+            check_collections(data, "a value")
+            if _may_name_class(data):
+                with_work_limit(_check, data)
+        except (TypeMismatch, InvalidInput) as error:
+            found[data] = str(error)
     return found
 
 
@@ -80,16 +83,19 @@ async def check_recorded(
 
 
 def _payloads_in(value: Any) -> Iterator[bytes]:
-    """Yield the payloads in a record that may name a class."""
+    """Yield the payloads in a record."""
     cls: type = type(value)
     if cls is bytes:
-        if _TAG_BYTE in value or may_have_short_models(value):
-            yield value
+        yield value
     elif cls is tuple:
         for item in value:
             yield from _payloads_in(item)
     elif attrs.has(cls):
         yield from _payloads_in(attrs.astuple(value, recurse=False))
+
+
+def _may_name_class(data: bytes) -> bool:
+    return _TAG_BYTE in data or may_have_short_models(data)
 
 
 def _check(data: bytes) -> None:
@@ -103,11 +109,11 @@ def _check(data: bytes) -> None:
                 waiting += items
             case Mapping() as mapping:
                 waiting += (*mapping.keys(), *mapping.values())
-            case bytes() as inner if any(_payloads_in(inner)):  # exceptions in a value are records
+            case bytes() as inner if _may_name_class(inner):  # exceptions in a value are records
                 if (room := room - len(inner)) < 0:
                     raise TypeMismatch("an exception in it is nested too deeply")
                 with suppress(MalformedDataError):
-                    for each in _payloads_in(records.decode(inner)):
+                    for each in filter(_may_name_class, _payloads_in(records.decode(inner))):
                         waiting += _decoded(each)
             case _:
                 pass

@@ -15,7 +15,7 @@ from flowactor.client.views import runs as views
 from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.protocol.selection import ListPlace
 from flowactor.codec import payloads
-from flowactor.codec.api_json import result_to_api_json, to_api_json
+from flowactor.codec.api_json import result_to_api_json
 from flowactor.errors import InvalidInput, NotFound, Refused, UnencodableValue
 from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.interaction.promises import parse_token
@@ -23,7 +23,7 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import RunControl
 from flowactor.web.http_api import parameters
 from flowactor.web.http_api.exchange import Exchange
-from flowactor.web.http_api.problems import ParameterConflict, json_response
+from flowactor.web.http_api.problems import ParameterConflict, json_response, readable_json
 from flowactor.workflow import Call, HandlerKind, actor_id
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.keyed.definition import ActorDefinition
@@ -139,7 +139,7 @@ async def show_run(exchange: Exchange) -> Response:
     view, failure = await handle.describe(), None
     if view.status is RunStatus.FAILED:
         failure = (await exchange.calls.status((view.workflow_id, view.run_id), 0)).failure
-    variables = {name: to_api_json(value) for name, value in view.variables}
+    variables = {name: readable_json(value) for name, value in view.variables}
     return json_response(views.run_in_full(view, failure) | {"variables": variables})
 
 

@@ -7,12 +7,11 @@ from typing import Any, Final
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from flowactor.cluster.protocol.calls import StreamPage
-from flowactor.codec.api_json import to_api_json
 from flowactor.errors import FlowactorError
 from flowactor.limits import API_KEEPALIVE_SECONDS
 from flowactor.web.http_api import parameters
 from flowactor.web.http_api.exchange import Exchange
-from flowactor.web.http_api.problems import json_text, problem_of
+from flowactor.web.http_api.problems import json_text, problem_of, readable_json
 
 EVENTS_TYPE: Final = "text/event-stream"
 _HEADERS: Final = (
@@ -63,7 +62,7 @@ async def stream(exchange: Exchange) -> ASGIApp:
 
 def _events_of(page: StreamPage, after: int) -> str:
     values = enumerate(page.values, after + 1)
-    return "".join(_event(f"id: {offset}", to_api_json(value)) for offset, value in values)
+    return "".join(_event(f"id: {offset}", readable_json(value)) for offset, value in values)
 
 
 def _event(head: str, data: Any) -> str:

@@ -8,7 +8,8 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from flowactor import errors
-from flowactor.codec.api_json import with_finite_numbers
+from flowactor.codec.api_json import to_api_json, with_finite_numbers
+from flowactor.codec.cbor import may_have_long_integer
 from flowactor.machine.fingerprints import KEY_REUSED
 
 PROBLEM_TYPE: Final = "application/problem+json"
@@ -90,6 +91,19 @@ def problem_response(error: errors.FlowactorError) -> Response:
 def json_response(value: Any, status: int = HTTPStatus.OK, media_type: str = JSON_TYPE) -> Response:
     """A response with a JSON body."""
     return Response(json_text(value), status, {"cache-control": "no-store"}, media_type)
+
+
+def readable_json(data: bytes) -> Any:
+    """A payload as a JSON value, or the reason why it has none. The other values of a stream or a
+    run are still useful.
+    """
+    try:
+        value = to_api_json(data)
+        if may_have_long_integer(data):
+            json_text(value)
+    except errors.FlowactorError as error:
+        return {"$error": f"{error!s:.300}"}
+    return value
 
 
 def json_text(value: Any) -> str:

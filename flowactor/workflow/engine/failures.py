@@ -143,11 +143,12 @@ def checked_failure(failure: Failure) -> Exception:
     Raises:
         TypeMismatch: decoding it would run code of an undeclared class, or take too much memory.
     """
-    return payload_guard.from_caller("cbor", _decode_if_small, failure)
+    return payload_guard.from_caller("cbor", _decode_if_small, records.to_plain(failure))
 
 
-def _decode_if_small(failure: Failure) -> Exception:
+def _decode_if_small(plain: tuple[Any, ...]) -> Exception:
     """Each group holds its members as bytes, so nested groups are copied once for each level."""
+    failure: Failure = records.from_plain(plain)  # as a tuple, its size sets the limit of work
     waiting, size = [(failure, 0)], 0
     while waiting:
         item, depth = waiting.pop()

@@ -27,9 +27,12 @@ from flowactor.cluster.protocol.workers import (
 from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure, Frame
 from flowactor.transport import Hello, dial_and_greet, with_facts
+from tests.codec.test_costly_input import MAP
 from tests.features.workers.remote import JOIN_JSON, Parcel, numbers, ship
 
 PARCEL = Parcel(1.5, date(2030, 1, 2))
+LARGE_TEXT = b'"' + b"x" * 40_000 + b'"'
+"""JSON in a string of bytes, where a payload belongs."""
 
 
 async def test_a_worker_may_read_and_write_json(sites, autojump_clock):
@@ -66,8 +69,24 @@ async def test_a_worker_may_read_and_write_json(sites, autojump_clock):
         (Report(1, True, "{"), "details of the heartbeat"),
         (Report(1, False, None, (("numbers", b"\xff"),)), "payload"),
         (Report(1, False, None, (("", "1"),)), "name of a stream"),
+        (Report(1, False, None, (("numbers", LARGE_TEXT),)), "stream numbers: payload"),
+        (Report(1, True, LARGE_TEXT), "heartbeat: payload"),
+        (Report(1, True, "{" * 3_000_000), "heartbeat as JSON: 3000000 bytes"),
+        (Ended(1, MAP), "same hash"),
     ],
-    ids=["misfit", "no JSON", "no payload", "final error", "details", "value", "stream"],
+    ids=[
+        "misfit",
+        "no JSON",
+        "no payload",
+        "final error",
+        "details",
+        "value",
+        "stream",
+        "large value",
+        "large details",
+        "size first",
+        "keys",
+    ],
 )
 @pytest.mark.long
 async def test_a_bad_value_fails_the_step_and_keeps_the_connection(

@@ -1,0 +1,203 @@
+"""Checks the shape of CBOR or JSON from a caller before it is decoded.
+
+Decoders are written in C, so they cannot be interrupted, and they block every other thread. These
+checks refuse the input on which they would spend far more memory or time than its size suggests.
+Recorded values are never checked, so a limit cannot make a stored value unreadable.
+"""
+
+import re
+from collections import Counter
+from functools import cache
+from typing import Final
+
+from flowactor.codec.cbor import HARMLESS_BYTES, load_unchecked
+from flowactor.limits import (
+    COLLECTIONS_MAX,
+    EQUAL_HASHES_MAX,
+    FRAME_ITEMS_MAX,
+    JSON_VALUES_MAX,
+    MAP_WEIGHT,
+    NUMBER_BITS_MAX,
+)
+
+TOO_MANY: Final = (
+    f"it has more than {COLLECTIONS_MAX} lists, maps and objects, where a map or an object counts"
+    f" as {MAP_WEIGHT}: pass it as bytes, or store it with fa.Blobs and pass the reference"
+)
+EQUAL_HASHES: Final = f"more than {EQUAL_HASHES_MAX} of its keys have the same hash"
+
+_DEPTH_MAX: Final = 100
+_LARGE_TAG: Final = f"it has a CBOR decimal or set of more than {NUMBER_BITS_MAX // 8} bytes"
+_DECIMAL_TAG: Final = 4
+_SET_TAG: Final = 258
+_ARRAYS: Final = bytes(range(0x80, 0xA0))
+_MAPS: Final = bytes(range(0xA0, 0xC0))
+_TAGS: Final = bytes([0xC0, 0xC1, *range(0xC4, 0xE0)])
+"""Without the tags of large integers, which cost no more than their bytes."""
+_LARGE_MAPS_AND_TAGS: Final = bytes(range(0xB8, 0xC0)) + _TAGS
+_JSON_STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+
+
+def _item_pattern() -> bytes:
+    """Matches the head of an item, together with the content of a string of up to 255 bytes."""
+
+    def heads(majors: range | tuple[int, ...], *numbers: int) -> bytes:
+        return b"[%b]" % re.escape(bytes(major << 5 | x for major in majors for x in numbers))
+
+    others, strings = (0, 1, 4, 5, 6, 7), (2, 3)
+    choices = [heads(others, *range(24), 31) + b"|" + heads(strings, 0, 31)]
+    choices += [heads(others, 24 + power) + b".{%d}" % 2**power for power in range(4)]
+    choices += [heads(strings, length) + b".{%d}" % length for length in range(1, 24)]
+    lengths = (re.escape(bytes([length])) + b".{%d}" % length for length in range(24, 256))
+    return b"|".join([*choices, heads(strings, 24) + b"(?:%b)" % b"|".join(lengths)])
+
+
+@cache
+def _patterns() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
+    """One pattern for a run of items, and one that captures the first byte of each. The tag that
+    names a class is read as a part of the array that follows it.
+    """
+    named, item = rb"(?:\xd8\x1b(?=[\x82\x83]))?+", _item_pattern()
+    run = re.compile(rb"(?:%b(?:%b)){1,16384}+" % (named, item), re.DOTALL)
+    return run, re.compile(rb"%b(?=(.))(?:%b)" % (named, item), re.DOTALL)
+
+
+def _head_at(data: bytes, at: int) -> tuple[int, int]:
+    """The number in the head of an item, or -1 if it has no length; and the end of that head."""
+    number = data[at] & 0x1F
+    if number < 24:
+        return number, at + 1
+    if number > 27:
+        return -1, at + 1
+    end = at + 1 + (1 << (number - 24))
+    return int.from_bytes(data[at + 1 : end]), end
+
+
+def _first_bytes(data: bytes, items_max: int) -> bytearray:
+    """The first byte of each item. It stops soon after ``items_max`` items."""
+    (run, item), found, at = _patterns(), bytearray(), 0
+    while at < len(data) and len(found) <= items_max:
+        if span := run.match(data, at):
+            found += b"".join(item.findall(data, at, span.end()))
+            at = span.end()
+        else:
+            found.append(head := data[at])
+            number, at = _head_at(data, at)
+            at += max(number, 0) if 0x40 <= head < 0x80 else 0
+    return found
+
+
+def _count(data: bytes | bytearray, wanted: bytes) -> int:
+    return len(data) - len(data.translate(None, wanted))
+
+
+def _weight(heads: bytes | bytearray) -> int:
+    return _count(heads, _ARRAYS) + MAP_WEIGHT * _count(heads, _MAPS + _TAGS)
+
+
+def excess_in_payload(data: bytes, items_max: int | None = None) -> str:
+    """Why a payload is too expensive to decode, or "". The decoder refuses malformed bytes."""
+    if len(data) <= HARMLESS_BYTES:
+        return ""
+    items_max = len(data) if items_max is None else items_max
+    may_be_large = len(data) > items_max or _weight(data) > COLLECTIONS_MAX
+    if not may_be_large and _count(data, _LARGE_MAPS_AND_TAGS) == data.count(b"\xd8\x1b"):
+        return ""  # even if no byte belongs to a string or a number
+    heads = _first_bytes(data, items_max)
+    if len(heads) > items_max:
+        return f"it has more than {items_max} items"
+    if _weight(heads) > COLLECTIONS_MAX:
+        return TOO_MANY
+    return _excess_in_keys(data) if _count(heads, _LARGE_MAPS_AND_TAGS) else ""
+
+
+def excess_in_frame(frame: bytes, items_max: int = FRAME_ITEMS_MAX) -> str:
+    """Like ``excess_in_payload``, for a frame of records. Their values are strings of bytes."""
+    if len(frame) <= HARMLESS_BYTES:
+        return ""
+    heads = _first_bytes(frame, items_max)
+    if len(heads) > items_max or _weight(heads) > COLLECTIONS_MAX:
+        return "a frame with too many arrays and other items"
+    return "a frame with maps or tags, which no record has" if _count(heads, _MAPS + _TAGS) else ""
+
+
+class _Open:
+    """An array, a map or a tag whose parts are being read.
+
+    Attributes:
+        left: the number of parts to come. It is negative if a stop byte will end them.
+        hashes: for a large map, how often each hash has occurred among its keys.
+        bytes_max: the limit for its size, if it has one.
+    """
+
+    __slots__ = ("bytes_max", "hashes", "left", "start")
+
+    def __init__(self, start: int, head: int, number: int) -> None:
+        is_map, is_tag = 0xA0 <= head < 0xC0, head >= 0xC0
+        self.start = start
+        self.left = 1 if is_tag else 2 * number if is_map else number
+        self.hashes: Counter[int] | None = Counter() if is_map and head >= 0xB8 else None
+        # Python converts the digits of a decimal in quadratic time, and hashes a set's items.
+        is_risky = is_tag and number in (_DECIMAL_TAG, _SET_TAG)
+        self.bytes_max = NUMBER_BITS_MAX // 8 if is_risky else 0
+
+
+def _excess_in_keys(data: bytes) -> str:
+    """Walk through the items, and compare the hashes of the keys of each large map.
+
+    A dict needs quadratic time for keys with equal hashes. The hashes of strings are secret, and
+    few integers of 64 bits share one, so only the other keys are decoded.
+    """
+    at, room, stack = 0, 2 * len(data), [_Open(0, 0x9F, -1)]
+    while at < len(data) and stack:
+        start, head = at, data[at]
+        number, at = _head_at(data, at)
+        if head == 0xFF:
+            start = stack.pop().start
+        elif 0x40 <= head < 0x80 and number >= 0:
+            at += number
+        elif 0xC0 <= head < 0xE0 or (0x40 <= head < 0xC0 and number):
+            stack.append(_Open(start, head, number))
+            if len(stack) > 3 * _DEPTH_MAX:
+                return "it is nested too deeply"
+            continue
+        while stack:  # the item from ``start`` to ``at`` is complete, and so may be its parents
+            parent = stack[-1]
+            if parent.hashes is not None and not parent.left % 2 and data[start] >= 0x80:
+                room -= at - start  # a key inside a key is decoded twice
+                if room < 0 or _is_crowded(parent.hashes, data[start:at]):
+                    return EQUAL_HASHES if room >= 0 else "it has large maps inside keys"
+            if parent.bytes_max and at - start > parent.bytes_max:
+                return _LARGE_TAG
+            parent.left -= 1
+            if parent.left:
+                break
+            start = stack.pop().start
+    return _LARGE_TAG if any(each.bytes_max for each in stack) else ""
+
+
+def _is_crowded(hashes: Counter[int], key: bytes) -> bool:
+    try:
+        found = hash(load_unchecked(key, _DEPTH_MAX, immutable=True))
+    except Exception:  # noqa: BLE001  # cbor2 raises errors of many types
+        found = 0  # the decoder will stop at this key
+    hashes[found] += 1
+    return hashes[found] > EQUAL_HASHES_MAX
+
+
+def excess_in_json(text: str) -> str:
+    """Like ``excess_in_payload``, for JSON. Its keys are strings."""
+    if len(text) * MAP_WEIGHT <= COLLECTIONS_MAX or not _json_excess(text):
+        return ""
+    return _json_excess(_JSON_STRING.sub("", text))
+
+
+def _json_excess(text: str) -> str:
+    if text.count("[") + MAP_WEIGHT * text.count("{") > COLLECTIONS_MAX:
+        return TOO_MANY
+    if text.count(",") >= JSON_VALUES_MAX:
+        return (
+            f"it has more than {JSON_VALUES_MAX} values: store it with fa.Blobs and pass the"
+            " reference"
+        )
+    return ""
