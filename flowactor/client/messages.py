@@ -10,6 +10,7 @@ from flowactor.client.connection.request_sender import RequestSender
 from flowactor.codec import payloads, records
 from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES, actor_of
+from flowactor.limits import TEXT_BYTES_MAX
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.requests import CancelRun, SettlePromise, SignalRun
 from flowactor.workflow import HandlerKind, actor_id
@@ -81,6 +82,8 @@ class Message:
         """A request to cancel the run with this workflow id."""
         message = Message(CancelRun(_checked_id(id), "", reason))
         message.to_bytes()  # validates the reason
+        if (size := len(reason.encode())) > TEXT_BYTES_MAX:
+            raise InvalidInput(f"reason has {size} bytes, {TEXT_BYTES_MAX} are allowed")
         return message
 
     @property

@@ -1,11 +1,14 @@
 """Starts and messages that commit together with the project's own rows."""
 
+from collections.abc import Iterable
+from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
 from asgiref.sync import sync_to_async
 from attrs import asdict, evolve
-from django.db import DEFAULT_DB_ALIAS
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, Error
 from django.utils.asyncio import async_unsafe
 
 import flowactor as fa
@@ -30,8 +33,8 @@ def start(
     """Start a run. Inside ``transaction.atomic``, it starts if and only if that commits.
 
     In a transaction, this only inserts a row, from which a node starts the run. Outside one, it
-    starts the run directly, and falls back to a row if the cluster does not answer. In Django's
-    tests, it always inserts a row.
+    starts the run directly, and falls back to a row if the cluster does not answer, or if a
+    cancellation of the id is still in the outbox. In Django's tests, it always inserts a row.
 
     Args:
         call: the workflow with its arguments and options, from ``fa.call``.
@@ -45,7 +48,7 @@ def start(
         CallerError: outside a transaction, the cluster has refused the start.
         ImproperlyConfigured: the database has no outbox.
     """
-    start_row(outbox.Start.of(call, id, delay), using)
+    start_row(outbox.Start.of(call, id, delay), using, is_new_id=False)
 
 
 async def astart(
@@ -87,13 +90,24 @@ async def asend(message: fa.Message, *, using: str | None = None) -> None:
 
 
 @async_unsafe("start() and enqueue() would block the event loop: await astart() or aenqueue()")
-def start_row(row: outbox.Start, using: str | None = None) -> None:
+def start_row(row: outbox.Start, using: str | None = None, *, is_new_id: bool = True) -> None:
     """Start the run of a row, or insert the row. See ``start``."""
     config = conf.load()
     alias = routing.deciding_alias(using)
+    if not (alias or is_new_id or under_test.is_testing()):
+        alias = _alias_of_cancellation(row.id, [using] if using else config.databases[:1])
     unsent = row if alias else _send_directly(config, row)
     if unsent is not None:
         routing.tables_of(alias or using or config.databases[0]).insert("starts", [asdict(unsent)])
+
+
+def _alias_of_cancellation(workflow_id: str, aliases: Iterable[str]) -> str | None:
+    """The database with a waiting cancellation, which would hit a run that starts directly."""
+    for alias in aliases:
+        with suppress(Error, ImproperlyConfigured):  # a direct start needs no working outbox
+            if outbox.has_cancellation(routing.tables_of(alias), workflow_id):
+                return alias
+    return None
 
 
 def _send_directly(config: conf.Config, row: outbox.Start) -> outbox.Start | None:

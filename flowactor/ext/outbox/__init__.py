@@ -6,6 +6,7 @@ The application inserts a row in its own transaction (``rows``). The relay, a sc
 (``journal``), and it deletes old rows (``pruning``). An integration provides only ``Tables``.
 """
 
+from flowactor.ext.outbox.delivery import has_cancellation
 from flowactor.ext.outbox.relay import KEEP, relay_of
 from flowactor.ext.outbox.rows import Message, Start, seconds_of
 from flowactor.ext.outbox.tables import Condition, Subquery, Table, Tables
@@ -18,6 +19,7 @@ __all__ = [
     "Subquery",
     "Table",
     "Tables",
+    "has_cancellation",
     "relay_of",
     "seconds_of",
 ]

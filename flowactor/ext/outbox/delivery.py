@@ -7,7 +7,7 @@ may have forgotten.
 """
 
 import math
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
@@ -64,6 +64,11 @@ class Batch:
     sequences: list[list[Row]]
     has_more: bool
 
+    @property
+    def busy_ids(self) -> set[str]:
+        """The workflow ids that take up a large part of the batch."""
+        return {rows[0].id for rows in self.sequences if len(rows) > BATCH_ROWS // 20}
+
 
 @frozen
 class Outcome:
@@ -73,6 +78,7 @@ class Outcome:
         is_sent: False if it stays because of an earlier row of its sequence.
         is_unknown: the cluster may have accepted it despite the error.
         is_refused: it, or a message before it, was refused for a reason that may last.
+        is_taken: it is a start, and its id belongs to another run.
     """
 
     row: Row
@@ -81,19 +87,40 @@ class Outcome:
     is_sent: bool = True
     is_unknown: bool = False
     is_refused: bool = False
+    is_taken: bool = False
 
     @property
     def is_delivered(self) -> bool:
         """True if the cluster has accepted the row."""
         return self.is_sent and not self.error
 
+    def holds_up(self, later: Row) -> bool:
+        """True if a later row of the sequence has to wait. A message that was written before a
+        start is for the run that already has the id, if there is one.
+        """
+        is_older = isinstance(later, Message) and later.created < self.row.created
+        return not (self.is_delivered or (self.is_taken and is_older))
 
-def next_batch(tables: Tables, now: float, *, has_messages: bool) -> Batch:
-    """Read the oldest rows that are due, except those that have to wait for a refused row."""
+
+def next_batch(
+    tables: Tables, now: float, *, has_messages: bool, overtaken: Collection[str] | None = None
+) -> Batch:
+    """Read the oldest rows that are due, except those that have to wait for a refused row.
+
+    Args:
+        tables: the database.
+        now: the current time.
+        has_messages: False with the tables of version 0.3.0.
+        overtaken: to look behind a backlog, the workflow ids to leave out. Every id with a refused
+            row is then left out too, even if its retry is due.
+    """
     is_due: Condition = ("due", "lte", now)
     where, messages = [is_due], list[Message]()
     if has_messages:
-        is_refused: list[Condition] = [("due", "gt", now), ("due", "lt", NEVER)]
+        after = now if overtaken is None else 0
+        is_refused: list[Condition] = [("due", "gt", after), ("due", "lt", NEVER)]
+        if overtaken:
+            where.append(("id", "not in", sorted(overtaken)))
         where.append(("id", "not in", Subquery("messages", "id", is_refused)))
         is_free: Condition = ("id", "not in", Subquery("starts", "id", is_refused))
         # Messages are read first, so every start that was committed before one of them is visible.
@@ -136,6 +163,14 @@ def in_order(starts: Iterable[Start], messages: Iterable[Message]) -> list[list[
     ]
 
 
+def has_cancellation(tables: Tables, workflow_id: str) -> bool:
+    """True if a cancellation of this workflow id is yet to be delivered."""
+    where: list[Condition] = [("id", "exact", workflow_id), ("due", "lt", NEVER)]
+    return tables.has("messages") and any(
+        map(_is_cancellation, load(tables, "messages", Message, *where))
+    )
+
+
 def _is_cancellation(row: Row) -> bool:
     with suppress(fa.FlowactorError):  # its delivery reports a damaged row
         return isinstance(row, Message) and fa.Message.from_bytes(row.message).kind == "cancel"
@@ -160,8 +195,10 @@ async def send(client: fa.Client, batch: Batch) -> list[Outcome]:
     async def send_sequence(rows: list[Row]) -> list[Outcome]:
         outcomes: list[Outcome] = []
         for row in rows:
-            if outcomes and (not outcomes[-1].is_delivered or anyio.current_time() > until):
-                outcomes.append(Outcome(row, is_sent=False, is_refused=outcomes[-1].is_refused))
+            obstacle = next((each for each in outcomes if each.holds_up(row)), None)
+            if obstacle or (outcomes and anyio.current_time() > until):
+                is_refused = bool(obstacle and obstacle.is_refused)
+                outcomes.append(Outcome(row, is_sent=False, is_refused=is_refused))
             else:
                 outcomes.append(await _send(client, row))
         return outcomes
@@ -206,8 +243,14 @@ async def _send(client: fa.Client, row: Row) -> Outcome:
             reason,
         )
         is_refused = isinstance(row, Message) and _may_last(error)
-        text = reason.replace("\0", "")
-        return Outcome(row, text, due, is_unknown=error.outcome_unknown, is_refused=is_refused)
+        return Outcome(
+            row,
+            reason.replace("\0", ""),
+            due,
+            is_unknown=error.outcome_unknown,
+            is_refused=is_refused,
+            is_taken=isinstance(row, Start) and isinstance(error, fa.AlreadyExists),
+        )
     return Outcome(row)
 
 

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Final, Literal
 
@@ -11,9 +12,9 @@ from attrs import asdict, astuple, evolve, frozen
 import flowactor as fa
 from flowactor.ext import system
 from flowactor.ext.outbox import delivery, journal, pruning
-from flowactor.ext.outbox.lease import Lease, Watch, claimed
+from flowactor.ext.outbox.lease import LEASE_SECONDS, Lease, Watch, claimed
 from flowactor.ext.outbox.rows import seconds_of
-from flowactor.ext.outbox.tables import Condition, Table, Tables, UseTables, load
+from flowactor.ext.outbox.tables import Condition, Table, Tables, UseTables, load, retrying
 from flowactor.extending import OutboxReport, has_stopped, lineage, report_outbox
 
 ROUND_SECONDS: Final = 5
@@ -60,9 +61,9 @@ def relay_of(
             )
         except Exception as error:
             trouble = f"its relay fails with {type(error).__name__}: {error}"[:_TEXT_MAX]
-            report = OutboxReport(
-                trouble=trouble, advice="Check that every node can reach the database."
-            )
+            advice = "Check that every node can reach the database, and may write to it."
+            counts = await _counts_after_failure(name, client, use_tables)
+            report = evolve(counts, trouble=trouble, advice=advice)
             await report_outbox(client, name, report, system.now())
             raise
         if report is not None:
@@ -109,10 +110,11 @@ class Round:
     def __init__(self, name: str, client: fa.Client, use_tables: UseTables, keep: float) -> None:
         self._name: Final = name
         self._client: Final = client
-        self._use: Final = use_tables
+        self._use: Final = retrying(use_tables)
         self._keep: Final = keep
         self._variable: Final = client.variable(f"flowactor.outbox/{name}", dict[str, Any])
         self._lease: Lease | None = None  # None with the tables of version 0.3.0
+        self._overtaken: set[str] | None = None  # see delivery.next_batch
 
     async def run(self, *, is_told: bool, is_scheduled: bool) -> OutboxReport | None:
         """Work for one round, and return what to report. None if the database has no outbox."""
@@ -121,10 +123,16 @@ class Round:
         if not has_starts:
             return None
         origin, cluster, restores = await lineage(self._client)
-        if has_lease:
-            own = Lease(origin, cluster, system.now())
-            if other := await self._acquire(own, is_told=is_told, is_scheduled=is_scheduled):
+        expired = anyio.current_time() + LEASE_SECONDS
+        while has_lease:
+            own, began = Lease(origin, cluster, system.now()), anyio.current_time()
+            if not (other := await self._acquire(own, is_told=is_told, is_scheduled=is_scheduled)):
+                break
+            if is_scheduled or began > expired or await self._is_alive(other):
                 return await self._report_holder(other)
+            # The caller expects a delivery, and the holder may be a test that has just ended.
+            await anyio.sleep(POLL_SECONDS)
+            until = anyio.current_time() + ROUND_SECONDS
         state = await self._recover(restores)
         is_pruning = self._keep < math.inf
         while anyio.current_time() < until:
@@ -178,6 +186,11 @@ class Round:
         if watch != known:
             await self._change(watch=astuple(watch))
         return None if self._lease else lease
+
+    async def _is_alive(self, lease: Lease) -> bool:
+        """True if the holder runs in this process, or has been seen to renew its lease."""
+        watch = Watch(*(await self._state()).watch)
+        return watch.has_seen_life or _HOLDERS.get(lease.holder) is not None
 
     async def _read_lease(self, first: Lease) -> Lease:
         """Return the lease, and create it if there is none."""
@@ -248,11 +261,18 @@ class Round:
     # -- the work ---------------------------------------------------------------------------------
 
     async def deliver_batch(self) -> bool:
-        """Deliver the oldest rows. Returns True if more rows may be waiting."""
-        began, lease = system.now(), self._lease
-        batch = await self._use(lambda x: delivery.next_batch(x, began, has_messages=bool(lease)))
+        """Deliver the oldest rows. Returns True if more rows may be waiting.
+
+        After a full batch, busy runs and retries wait until the other runs have had their turn.
+        """
+        began, lease, overtaken = system.now(), self._lease, self._overtaken
+        batch = await self._use(
+            lambda x: delivery.next_batch(x, began, has_messages=bool(lease), overtaken=overtaken)
+        )
+        self._overtaken = batch.busy_ids.union(overtaken or ()) if batch.has_more else None
+        has_more = batch.has_more or overtaken is not None
         if not batch.sequences:
-            return False
+            return overtaken is not None
 
         def mark(tables: Tables) -> None:
             self._check_lease(tables)
@@ -271,7 +291,7 @@ class Round:
         delivered = [each.row for each in outcomes if each.is_delivered]
         last = (await self._change(advance=1)).counter if lease and delivered else 0
         await self._use(settle)
-        return batch.has_more or not all(each.is_sent for each in outcomes)
+        return has_more or not all(each.is_sent for each in outcomes)
 
     async def _prune(self, state: State) -> bool:
         """Delete old rows. Returns True if there may be more."""
@@ -328,6 +348,17 @@ class Round:
 
 def _held_by(lease: Lease) -> list[Condition]:
     return [("origin", "exact", lease.origin), ("cluster", "exact", lease.cluster)]
+
+
+async def _counts_after_failure(name: str, client: fa.Client, use: UseTables) -> OutboxReport:
+    """Count the rows, or else repeat the last report. Zeros would look like an empty outbox."""
+    with suppress(Exception):  # each library has its own errors
+        return await use(lambda x: _counts(x, has_messages=x.has("messages")))
+    for last in (await client.cluster.view()).outboxes:
+        if last.name == name:
+            oldest = system.now() - last.waited_ms / 1000 if last.waiting else 0.0
+            return OutboxReport(last.waiting, oldest, last.refused, last.example)
+    return OutboxReport()
 
 
 def _counts(tables: Tables, *, has_messages: bool) -> OutboxReport:

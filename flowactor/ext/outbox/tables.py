@@ -15,11 +15,16 @@ A new start or message has ``due`` 0. After a refusal, it is skipped until that 
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Final, Literal, Protocol, TypeVar
 
+import anyio
 import attrs
 
 T = TypeVar("T")
+
+_CONFLICTS: Final = ("40001", "40P01")
+"""The SQLSTATE codes of a serialization failure and a deadlock."""
+_RETRIES: Final = 10
 
 Table = Literal["steps", "starts", "messages", "journal", "lease"]
 Condition = tuple[str, Literal["exact", "gt", "lt", "lte", "in", "not in"], Any]
@@ -70,6 +75,25 @@ class UseTables(Protocol):
     """
 
     async def __call__(self, function: Callable[[Tables], T], /) -> T: ...
+
+
+def retrying(use_tables: UseTables) -> UseTables:
+    """Repeat a transaction that the database has aborted because of a concurrent one. Relays that
+    overlap conflict in this way at REPEATABLE READ and SERIALIZABLE.
+    """
+
+    async def use(function: Callable[[Tables], T], /) -> T:
+        for retry in range(_RETRIES):
+            try:
+                return await use_tables(function)
+            except Exception as error:  # both libraries chain the driver's error
+                codes = (getattr(error.__cause__, name, None) for name in ("sqlstate", "pgcode"))
+                if not any(code in _CONFLICTS for code in codes):
+                    raise
+            await anyio.sleep(retry / 100)
+        return await use_tables(function)
+
+    return use
 
 
 def load(

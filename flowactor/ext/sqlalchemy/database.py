@@ -12,6 +12,7 @@ from sqlalchemy.orm import Session, scoped_session
 import flowactor as fa
 from flowactor.ext import outbox
 from flowactor.ext.sqlalchemy import engines, sessions, tables
+from flowactor.ext.sqlalchemy.loan import Loan
 from flowactor.ext.sqlalchemy.once import Transactions
 
 if TYPE_CHECKING:  # importing these needs greenlet
@@ -149,16 +150,25 @@ class Database:
     async def _use_tables(self, function: Callable[[outbox.Tables], R], /) -> R:
         def use(connection: sql.Connection) -> R:
             engine = getattr(self._engine, "sync_engine", self._engine)
-            connection.execution_options(**engines.home_options(engine, self.starts, connection))
-            return function(tables.Tables(connection, self._tables))
+            loan = Loan(connection)
+            try:
+                loan.begin()
+                options = engines.home_options(engine, self.starts, connection)
+                result = function(
+                    tables.Tables(connection.execution_options(**options), self._tables)
+                )
+                connection.commit()
+                return result
+            finally:
+                loan.end()
 
         def use_in_thread() -> R:
-            with self._engine.begin() as connection:
+            with self._engine.connect() as connection:
                 return use(connection)
 
         if not self._is_async:
             return await anyio.to_thread.run_sync(use_in_thread)
-        async with self._engine.begin() as connection:
+        async with self._engine.connect() as connection:
             result: R = await connection.run_sync(use)
             return result
 

@@ -11,6 +11,8 @@ from django.test import TestCase, override_settings
 import flowactor as fa
 from flowactor.ext.django import asend, conf, get_client, make_app, models, send, start
 from flowactor.ext.django.testing import local_node
+from tests.ext.django.conftest import exists, until
+from tests.ext.django.shop.workflows import echo
 
 
 @fa.workflow
@@ -91,3 +93,14 @@ def test_the_timeout_of_the_client_is_a_setting():
         assert time.monotonic() - began < 4
     with override_settings(FLOWACTOR={"timeout": 0}), pytest.raises(ImproperlyConfigured):
         conf.load()
+
+
+def test_a_direct_start_does_not_overtake_a_cancellation(client):
+    """Outside a transaction, the cancellation would otherwise reach the new run."""
+    send(fa.Message.cancel("reused"))
+    start(fa.call(echo.run, "a"), id="reused", delay=3600)
+    client.execute("django_outbox")
+    left = models.Message.objects.filter(workflow_id="reused")
+    until(lambda: exists(client, "reused") and not left.filter(error=""))
+    assert left.delete()[0] == 1
+    assert client.get_handle("reused").describe().status.is_open

@@ -14,11 +14,12 @@ import flowactor as fa
 from flowactor.ext.outbox import delivery
 from flowactor.ext.outbox.relay import Round
 from flowactor.ext.sqlalchemy import Database
+from flowactor.ext.sqlalchemy.tables import Tables
 from flowactor.testing import step_attempt
 from tests.codec.edited_classes import HEADER, deployed
 from tests.ext.killing import is_killed
 from tests.ext.sqlalchemy import setups
-from tests.ext.sqlalchemy.shop import Base, wait_until
+from tests.ext.sqlalchemy.shop import Base, Shop, wait_until
 
 pytestmark = pytest.mark.processes
 
@@ -224,6 +225,7 @@ async def show(status: Status) -> str:
         (lambda: fa.Message.signal("a", Order.seen), "signal"),
         (lambda: fa.Message.resolve("abc"), "not the token"),
         (lambda: fa.Message.cancel("a", 7), "reason"),
+        (lambda: fa.Message.cancel("a", "x" * 70_000), "reason has 70000 bytes"),
         (lambda: fa.Message.signal("flowactor.Schedule/nightly", "pause"), "belongs to flowactor"),
     ],
 )
@@ -246,3 +248,97 @@ def pay(session) -> Status:
         pay = deployed(HEADER + source.replace("NEW", members), monkeypatch).pay
         with step_attempt(attempt=number):
             assert small_shop.once(pay)().name == "PAID"
+
+
+def test_a_refused_start_does_not_hold_up_earlier_messages(small_shop):
+    """They were written for the run that has the id. Later messages wait for the start."""
+    shop, client = small_shop, small_shop.client(Order)
+    client.start(Order.run, id="a")
+    write(shop, note("a", "1"), note("a", "2"))
+    with shop.engine.begin() as connection:
+        shop.db.start(connection, fa.call(shop.db.relay.run), id="a")
+    write(shop, note("a", "3"))
+    assert relay(client, shop) == ["a"]
+    assert notes(client, "a", 2) == ["1", "2"]
+
+
+@pytest.mark.parametrize("backlog", ["of one run", "of refused rows"])
+def test_other_runs_overtake_a_backlog(small_shop, monkeypatch, backlog):
+    """They are in the second batch, however many rows are ahead of them."""
+    shop, batches, send = small_shop, [], delivery.send
+
+    def watched(client, batch):
+        batches.append({rows[0].id for rows in batch.sequences})
+        return send(client, batch)
+
+    monkeypatch.setattr(delivery, "BATCH_ROWS", 2)
+    monkeypatch.setattr(delivery, "send", watched)
+    if backlog == "of one run":
+        write(shop, "a", *(note("a", text) for text in "123456"))
+    else:
+        write(shop, *(note(missing, "1") for missing in "uvwxyz"))
+        with shop.engine.begin() as connection:
+            connection.execute(shop.db.messages.update().values(due=1))
+    write(shop, "b", note("b", "1"))
+    client = shop.client(Order)
+    relay(client, shop)
+    assert batches[1] == {"b"}
+    if backlog == "of one run":
+        assert notes(client, "a", 6) == list("123456")
+    else:
+        assert all(shop.column(shop.db.messages.c.error))
+
+
+def test_a_repeated_answer_is_not_refused_when_it_has_ended_its_run(small_shop, monkeypatch):
+    """The relay dies after the first delivery."""
+    shop, client = small_shop, small_shop.client(Order)
+    run = client.start(Order.run, id="a")
+    write(shop, fa.Message.resolve(run.query(Order.token), "yes"))
+    with monkeypatch.context() as patch:
+        patch.setattr(delivery, "settle", None)
+        client.start(shop.db.relay.run).wait()
+    assert run.result() == "yes"
+    assert relay(client, shop) == []
+
+
+def test_a_failing_relay_does_not_hide_the_waiting_rows(small_shop, monkeypatch):
+    """It counts them if it can, and otherwise keeps the numbers of its last report."""
+    shop, client = small_shop, small_shop.client(Order)
+    write(shop, "a", note("a", "1"))
+    for broken in ("update", "has"):
+        monkeypatch.setattr(f"flowactor.ext.sqlalchemy.tables.Tables.{broken}", None)
+        assert client.start(shop.db.relay.run).wait().status is fa.RunStatus.FAILED
+        (outbox,) = client.cluster.view().outboxes
+        assert (outbox.waiting, outbox.waited_ms > 0) == (2, True)
+        assert "its relay fails" in outbox.trouble
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["sync", "async"])
+def test_overlapping_relays_work_at_serializable(postgres, tmp_path, monkeypatch, is_async):
+    """Another relay renews the lease during this relay's transaction, which is then repeated."""
+    update, conflicts = Tables.update, [1, 2]
+
+    def conflicting(tables, *args, **values):
+        if conflicts and conflicts.pop():
+            tables.count("lease")
+            with shop.engine.begin() as connection:
+                connection.exec_driver_sql("UPDATE flowactor_lease SET pruned = 0")
+        return update(tables, *args, **values)
+
+    monkeypatch.setattr(Tables, "update", conflicting)
+    with Shop(tmp_path, postgres.url, is_async=is_async) as shop:
+        shop.db = shop.database({"isolation_level": "SERIALIZABLE"})
+        write(shop, "a", note("a", "1"))
+        assert relay(shop.client(Order), shop) == conflicts == []
+
+
+def test_the_relay_has_transactions_on_an_autocommit_engine(url, tmp_path, monkeypatch):
+    """Otherwise its lock on the lease would not keep overlapping relays apart."""
+    monkeypatch.setattr(delivery, "settle", None)  # fails after the journal has been written
+    with Shop(tmp_path, url, is_async=False) as shop:
+        shop.db = shop.database({"isolation_level": "AUTOCOMMIT"})
+        write(shop, "a")
+        client = shop.client(Order)
+        assert client.start(shop.db.relay.run).wait().status is fa.RunStatus.FAILED
+        assert client.get_handle("a").describe().status.is_open
+        assert shop.column(shop.db._tables["journal"].c.id) == []

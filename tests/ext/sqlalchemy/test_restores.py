@@ -6,6 +6,7 @@ import subprocess
 import sys
 import tarfile
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -152,7 +153,7 @@ def test_a_rehearsed_restore_waits_until_it_is_told(small_shop, monkeypatch, cap
     assert rehearsal.client.status().problems == ()
 
 
-def test_a_new_data_directory_takes_over_and_repeats_nothing(small_shop, monkeypatch):
+def test_a_new_data_directory_takes_over_and_repeats_nothing(small_shop):
     """It waits for the lease, unless the holder has stopped in this process. If the first cluster
     was only down, it takes its outbox back.
     """
@@ -163,13 +164,14 @@ def test_a_new_data_directory_takes_over_and_repeats_nothing(small_shop, monkeyp
         assert relayed(node, shop, "b") == "b"
     relay._HOLDERS.clear()
     with node_of(shop, "third", ship) as third:
-        assert relayed(third, shop, "c") == ""
-        with monkeypatch.context() as patch:
-            patch.setattr(lease, "LEASE_SECONDS", 0)
-            assert relayed(third, shop, "d") == "cd"
+        with shop.engine.begin() as connection:
+            renewed = (expires := time.time() + 1) - lease.LEASE_SECONDS
+            connection.execute(shop.db._tables["lease"].update().values(renewed=renewed))
+        assert relayed(third, shop, "d") == "d"
+        assert time.time() >= expires
         with node_of(shop, "second", ship) as second:
             assert relayed(second, shop, "e") == "be"
-            assert relayed(third, shop, "f") == "cd"
+            assert relayed(third, shop, "f") == "d"
 
 
 def test_a_restored_run_keeps_the_rows_of_steps_that_it_has_not_reached(small_shop):
