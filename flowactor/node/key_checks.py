@@ -6,15 +6,16 @@ never stop each other, which could cost the cluster its majority. Instead, a mem
 hellos of its peers that they encrypt. It then uses their key, or stores no values if it lacks it.
 """
 
-from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from flowactor.codec.sealing import KEY_LACKING, Sealer
 from flowactor.errors import ConfigurationError
+from flowactor.machine.level import SEALED_VALUES
 from flowactor.observability.connection_events import KeysProblem
 from flowactor.observability.events import Observer
+from flowactor.placement import Topology
 from flowactor.security.keys import KeyRing, fingerprint
 from flowactor.storage.directory import ENCRYPTED_FILE
 from flowactor.transport import Hello, facts_of
@@ -65,24 +66,32 @@ class PeerKeys:
         self._marker: Final = marker
         self._observer: Final = observer
         self._keys: Final[dict[int, str]] = {}
+        self._can_encrypt = True
 
     def on_greeted(self, theirs: Hello) -> None:
         """Must be called before any message is sent to this peer."""
-        facts, ring, lacked = facts_of(theirs), self._sealer.ring, self._sealer.lacks_key
+        facts, ring = facts_of(theirs), self._sealer.ring
         self._keys.pop(theirs.node, None)
         if _FACT in facts:
             is_copy = ring is not None and facts[_FACT] == _family(ring)
             self._keys[theirs.node] = facts.get(_KEY_FACT, "") if is_copy else ""
-        self._sealer.peer_keys = tuple(self._keys.values())
+        self._update()
+
+    def on_topology(self, topology: Topology) -> None:
+        """Forget the nodes that have left. Below the level of sealing, no node can encrypt."""
+        self._can_encrypt = topology.feature_level >= SEALED_VALUES
+        for node in topology.nodes.values():
+            if node.state.is_gone:
+                self._keys.pop(node.id, None)
+        self._update()
+
+    def _update(self) -> None:
+        lacked = self._sealer.lacks_key
+        self._sealer.peer_keys = tuple(self._keys.values()) if self._can_encrypt else ()
         if self._sealer.lacks_key and not lacked:
             self._marker.update()
-            self._observer(KeysProblem(f"node {theirs.node} encrypts, so this node {KEY_LACKING}"))
-
-    def forget(self, gone: Iterable[int]) -> None:
-        """Forget the nodes that have left the cluster."""
-        for node in gone:
-            self._keys.pop(node, None)
-        self._sealer.peer_keys = tuple(self._keys.values())
+            peer = min(self._keys)
+            self._observer(KeysProblem(f"node {peer} encrypts, so this node {KEY_LACKING}"))
 
 
 def key_facts(ring: KeyRing | None) -> dict[str, str]:

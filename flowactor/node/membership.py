@@ -185,7 +185,7 @@ class Membership:
         nodes = [node for node in topology.nodes_in_order() if not node.state.is_gone]
         addresses = {node.id: node.address for node in nodes}
         disks = {node.id: node.disk for node in nodes}
-        self._peer_keys.forget(node.id for node in topology.nodes.values() if node.state.is_gone)
+        self._peer_keys.on_topology(topology)
         learned = evolve(self.identity, addresses=addresses, disks=disks)
         if learned != self.identity:
             self._bootstrap.add_disks(disks)
