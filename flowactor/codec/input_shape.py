@@ -28,6 +28,8 @@ EQUAL_HASHES: Final = f"more than {EQUAL_HASHES_MAX} of its keys have the same h
 
 _DEPTH_MAX: Final = 100
 _LARGE_TAG: Final = f"it has a CBOR decimal or set of more than {NUMBER_BITS_MAX // 8} bytes"
+_RUN: Final = 32
+_STRINGS: Final = (2, 3)
 _DECIMAL_TAG: Final = 4
 _SET_TAG: Final = 258
 _ARRAYS: Final = bytes(range(0x80, 0xA0))
@@ -38,28 +40,64 @@ _LARGE_MAPS_AND_TAGS: Final = bytes(range(0xB8, 0xC0)) + _TAGS
 _JSON_STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 
 
-def _item_pattern() -> bytes:
-    """Matches the head of an item, together with the content of a string of up to 255 bytes."""
+def _heads(majors: tuple[int, ...], *numbers: int) -> bytes:
+    return b"[%b]" % re.escape(bytes(major << 5 | x for major in majors for x in numbers))
 
-    def heads(majors: range | tuple[int, ...], *numbers: int) -> bytes:
-        return b"[%b]" % re.escape(bytes(major << 5 | x for major in majors for x in numbers))
 
-    others, strings = (0, 1, 4, 5, 6, 7), (2, 3)
-    choices = [heads(others, *range(24), 31) + b"|" + heads(strings, 0, 31)]
-    choices += [heads(others, 24 + power) + b".{%d}" % 2**power for power in range(4)]
-    choices += [heads(strings, length) + b".{%d}" % length for length in range(1, 24)]
-    lengths = (re.escape(bytes([length])) + b".{%d}" % length for length in range(24, 256))
-    return b"|".join([*choices, heads(strings, 24) + b"(?:%b)" % b"|".join(lengths)])
+def _string_pattern() -> bytes:
+    """Matches a string of up to 255 bytes."""
+    short = (_heads(_STRINGS, length) + b".{%d}" % length for length in range(24))
+    longer = (re.escape(bytes([length])) + b".{%d}" % length for length in range(24, 256))
+    return b"|".join([*short, _heads(_STRINGS, 24) + b"(?:%b)" % b"|".join(longer)])
+
+
+def _head_pattern(majors: tuple[int, ...]) -> bytes:
+    """Matches a head of several bytes, which is all there is to a number."""
+    return b"|".join(_heads(majors, 24 + power) + b".{%d}" % 2**power for power in (3, 1, 0, 2))
 
 
 @cache
-def _patterns() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
+def _plain_pattern() -> re.Pattern[bytes]:
+    """Matches items up to a long string, a large map, or a tag that does not name a class."""
+    short = _heads((0, 1, 4, 5, 7), *range(24))
+    others = _head_pattern((0, 1, 4, 7)), rb"\xd8\x1b|\xb8[\x00-\x40]", _string_pattern()
+    return re.compile(b"%b*+(?:(?:%b)%b*+)*+" % (short, b"|".join(others), short), re.DOTALL)
+
+
+@cache
+def _atoms_pattern() -> re.Pattern[bytes]:
+    """Matches ``_RUN`` numbers and strings, without a float in the place of a key."""
+    key = b"|".join((_heads((0, 1), *range(24)), _head_pattern((0, 1)), _string_pattern()))
+    value = b"|".join((_heads((7,), *range(24)), _head_pattern((7,)), key))
+    return re.compile(b"(?:(?:%b)(?:%b)){%d}+" % (key, value, _RUN // 2), re.DOTALL)
+
+
+@cache
+def _item_patterns() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
     """One pattern for a run of items, and one that captures the first byte of each. The tag that
     names a class is read as a part of the array that follows it.
     """
-    named, item = rb"(?:\xd8\x1b(?=[\x82\x83]))?+", _item_pattern()
+    others, named = (0, 1, 4, 5, 6, 7), rb"(?:\xd8\x1b(?=[\x82\x83]))?+"
+    item = b"|".join((_heads(others, *range(24), 31), _head_pattern(others), _string_pattern()))
     run = re.compile(rb"(?:%b(?:%b)){1,16384}+" % (named, item), re.DOTALL)
     return run, re.compile(rb"%b(?=(.))(?:%b)" % (named, item), re.DOTALL)
+
+
+def _is_plain(data: bytes) -> bool:
+    """True if there are no large maps and no unusual tags. Most values need only this one pass."""
+    at, plain = 0, _plain_pattern()
+    while (found := plain.match(data, at)) and (at := found.end()) < len(data):
+        if not 0x40 <= data[at] < 0x80:
+            return False
+        number, at = _head_at(data, at)
+        at = min(at + max(number, 0), len(data))
+    return True
+
+
+def _has_few(data: bytes, items_max: int) -> bool:
+    """True if the limits on counts hold even if no byte belongs to a string or a number."""
+    is_short = MAP_WEIGHT * len(data) <= COLLECTIONS_MAX
+    return len(data) <= items_max and (is_short or _weight(data) <= COLLECTIONS_MAX)
 
 
 def _head_at(data: bytes, at: int) -> tuple[int, int]:
@@ -75,7 +113,7 @@ def _head_at(data: bytes, at: int) -> tuple[int, int]:
 
 def _first_bytes(data: bytes, items_max: int) -> bytearray:
     """The first byte of each item. It stops soon after ``items_max`` items."""
-    (run, item), found, at = _patterns(), bytearray(), 0
+    (run, item), found, at = _item_patterns(), bytearray(), 0
     while at < len(data) and len(found) <= items_max:
         if span := run.match(data, at):
             found += b"".join(item.findall(data, at, span.end()))
@@ -100,9 +138,8 @@ def excess_in_payload(data: bytes, items_max: int | None = None) -> str:
     if len(data) <= HARMLESS_BYTES:
         return ""
     items_max = len(data) if items_max is None else items_max
-    may_be_large = len(data) > items_max or _weight(data) > COLLECTIONS_MAX
-    if not may_be_large and _count(data, _LARGE_MAPS_AND_TAGS) == data.count(b"\xd8\x1b"):
-        return ""  # even if no byte belongs to a string or a number
+    if _has_few(data, items_max):
+        return "" if _is_plain(data) else _excess_in_keys(data)
     heads = _first_bytes(data, items_max)
     if len(heads) > items_max:
         return f"it has more than {items_max} items"
@@ -113,7 +150,7 @@ def excess_in_payload(data: bytes, items_max: int | None = None) -> str:
 
 def excess_in_frame(frame: bytes, items_max: int = FRAME_ITEMS_MAX) -> str:
     """Like ``excess_in_payload``, for a frame of records. Their values are strings of bytes."""
-    if len(frame) <= HARMLESS_BYTES:
+    if len(frame) <= HARMLESS_BYTES or (_has_few(frame, items_max) and _is_plain(frame)):
         return ""
     heads = _first_bytes(frame, items_max)
     if len(heads) > items_max or _weight(heads) > COLLECTIONS_MAX:
@@ -150,6 +187,10 @@ def _excess_in_keys(data: bytes) -> str:
     """
     at, room, stack = 0, 2 * len(data), [_Open(0, 0x9F, -1)]
     while at < len(data) and stack:
+        left = stack[-1].left
+        if not left % _RUN and left != _RUN and (atoms := _atoms_pattern().match(data, at)):
+            at, stack[-1].left = atoms.end(), left - _RUN
+            continue
         start, head = at, data[at]
         number, at = _head_at(data, at)
         if head == 0xFF:
@@ -193,9 +234,10 @@ def excess_in_json(text: str) -> str:
 
 
 def _json_excess(text: str) -> str:
-    if text.count("[") + MAP_WEIGHT * text.count("{") > COLLECTIONS_MAX:
+    lists, maps = text.count("["), text.count("{")
+    if lists + MAP_WEIGHT * maps > COLLECTIONS_MAX:
         return TOO_MANY
-    if text.count(",") >= JSON_VALUES_MAX:
+    if text.count(",") + lists + maps > JSON_VALUES_MAX:  # each value follows one of these
         return (
             f"it has more than {JSON_VALUES_MAX} values: store it with fa.Blobs and pass the"
             " reference"

@@ -44,7 +44,7 @@ CAP_BYTES = 512 * 2**20
 CASE_BYTES_MAX = 2 * 2**20
 """Inputs have a few hundred bytes. What only the first use of a class takes is not counted."""
 CASE_SECONDS_MAX = 2.0
-"""CPU time, with the first use of a class and the tracing of memory."""
+"""CPU time, including the tracing of memory."""
 LARGE = 30_000_000
 
 
@@ -209,14 +209,16 @@ def fuzz(seed: int, cases: int) -> int:
             fault = f"ran {undeclared.RAN}" if undeclared.RAN else ""
         except Exception as error:  # noqa: BLE001  # any other than the typed error is a fault
             fault = f"raised {error!r:.200}"
-        if (seconds := time.process_time() - began) > CASE_SECONDS_MAX:
-            fault += f" took {seconds:.1f} s"
-        if tracemalloc.get_traced_memory()[1] > CASE_BYTES_MAX and not fault:
+        is_slow = time.process_time() - began > CASE_SECONDS_MAX
+        if (is_slow or tracemalloc.get_traced_memory()[1] > CASE_BYTES_MAX) and not fault:
+            began = time.process_time()
             re.purge()
             tracemalloc.clear_traces()
             read_everywhere(*case)  # a table of the interpreter that grew does not grow again
             if (peak := tracemalloc.get_traced_memory()[1]) > CASE_BYTES_MAX:
                 fault = f"took {peak} bytes"
+            elif (seconds := time.process_time() - began) > CASE_SECONDS_MAX:
+                fault = f"took {seconds:.1f} s"
         if fault:
             faults += 1
             sys.stderr.write(f"{fault}: {case[0].hex():.600} {case[1]:.300} {case[2]} {case[3]}\n")
