@@ -50,7 +50,9 @@ LONG_SECONDS_MAX = 400
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # Tests start pytest, too, and these plugins take seconds to import, or print warnings.
-os.environ.setdefault("PYTEST_ADDOPTS", "-pno:asyncio -pno:langsmith_plugin -pno:schemathesis")
+os.environ.setdefault(
+    "PYTEST_ADDOPTS", "-pno:asyncio -pno:django -pno:langsmith_plugin -pno:schemathesis"
+)
 
 gc.disable()  # until all is collected: what that makes stays, and to look for garbage took a fifth
 

@@ -81,9 +81,13 @@ class IsolatedSteps:
         """See ``StepExecutor``."""
         return BegunJob(Job(call, info, None, ended), self._place_for(call))
 
+    def is_on_executor(self, call: StepCall) -> bool:
+        """True if the body runs on one of the app's executors."""
+        return call.on in self._executors and not call.is_replaced
+
     def _place_for(self, call: StepCall) -> Place:
         GIL_WATCH.stir()
-        if call.on in self._executors and not call.is_replaced:
+        if call.on and self.is_on_executor(call):
             return self._executors[call.on]
         if call.is_plain:
             return self._threads

@@ -13,6 +13,8 @@ if TYPE_CHECKING:
     from flowactor.simulation.real_steps.crash_points import async_crash_point, crash_point
     from flowactor.simulation.scenario import Depth, Scenario
     from flowactor.simulation.world import Ledger, World, current_world
+    from flowactor.testing.crashes.effects import Effect, Store
+    from flowactor.testing.crashes.patching import observe
     from flowactor.testing.deployment import DeploymentReport, check_deployment
     from flowactor.testing.replay import assert_replays, replay_histories
     from flowactor.testing.scenario_check import ScenarioFailed, check, check_every_crash
@@ -36,6 +38,7 @@ __all__ = [
     "ClusterShape",
     "DeploymentReport",
     "Depth",
+    "Effect",
     "Ledger",
     "Scenario",
     "ScenarioFailed",
@@ -43,6 +46,7 @@ __all__ = [
     "SimulatedMachine",
     "SkippingClock",
     "StepAttempt",
+    "Store",
     "World",
     "assert_replays",
     "async_crash_point",
@@ -54,6 +58,7 @@ __all__ = [
     "current_world",
     "deviations",
     "fault_schedules",
+    "observe",
     "replay_histories",
     "scenarios",
     "simulate_test",

@@ -2,7 +2,7 @@
 
 A copy is installed as ``_flowactor_pytest`` next to the package, because importing ``flowactor``
 takes a quarter of a second and most runs of pytest simulate nothing. ``flowactor.testing.plugin``
-is imported only for simulated tests.
+is imported only for simulated tests, and ``flowactor.testing.crashes`` only for ``--crash-test``.
 """
 
 from collections.abc import Generator, Iterator
@@ -23,11 +23,38 @@ MARKER = (
     "limit_seconds=600.0, invariants=(), fakes={}): run an async test inside a simulation of "
     "flowactor, once for each seed"
 )
+CRASH_MARKER = (
+    "crash_test(may_repeat=[], ignore=[], skip=False): for --crash-test, the messages and tables"
+    " that are harmless to repeat, and the columns that may differ"
+)
 _PREPARED: "pytest.StashKey[SimulatedItem]" = pytest.StashKey()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.getgroup("flowactor").addoption(
+    group = parser.getgroup("flowactor")
+    group.addoption(
+        "--crash-test",
+        action="store_true",
+        help="repeat each test with a crash after each effect of its steps",
+    )
+    group.addoption(
+        "--crash-overlap",
+        action="store_true",
+        help="like --crash-test, and also let a second attempt overtake the first at each write",
+    )
+    group.addoption(
+        "--crash-point",
+        metavar="STEP:N",
+        help="like --crash-test, but only at this point, as printed in a report",
+    )
+    group.addoption(
+        "--crash-allow-host",
+        action="append",
+        default=[],
+        metavar="HOST",
+        help="let --crash-test repeat effects on this host, although it is not loopback",
+    )
+    group.addoption(
         "--simulated-seed",
         type=int,
         metavar="N",
@@ -35,8 +62,33 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+def _tests_crashes(options: Any) -> bool:
+    names = ("crash_test", "crash_overlap", "crash_point")
+    return any(getattr(options, name, None) for name in names)
+
+
+def _observe() -> None:
+    from flowactor.testing.crashes import observers
+
+    observers.install()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, None, None]:
+    """Observe before Django or a ``conftest.py`` can open a connection."""
+    if _tests_crashes(early_config.known_args_namespace):
+        _observe()
+    return (yield)
+
+
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", MARKER)
+    config.addinivalue_line("markers", CRASH_MARKER)
+    if _tests_crashes(config.option):
+        from flowactor.testing.crashes.plugin import CrashTest
+
+        _observe()  # a worker of xdist gets its options only now
+        config.pluginmanager.register(CrashTest(config), "flowactor-crash-test")
 
 
 class _OnlyInTheTest:

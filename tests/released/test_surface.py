@@ -45,6 +45,8 @@ WARM_BY_DEFAULT = (
 """An intended difference (decision 0028). Runs have the same histories and results."""
 RUN_QUERY = "breaks programs: flowactor.RunHandle.query "
 """The released method did nothing but raise ``WorkflowMisuse``. Older runs still get that error."""
+PROBLEM_KINDS = "breaks programs: flowactor.Problem.kind "
+"""It gains a value for each new kind of problem."""
 PLAIN = [
     pytest.param(name, marks=[pytest.mark.long] * (name == "machine"))
     for name in sorted(path.name.removesuffix(".py.txt") for path in PROGRAMS.glob("*.py.txt"))
@@ -89,6 +91,10 @@ def test_python_names_and_signatures(release, plugin_surface):
     new = describe.describe(old["modules"])
     new["modules"]["pytest"] = plugin_surface
     found = [each for each in compare.breaks(old, new) if not each.startswith(RUN_QUERY)]
+    for each in [each for each in found if each.startswith(PROBLEM_KINDS)]:
+        before, after = (set(re.findall(r"'\w+'", part)) for part in each.split(" and gives "))
+        if before <= after:
+            found.remove(each)
     if release == FIRST:
         found.remove(WARM_BY_DEFAULT)
     assert_works(found)

@@ -64,7 +64,7 @@ def play(pytester):
         installed = any(found.value == DOOR for found in entry_points(group="pytest11"))
         door = () if installed else ("-p", SOURCE)
         common = ("-W", "error", "-p", "no:cacheprovider", "-p", "no:xdist", "-p", "no:timeout")
-        integrations = ("-pno:asyncio", "-pno:langsmith_plugin", "-pno:schemathesis")
+        integrations = ("-pno:asyncio", "-pno:django", "-pno:langsmith_plugin", "-pno:schemathesis")
         return pytester.runpytest_inprocess(*door, *common, *integrations, *options)
 
     return play

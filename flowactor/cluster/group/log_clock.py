@@ -43,6 +43,11 @@ class LogClock:
         self._stamp_ns = stamp_ns
         self._stamped_at_ns = clock.monotonic_ns()
 
+    @property
+    def source(self) -> Clock:
+        """The clock of this node."""
+        return self._clock
+
     def now_ns(self) -> int:
         """The current log time; valid on any node."""
         return self._stamp_ns + self._clock.monotonic_ns() - self._stamped_at_ns

@@ -23,8 +23,10 @@ from flowactor.cluster.runs.large_sealing import RunBySize, run_at_once
 from flowactor.cluster.runs.large_values import LargeValues
 from flowactor.cluster.runs.recorded_checkpoints import RecordedCheckpoints
 from flowactor.cluster.runs.run_spans import RunSpans
+from flowactor.cluster.runs.step_probe import PROBES, ProbedStep, RunBody
 from flowactor.cluster.runs.worker_loans import Loan, NotHeld
 from flowactor.cluster.runs.workers import WorkerPool
+from flowactor.cluster.system_clock import SystemClock
 from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut, UnsealError
@@ -43,6 +45,7 @@ from flowactor.observability.events import (
     StepStarted,
 )
 from flowactor.steps import StepExecutor, TakenSlots
+from flowactor.steps.executor import IsolatedSteps
 from flowactor.steps.outcomes import Body
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure, error_texts
@@ -182,6 +185,7 @@ class StepRunner:
             or _is_at_most_once(call, pending)
             or call.name.startswith("flowactor.")
             or run.suspicion
+            or (PROBES.active is not None and self._is_real)
             or not self.large_values.has_room_for_results
             or (self._spans is not None and self._spans.is_on)
         )
@@ -317,7 +321,10 @@ class StepRunner:
         attempt = self._prepare(call, run, pending, taken, trial, reports)
         info = attempt.info
         try:
-            body = self._runner(attempt)(attempt.call, info, seconds, attempt.ended)
+            run_body = self._runner(attempt)
+            if (probe := PROBES.active) is not None and self._is_real:
+                run_body = probe.wrap(self._probed(call, attempt), run_body)
+            body = run_body(attempt.call, info, seconds, attempt.ended)
             if not call.heartbeat:
                 outcome = await body
             else:
@@ -338,7 +345,20 @@ class StepRunner:
             self.finish(attempt, outcome)
         return outcome
 
-    def _runner(self, attempt: Attempt) -> Callable[..., Awaitable[bytes | Failure | None]]:
+    @property
+    def _is_real(self) -> bool:
+        """False in a simulation."""
+        return isinstance(self._group.clock.source, SystemClock)
+
+    def _probed(self, call: StepCall, attempt: Attempt) -> ProbedStep:
+        where = "in another process" if call.in_process else ""
+        if isinstance(attempt.taken, Loan):
+            where = "on a worker"
+        elif isinstance(self._executor, IsolatedSteps) and self._executor.is_on_executor(call):
+            where = "on an executor"
+        return ProbedStep(call, _is_at_most_once(call, attempt.pending), where)
+
+    def _runner(self, attempt: Attempt) -> RunBody:
         executor = attempt.taken if isinstance(attempt.taken, Loan) else self._executor
         if self._spans is None or not self._spans.is_on:
             return executor.run

@@ -141,25 +141,44 @@ def generated_parts(one: State, other: State) -> Ignored:
     Raises:
         ConfigurationError: the states differ in more than generated ids.
     """
-    ignored: set[tuple[str, str]] = set()
-    for name in one.keys() & other.keys():
-        tables = [_as_rows(state[name]) for state in (one, other)]
-        for column in {column for rows in tables for row in rows for column in row}:
-            cells = [[row[column] for row in rows if column in row] for rows in tables]
-            if _masked(cells[0]) == _masked(cells[1]):
-                continue
-            is_number = any(cell.is_number for cell in (*cells[0], *cells[1]))
-            is_single = isinstance(one[name], _Cell)
-            is_alone = all(row.keys() == {"0"} for row in tables[0])  # such as a count
-            if (_SERIAL.search(column or name) and not is_alone) or not (is_number or is_single):
-                ignored.add((name, column))
-    if difference := describe_difference(one, other, frozenset(ignored)):
+    ignored, _ = varying_columns(one, other)
+    if difference := describe_difference(one, other, ignored):
         raise ConfigurationError(
             f"two runs without faults left different states: {difference}. The setup function must"
             " reset everything that the steps change, and the state function must leave out numbers"
             " that are random or measured"
         )
-    return frozenset(ignored)
+    return ignored
+
+
+def varying_columns(one: State, other: State) -> tuple[Ignored, Ignored]:
+    """The columns that differ between two runs without faults: those that look generated, and those
+    with other numbers, which may be measured, random, or left over from the earlier run.
+    """
+    generated, measured = set[tuple[str, str]](), set[tuple[str, str]]()
+    for name, column in columns_of(one) | columns_of(other):
+        if name not in one or name not in other:
+            continue
+        tables = [_as_rows(state[name]) for state in (one, other)]
+        cells = [[row[column] for row in rows if column in row] for rows in tables]
+        if _masked(cells[0]) == _masked(cells[1]):
+            continue
+        is_number = any(cell.is_number for cell in (*cells[0], *cells[1]))
+        is_single = isinstance(one[name], _Cell)
+        is_alone = all(row.keys() == {"0"} for row in tables[0])  # such as a count
+        is_serial = _SERIAL.search(column or name) and not is_alone
+        (generated if is_serial or not (is_number or is_single) else measured).add((name, column))
+    return frozenset(generated), frozenset(measured)
+
+
+def columns_of(state: State) -> Ignored:
+    """All (table, column) pairs."""
+    return frozenset((x, column) for x in state for row in _as_rows(state[x]) for column in row)
+
+
+def size_of(state: State, table: str) -> int:
+    """The number of rows in a table, which may be missing."""
+    return len(_as_rows(state.get(table)))
 
 
 def describe_difference(

@@ -47,7 +47,7 @@ def describe() -> dict[str, str]:
 @pytest.hookimpl(trylast=True)
 def pytest_addoption(parser: pytest.Parser) -> None:
     described = {
-        f"option {name}": f": {option.attrs()['type'].__name__}"
+        f"option {name}": f": {(option.attrs().get('type') or str).__name__}"
         for option in parser.getgroup("flowactor").options
         for name in option.names()
     }

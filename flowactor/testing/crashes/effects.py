@@ -1,0 +1,227 @@
+"""Follows what one attempt of a step does to the outside world, and lets it die.
+
+A dead attempt is not interrupted at once. Its next effect raises ``Crash``, and so does every later
+one, and its result is discarded. For the outside world that is the same as ``kill -9``, and the
+request before it can finish, so tests see no half-sent requests.
+"""
+
+import sys
+import sysconfig
+from collections.abc import Callable, Hashable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final, Protocol, TypeVar
+
+from attrs import frozen
+
+T = TypeVar("T")
+
+_LIBRARIES: Final = (
+    *{sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")},
+    f"{Path(__file__).parents[2]}/",
+    "<",
+)
+
+
+class Crash(BaseException):
+    """The process would have died before it got here."""
+
+
+@frozen
+class Store:
+    """Something that steps write to, such as a database.
+
+    Attributes:
+        identity: equal for all effects on this store.
+        read: returns its tables by name, each as a list of dicts. It is called at the end of the
+            test, before the fixtures are torn down.
+    """
+
+    identity: Hashable
+    read: Callable[[], Mapping[str, Any]]
+
+
+@frozen
+class Effect:
+    """Something that a step does to the outside world. The crash test crashes the step after it.
+
+    Attributes:
+        what: describes it in reports and for ``may_repeat``, such as ``"POST /charges"``. It must
+            be the same each time the test runs.
+        is_message: it must happen as often as without a crash.
+        key: the receiver ignores a message that repeats this key.
+        store: what it writes to, which must end up as it does without a crash.
+    """
+
+    what: str
+    is_message: bool = False
+    key: Hashable = None
+    store: Store | None = None
+
+
+class Recorder(Protocol):
+    """The trial that an attempt belongs to."""
+
+    def record(self, attempt: "Attempt", effect: Effect, line: str) -> bool:
+        """Note an effect that is about to happen. True if the attempt must die after it."""
+
+    def before_write(self, attempt: "Attempt", what: str, line: str) -> None:
+        """Hold the attempt here, if a second attempt is meant to overtake it."""
+
+    def note(self, text: str) -> None:
+        """Report something that the crash test cannot judge."""
+
+
+class Attempt:
+    """One attempt of a step in this process. Its methods are called by the step's own code.
+
+    Attributes:
+        step: the name of the step.
+        place: identifies the attempt in every trial of a test.
+        line: the user's line of the latest write.
+        has_ended: its body has returned. Threads that it has left behind are no longer observed.
+        on_death, after_death, at_end: observers add functions to call when it dies, when the body
+            of a dead attempt returns, and when any body returns.
+    """
+
+    def __init__(self, recorder: Recorder, step: str, place: Hashable) -> None:
+        self.recorder: Final = recorder
+        self.step: Final = step
+        self.place: Final = place
+        self.line = ""
+        self.is_dead = self.has_ended = False
+        self.on_death: Final[list[Callable[[], object]]] = []
+        self.after_death: Final[list[Callable[[], object]]] = []
+        self.at_end: Final[list[Callable[[], object]]] = []
+        self._unfinished: tuple[Effect, str] | None = None
+        self._kept: Final[dict[Hashable, Any]] = {}
+
+    def kept(self, key: Hashable, create: Callable[[], T]) -> T:
+        """The state that an observer keeps for this attempt."""
+        if key not in self._kept:
+            self._kept[key] = create()
+        found: T = self._kept[key]
+        return found
+
+    def here(self) -> str:
+        """The user's line that is executing, or else the line of the latest write."""
+        self.line = user_line() or LINE.get() or self.line
+        return self.line or f"in step {self.step}"
+
+    def check(self) -> None:
+        """Raise ``Crash`` if the attempt is dead."""
+        self._finish_earlier()
+        if self.is_dead:
+            raise Crash
+
+    def before_write(self, what: str) -> None:
+        """Call this before something changes, even if the change is not committed yet."""
+        self.check()
+        self.recorder.before_write(self, what, self.here())
+
+    @contextmanager
+    def happening(self, effect: Effect) -> Iterator[None]:
+        """Surround an effect. What the block does is part of it, and is not observed separately."""
+        self.check()
+        dies = self.recorder.record(self, effect, self.here())
+        try:
+            with covered():
+                yield
+        finally:
+            if dies:
+                self.die()
+
+    def happens(self, effect: Effect) -> None:
+        """Announce an effect that follows this call."""
+        self.before_write(effect.what)
+        with self.happening(effect):
+            pass
+
+    def lasts_until_next(self, effect: Effect) -> None:
+        """Announce an effect whose end cannot be observed, such as the writing of a file."""
+        self._unfinished = effect, self.here()
+
+    def _finish_earlier(self) -> None:
+        unfinished, self._unfinished = self._unfinished, None
+        if unfinished and not self.is_dead and self.recorder.record(self, *unfinished):
+            self.die()
+
+    def die(self) -> None:
+        """From now on, the attempt has no effects."""
+        self.is_dead = True
+        _call_all(self.on_death)
+
+    def end(self) -> None:
+        """The body has returned. Release what the death of a process would have released."""
+        self._finish_earlier()
+        _call_all(self.at_end)
+        if self.is_dead:
+            _call_all(self.after_death)
+        self.has_ended = True
+
+
+def _call_all(functions: list[Callable[[], object]]) -> None:
+    with covered():
+        while functions:
+            with suppress(Exception):  # the step may have closed the resource itself
+                functions.pop()()
+
+
+ATTEMPT: Final[ContextVar[Attempt | None]] = ContextVar("observed attempt", default=None)
+IS_COVERED: Final = ContextVar("covered by an observer", default=False)
+LINE: Final = ContextVar("user's line", default="")
+"""Set by an observer that hands work to a thread, whose stack does not have the user's code."""
+
+
+def current_attempt() -> Attempt | None:
+    """The attempt whose code is executing, unless an observer already accounts for that code."""
+    attempt = ATTEMPT.get()
+    return None if attempt is None or attempt.has_ended else attempt
+
+
+@contextmanager
+def observing(attempt: Attempt | None) -> Iterator[None]:
+    """Attribute what the block does to this attempt."""
+    token = ATTEMPT.set(attempt)
+    try:
+        yield
+    finally:
+        ATTEMPT.reset(token)
+
+
+@contextmanager
+def covered() -> Iterator[None]:
+    """A block that is not observed, such as the traffic of a query that only reads."""
+    token = IS_COVERED.set(True)
+    try:
+        with observing(None):
+            yield
+    finally:
+        IS_COVERED.reset(token)
+
+
+def callers() -> Iterator[FrameType]:
+    """The stack, innermost first. SQLAlchemy's async code continues in the parent greenlet."""
+    frame: FrameType | None = sys._getframe(1)  # noqa: SLF001  # documented
+    greenlet = sys.modules["greenlet"].getcurrent() if "greenlet" in sys.modules else None
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+        if frame is None and greenlet is not None and (greenlet := greenlet.parent) is not None:
+            frame = greenlet.gr_frame
+
+
+def user_line() -> str:
+    """The innermost line on the stack that belongs to no library, and the step's own line if that
+    is another one. Empty if there is no such line.
+    """
+    lines = []
+    for frame in callers():
+        name = frame.f_code.co_filename
+        if not name.startswith(_LIBRARIES) and "-packages/" not in name:
+            lines.append(f"{name}:{frame.f_lineno}")
+        if frame.f_globals.get("__name__") == "flowactor.workflow.step_calls":
+            break  # further out is the test, if it shares the step's event loop
+    return ", called from ".join(dict.fromkeys(lines[:1] + lines[-1:]))

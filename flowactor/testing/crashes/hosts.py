@@ -1,0 +1,81 @@
+"""Notices the hosts that a test contacts, so that effects are repeated only on this machine."""
+
+import ipaddress
+import sys
+from collections.abc import Callable, Collection
+from typing import Any, Final
+
+from flowactor.testing.crashes.patching import replace
+
+
+class _Hosts:
+    """The hosts of the current test.
+
+    Attributes:
+        allowed: names and addresses that count as local.
+        remote: the other hosts that were contacted.
+        is_repetition: contacts with other hosts are refused.
+    """
+
+    def __init__(self) -> None:
+        self.allowed: Collection[str] = ()
+        self.remote: Final[set[str]] = set()
+        self.is_repetition = False
+        self.names: Final[dict[str, set[str]]] = {}
+
+    def contact(self, host: object, name: str = "") -> None:
+        """Note that something is about to be sent to a host, which may also have a ``name``.
+
+        Raises:
+            ConnectionRefusedError: the test is being repeated, and the host is not allowed.
+        """
+        if not isinstance(host, str) or _is_local(host):
+            return
+        names = [name] if name else sorted(self.names.get(host, ()))
+        if any(each in self.allowed for each in (host, *names)):
+            return
+        self.remote.add(name := next(iter(names), host))
+        if self.is_repetition:
+            raise ConnectionRefusedError(f"the crash test does not repeat effects on {name}")
+
+    def contact_address(self, address: object) -> None:
+        """Like ``contact``, for the address of a socket."""
+        if isinstance(address, tuple):
+            self.contact(address[0])
+
+
+HOSTS: Final = _Hosts()
+
+
+def _is_local(host: str) -> bool:
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:  # a name, or the directory of PostgreSQL's socket
+        return host in ("", "localhost") or host.startswith(("/", "@"))
+    address = getattr(address, "ipv4_mapped", None) or address
+    return address.is_loopback or address.is_unspecified
+
+
+def _audit(event: str, args: tuple[Any, ...]) -> None:
+    if event in ("socket.connect", "socket.sendto", "socket.sendmsg"):
+        HOSTS.contact_address(args[1])
+
+
+def _remembering(resolve: Callable[..., Any]) -> Callable[..., Any]:
+    """A connection has only an address, but people allow hosts by their names."""
+
+    def getaddrinfo(host: Any, *args: Any, **kwargs: Any) -> Any:
+        found = resolve(host, *args, **kwargs)
+        name = host.decode() if isinstance(host, bytes) else host
+        for *_, address in found:
+            if name and name != address[0]:
+                HOSTS.names.setdefault(address[0], set()).add(name)
+        return found
+
+    return getaddrinfo
+
+
+def install() -> None:
+    """Watch the whole process. The observers of sockets and drivers add pooled connections."""
+    sys.addaudithook(_audit)
+    replace("socket:getaddrinfo", _remembering)

@@ -1,0 +1,36 @@
+"""One observer for each library or protocol. Each has a function ``install``."""
+
+import sys
+from collections.abc import Iterator
+from functools import cache
+from importlib import import_module
+from typing import Final
+
+from flowactor.testing.crashes import hosts, patching
+
+_OBSERVERS: Final = (
+    *("aiohttp", "httpx", "requests", "urllib", "smtp", "redis"),
+    *("sqlite", "aiosqlite", "psycopg", "psycopg2", "asyncpg", "sqlalchemy", "django"),
+    *("files", "programs", "sockets", "threads", "engine"),
+)
+_NATIVE: Final = (
+    *("MySQLdb", "confluent_kafka", "duckdb", "grpc", "oracledb", "pycurl", "pymssql", "pyodbc"),
+    *("uvloop", "zmq"),
+)
+"""Libraries that write without Python's sockets and files."""
+
+
+@cache
+def install() -> None:
+    """Observe for the rest of the process. Call this before the application is imported."""
+    hosts.install()
+    for name in _OBSERVERS:
+        import_module(f"{__name__}.{name}").install()
+    patching.activate()
+
+
+def unobservable_libraries() -> Iterator[str]:
+    """Warn of libraries whose effects would otherwise be missed silently."""
+    for name in _NATIVE:
+        if name in sys.modules:
+            yield f"{name} is imported, and its native code can write without being observed"

@@ -1,0 +1,88 @@
+"""asyncpg: its connections, and the prepared statements that SQLAlchemy uses."""
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from importlib import import_module
+from typing import Any, Final
+
+from flowactor.testing.crashes.effects import Crash, Store, covered, current_attempt
+from flowactor.testing.crashes.observers import postgres, sql
+from flowactor.testing.crashes.patching import cover, replace
+
+_METHODS: Final = ("executemany", "fetch", "fetchrow", "fetchval", "fetchmany")
+
+
+def _read(address: Any, given: Any) -> dict[str, Any]:
+    host, port = (address, None) if isinstance(address, str) else address
+    if port is None:  # the path of a socket
+        host, _, port = host.rpartition("/.s.PGSQL.")
+    options = {name: getattr(given, name) for name in ("user", "password", "database")}
+
+    def read() -> dict[str, Any]:
+        with asyncio.Runner() as loop:
+            settings = {"lock_timeout": "5s"}
+            connect = import_module("asyncpg").connect
+            db = loop.run(connect(host=host, port=port, server_settings=settings, **options))
+            try:
+                return postgres.read_tables(lambda text: loop.run(db.fetch(text)))
+            finally:
+                loop.run(db.close())
+
+    with ThreadPoolExecutor(1) as thread:  # this thread may have an event loop
+        return thread.submit(read).result()
+
+
+def _store(db: Any, _is_private: bool) -> Store:
+    """The driver has no public names for the parameters of a connection."""
+    address, given = db._addr, db._params  # noqa: SLF001
+    return Store((address, given.database), partial(_read, address, given))
+
+
+def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]:
+    def wrap(original: Callable[..., Any]) -> Callable[..., Any]:
+        async def observed(*args: Any, **kwargs: Any) -> Any:
+            if (attempt := current_attempt()) is None:
+                return await original(*args, **kwargs)
+            db, text = describe(*args, **kwargs)
+            db = getattr(db, "_con", db)  # a pool hands out proxies
+            undone: list[str] = attempt.kept(("undone", id(db)), list)
+            # If the body never gets to roll back, the connection dies with it.
+            end = lambda: undone and db.terminate()  # noqa: E731
+            attempt.kept(("end", id(db)), lambda: attempt.after_death.append(end))
+            in_transaction = lambda: not db.is_closed() and db.is_in_transaction()  # noqa: E731
+            connection = sql.Connection(
+                db, in_transaction, bool, undone.append, partial(_store, db)
+            )
+            try:
+                with sql.statements(attempt, connection, text):
+                    return await original(*args, **kwargs)
+            except Crash:
+                with covered():
+                    while undone:
+                        await db.execute(undone.pop())
+                raise
+
+        return observed
+
+    return wrap
+
+
+def install() -> None:
+    """Register the patches."""
+    connection, statement = (
+        "asyncpg.connection:Connection",
+        "asyncpg.prepared_stmt:PreparedStatement",
+    )
+    direct = _observing(lambda db, query="", *_, **kwargs: (db, query or kwargs["command"]))
+    prepared = _observing(lambda own, *_, **__: (own._connection, own.get_query()))  # noqa: SLF001
+    copying = _observing(lambda db, table_name, **_: (db, f"COPY {table_name} FROM STDIN"))
+    replace(f"{connection}.execute", direct)
+    for name in _METHODS:
+        replace(f"{connection}.{name}", direct, is_optional=name == "fetchmany")
+        replace(f"{statement}.{name}", prepared, is_optional=name == "fetchmany")
+    replace(f"{connection}.copy_to_table", copying)
+    replace(f"{connection}.copy_records_to_table", copying)
+    cover("asyncpg.connect_utils:_connect")
+    cover(*(f"{connection}.{name}" for name in ("_prepare", "reset", "close", "set_type_codec")))

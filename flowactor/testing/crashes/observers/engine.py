@@ -1,0 +1,54 @@
+"""What a step tells flowactor itself: heartbeats, checkpoints, stream values and requests."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from flowactor.cluster.protocol.requests import Mutation
+from flowactor.machine.requests import SignalRun, StartRun, UpdateRun
+from flowactor.testing.crashes.effects import Attempt, Effect
+from flowactor.testing.crashes.patching import Surround, observe, surround
+
+
+def _reporting(what: str) -> Surround:
+    """The engine ignores the reports of an attempt that was overtaken, so none is held here."""
+
+    @contextmanager
+    def manager(attempt: Attempt, /, *args: Any) -> Iterator[None]:
+        if args[1:] == (b"",):  # a heartbeat without details changes nothing
+            attempt.check()
+            yield
+            return
+        with attempt.happening(Effect(what)):
+            yield
+
+    return manager
+
+
+def _request(_sender: Any, *args: Any, **_: Any) -> Effect | None:
+    match next((each for each in args if isinstance(each, Mutation)), None):
+        case None:
+            return None
+        case StartRun() as body:
+            return Effect(
+                f"the start of {body.workflow_type}", is_message=True, key=body.workflow_id
+            )
+        case SignalRun() | UpdateRun() as body:
+            kind = "signal" if isinstance(body, SignalRun) else "update"
+            return Effect(f"the {kind} {body.name}", is_message=True, key=body.id or None)
+        case _:
+            return Effect("a request to flowactor")
+
+
+def install() -> None:
+    """Register the patches."""
+    reports = "flowactor.steps.reports:AttemptReports"
+    surround(f"{reports}.heartbeat", _reporting("a heartbeat"))
+    surround(f"{reports}.send", _reporting("a stream value"))
+    surround(f"{reports}.save_checkpoint", _reporting("a checkpoint"))
+    observe("flowactor.client.connection.request_sender:RequestSender.change", _request)
+    observe("flowactor.client.connection.request_sender:RequestSender.run", _request)
+    observe("flowactor.sync.request_sender:BlockingSender.run", _request)
+    for name in ("crash_point", "async_crash_point"):
+        target = f"flowactor.simulation.real_steps.crash_points:{name}"
+        observe(target, lambda *_, **__: Effect("crash_point()"))

@@ -1,0 +1,120 @@
+"""Files. Opening one for writing is an effect, and so is having written it."""
+
+import os
+import re
+import sys
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+from weakref import ref
+
+from flowactor.testing.crashes.effects import Effect, Store, callers, current_attempt
+from flowactor.testing.crashes.patching import replace
+
+_PREFIX: Final = "the file "
+_TEXT_BYTES_MAX: Final = 1 << 20
+_VERBS: Final = {"os.remove": "removing", "os.mkdir": "creating", "os.rmdir": "removing"}
+_OWN_BUSINESS: Final = (
+    "importlib.",
+    "logging.",
+    "flowactor.blobs.",
+    "flowactor.stores.",
+    "_pytest.",
+)
+"""Modules whose files are not effects of the step that happens to call them."""
+_TEMPORARY: Final[set[str]] = set()
+
+
+def is_file(table: str) -> bool:
+    """True if this table has the contents of files."""
+    return table.startswith(_PREFIX)
+
+
+def is_leftover(table: str, expected: Mapping[str, Any]) -> bool:
+    """True for a file with a generated name that a step normally renames or removes."""
+    return is_file(table) and "*" in table and not expected.get(table)
+
+
+def _name_of(path: Path) -> str:
+    """The directory and any number in the name may differ each time the test runs."""
+    if str(path) in _TEMPORARY:
+        return f"*{path.suffix}"
+    return re.sub(r"[0-9a-f]{8}[0-9a-f-]*|\d+", "*", path.name)
+
+
+def _read(path: Path) -> dict[str, list[dict[str, Any]]]:
+    """Archives and images contain times, so only their size is compared."""
+    rows: list[dict[str, Any]] = []
+    if path.is_file():
+        size = path.stat().st_size
+        text = path.read_text("utf-8", "replace") if 0 < size <= _TEXT_BYTES_MAX else "\0"
+        is_text = "\0" not in text and "\ufffd" not in text
+        rows = [{"line": line} for line in text.splitlines()] if is_text else [{"bytes": size}]
+    return {_PREFIX + _name_of(path): rows}
+
+
+def _effect(verb: str, given: Any) -> Effect | None:
+    if isinstance(given, int) or _is_own_business():
+        return None
+    path = Path(os.fsdecode(given)).absolute()
+    if str(path).startswith(("/dev/null", "/dev/std", "/dev/tty", "/proc/")):
+        return None
+    return Effect(f"{verb} {_name_of(path)}", store=Store(path, partial(_read, path)))
+
+
+def _is_own_business() -> bool:
+    for frame in callers():
+        module = f"{frame.f_globals.get('__name__')}."
+        if module == "flowactor.workflow.step_calls.":
+            break
+        if module.startswith(_OWN_BUSINESS) or frame.f_code.co_name == "_get_default_tempdir":
+            return True
+    return False
+
+
+def _audit(event: str, args: tuple[Any, ...]) -> None:
+    if not event.startswith(("open", "os.", "tempfile.")) or (attempt := current_attempt()) is None:
+        return
+    if event == "tempfile.mkstemp":
+        _TEMPORARY.add(os.fsdecode(args[0]))
+    elif event == "open" and args[2] & (os.O_WRONLY | os.O_RDWR):
+        is_folder = not isinstance(args[0], int) and Path(os.fsdecode(args[0])).is_dir()
+        if not is_folder and (effect := _effect("opening", args[0])):
+            attempt.happens(effect)
+            attempt.lasts_until_next(Effect(effect.what.replace("opening", "writing", 1)))
+    elif event == "os.rename":
+        if effect := _effect("renaming a file to", args[1]):
+            attempt.happens(effect)
+    elif event in _VERBS and (effect := _effect(_VERBS[event], args[0])):
+        is_idle = event == "os.mkdir" and Path(os.fsdecode(args[0])).exists()
+        if not is_idle:
+            attempt.happens(effect)
+
+
+def _silence(reference: Callable[[], Any]) -> None:
+    """What a dead process has not flushed, or would write later, is lost."""
+    if (file := reference()) is not None and not file.closed:
+        nowhere = os.open(os.devnull, os.O_RDWR)
+        os.dup2(nowhere, file.fileno(), inheritable=False)
+        os.close(nowhere)
+
+
+def _opening(original: Callable[..., Any]) -> Callable[..., Any]:
+    def observed(*args: Any, **kwargs: Any) -> Any:
+        file = original(*args, **kwargs)
+        attempt = current_attempt()
+        if attempt is not None and file.writable() and _effect("opening", file.name):
+            attempt.on_death.append(partial(_silence, ref(file)))
+            if attempt.is_dead:
+                attempt.die()
+        return file
+
+    return observed
+
+
+def install() -> None:
+    """Register the patches."""
+    sys.addaudithook(_audit)
+    replace("builtins:open", _opening)
+    replace("io:open", _opening)

@@ -1,0 +1,46 @@
+"""What the observers of HTTP clients share.
+
+POST and PATCH are messages. PUT and DELETE are idempotent by definition, so they are only crash
+points. A server is trusted to honor an idempotency key.
+"""
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+from urllib.parse import unquote_plus, urlsplit
+
+from flowactor.testing.crashes.effects import Effect
+from flowactor.workflow.step_calls import current_step
+
+_KEY_HEADER: Final = re.compile(r"idempoten|^(paypal|repeatability)-request-id$", re.IGNORECASE)
+_ID: Final = re.compile(r"(?!v\d+$)[\w.:%-]*\d[\w.:%-]*")
+"""A part of a path that may differ each time the test runs."""
+
+
+def request(method: Any, url: Any, headers: Any, body: Any) -> Effect | None:
+    """Describe a request. None if it only reads."""
+    method = _text(method).upper()
+    if method in ("GET", "HEAD", "OPTIONS", "QUERY"):
+        return None
+    parts = urlsplit(_text(url)).path.split("/")
+    path = "/".join("*" if _ID.fullmatch(part) else part for part in parts) or "/"
+    pairs: Iterable[Any] = headers.items() if isinstance(headers, Mapping) else headers or ()
+    fields = {_text(name): _text(value) for name, value in pairs}
+    key = next((value for name, value in fields.items() if _KEY_HEADER.search(name)), None)
+    key = key or _own_key(f"{_text(url)} {' '.join(fields.values())} {_text(body)}")
+    return Effect(f"{method} {path}", is_message=method in ("POST", "PATCH"), key=key)
+
+
+def _own_key(text: str) -> str | None:
+    """Many APIs take the key in a field. Return the value that contains the step's own key."""
+    if (step := current_step()) is None:
+        return None
+    for form in (text, unquote_plus(text)):
+        for key in (step.idempotency_key, step.original_key):
+            if found := re.search(rf"{re.escape(key)}[\w:/#.-]*", form):
+                return found[0]
+    return None
+
+
+def _text(value: object) -> str:
+    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)

@@ -1,0 +1,44 @@
+"""Reads a PostgreSQL database with statements that return only text, so any driver will do."""
+
+import json
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from flowactor.testing.crashes.observers import sql
+
+_TABLES: Final = """
+    WITH serial AS (
+        SELECT attrelid, attnum FROM pg_attribute
+        LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
+        WHERE attidentity <> '' OR starts_with(pg_get_expr(adbin, adrelid), 'nextval(')
+    ), masked AS (
+        SELECT * FROM serial
+        UNION SELECT conrelid, conkey[1] FROM pg_constraint
+        JOIN serial ON attrelid = confrelid AND attnum = confkey[1]
+    )
+    SELECT relname::text, nspname::text, quote_ident(nspname) || '.' || quote_ident(relname), (
+        SELECT coalesce(json_agg(attname), '[]')::text
+        FROM masked JOIN pg_attribute USING (attrelid, attnum) WHERE attrelid = class.oid
+    )
+    FROM pg_class class JOIN pg_namespace namespace ON namespace.oid = relnamespace
+    WHERE relkind = 'r' AND nspname !~ '^(pg_|information_schema)'
+        AND has_schema_privilege(namespace.oid, 'USAGE')
+        AND has_table_privilege(class.oid, 'SELECT')
+"""
+
+
+def read_tables(query: Callable[[str], Sequence[Sequence[str]]]) -> dict[str, list[Any]]:
+    """All tables. Serial keys, and the foreign keys that refer to them, are left out."""
+    listed = [each for each in query(_TABLES) if not each[0].startswith(sql.OWN_TABLES)]
+    selects = [
+        f"SELECT {index}, row_to_json(t.*)::text FROM {quoted} t"  # noqa: S608
+        for index, (_, _, quoted, _) in enumerate(listed)
+    ]
+    names = [name if schema == "public" else f"{schema}.{name}" for name, schema, _, _ in listed]
+    tables: dict[str, list[Any]] = {name: [] for name in names}
+    serials = [json.loads(each[3]) for each in listed]
+    for index, text in query(" UNION ALL ".join(selects)) if selects else ():
+        row = json.loads(text)
+        masks = {name: sql.SERIAL for name in serials[int(index)] if row[name] is not None}
+        tables[names[int(index)]].append(row | masks)
+    return tables

@@ -1,0 +1,92 @@
+"""redis-py: the plain and the async client, and their pipelines."""
+
+import re
+from collections.abc import Callable, Sequence
+from functools import partial
+from importlib import import_module
+from typing import Any, Final
+
+from flowactor.testing.crashes.effects import Effect, Store
+from flowactor.testing.crashes.patching import cover, observe
+
+_READS: Final = re.compile(
+    r"[HM]?GET(ALL|BIT|RANGE)?|H?(EXISTS|KEYS|VALS|STRLEN)|[HLX]LEN|[HSZ]?SCAN|[SZ]CARD|P?TTL|TYPE"
+    r"|LINDEX|LPOS|[LXZ](REV)?RANGE(BYSCORE|BYLEX)?|SM?ISMEMBER|S(MEMBERS|INTER|UNION|DIFF)|XREAD"
+    r"|Z(M?SCORE|(REV)?RANK|COUNT)|(BIT|PF)COUNT|PING|ECHO|INFO|TIME|DBSIZE|(UN)?WATCH|SELECT"
+    r"|(CLIENT|SCRIPT|COMMAND|XINFO|OBJECT|MEMORY)\b.*|\w+_RO|JSON\.M?GET"
+)
+"""Every other command counts as a write."""
+_OPTIONS: Final = ("host", "port", "db", "username", "password")
+
+
+def _commands(client: Any, commands: Sequence[Sequence[Any]]) -> Effect | None:
+    names = [x[0].decode() if isinstance(x[0], bytes) else str(x[0]) for x in commands]
+    writes = [name.upper() for name in names if not _READS.fullmatch(name.upper())]
+    if not writes:
+        return None
+    pool = client.connection_pool
+    place = tuple(pool.connection_kwargs.get(name) for name in ("host", "port", "path", "db"))
+    what = f"Redis {', '.join(dict.fromkeys(writes))}"
+    return Effect(what, "PUBLISH" in writes, store=Store(("redis", place), partial(_read, pool)))
+
+
+def _read(pool: Any) -> dict[str, list[dict[str, Any]]]:
+    """Use a new connection, which needs no event loop and does not decode."""
+    redis, given = import_module("redis"), pool.connection_kwargs
+    options = {name: given[name] for name in _OPTIONS if name in given}
+    if "server" in given:  # fakeredis
+        client = import_module("fakeredis").FakeRedis(server=given["server"], **options)
+    else:
+        client = redis.Redis(unix_socket_path=given.get("path"), **options)
+    with client:
+        return {
+            "Redis": [row for key in client.scan_iter(count=1000) for row in _rows(client, key)]
+        }
+
+
+def _rows(client: Any, key: bytes) -> list[dict[str, Any]]:
+    """Each key has a column of its own, so that a generated value hides no other key."""
+    kind = client.type(key).decode()
+    readers: dict[str, Callable[[], Any]] = {
+        "string": lambda: [client.get(key)],
+        "hash": lambda: [b"%s=%s" % item for item in client.hgetall(key).items()],
+        "list": lambda: client.lrange(key, 0, -1),
+        "set": lambda: client.smembers(key),
+        "zset": lambda: client.zrange(key, 0, -1, withscores=True),
+        "stream": lambda: [fields for _, fields in client.xrange(key)],
+    }
+    values = readers[kind]() if kind in readers else [kind]
+    name = re.sub(r"[\w-]*\d[\w-]*", "*", key.decode(errors="replace"))
+    return [{name: _plain(value)} for value in values]
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {_plain(name): _plain(item) for name, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_plain(item) for item in value]
+    if not isinstance(value, bytes):
+        return value
+    text = value.decode(errors="replace")
+    if re.fullmatch(r"-?\d{1,19}(\.\d+)?", text):
+        return float(text) if "." in text else int(text)
+    name, is_field, rest = text.partition("=")
+    return {name: _plain(rest.encode())} if is_field and name.isidentifier() else text
+
+
+def _command(client: Any, *args: Any, **_: Any) -> Effect | None:
+    return _commands(client, [args])
+
+
+def _pipeline(pipeline: Any, *_: Any, **__: Any) -> Effect | None:
+    return _commands(pipeline, [args for args, _ in pipeline.command_stack])
+
+
+def install() -> None:
+    """Register the patches."""
+    for module in ("redis.client", "redis.asyncio.client"):
+        observe(f"{module}:Redis.execute_command", _command)
+        observe(f"{module}:Pipeline.immediate_execute_command", _command)
+        observe(f"{module}:Pipeline.execute", _pipeline)
+        cover(f"{module}:Pipeline.reset", f"{module}:PubSub.execute_command")
+        cover(f"{module}:Redis.initialize", f"{module}:Redis.__init__")

@@ -1,0 +1,208 @@
+"""What the observers of SQL drivers share: it follows the transactions of a connection.
+
+An effect is a commit of writes, or a write outside a transaction. A test may wrap everything in a
+transaction that it rolls back at its end. The step's outermost savepoint then counts as its
+transaction.
+"""
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import cache
+from typing import Any, Final
+
+from attrs import frozen
+
+from flowactor.testing.crashes.effects import Attempt, Crash, Effect, Store, covered
+
+_COMMENTS: Final = re.compile(r"/\*.*?\*/|--[^\n]*|'(?:[^']|'')*'", re.DOTALL)
+_WRITES: Final = frozenset(
+    {"insert", "update", "delete", "replace", "merge", "truncate", "create", "drop", "alter"}
+    | {"call", "do", "notify", "refresh"}
+)
+_NESTED_WRITE: Final = re.compile(r"(?i)\b(insert\s+into|delete\s+from|update\s+\S+\s+set)\b")
+_TABLE: Final = re.compile(r"(?i)\b(?:into|update|from|table|copy)\s+(?:\"?\w+\"?\.)?\"?(\w+)")
+OWN_TABLES: Final = ("flowactor_", "sqlite_", "django_migrations", "alembic_version")
+"""The beginnings of the names of tables that are not compared."""
+
+SERIAL: Final = "<id>"
+"""Replaces a number from a sequence, which a repeated insert may use up."""
+
+IN_TEST_CASE: Final[set[int]] = set()
+"""The ids of connections whose transaction belongs to the test, although their user treats them as
+being in autocommit mode.
+"""
+
+
+class Snapshot:
+    """Reads a database right after each commit, because only the step's connection can see it, and
+    only in the step's thread.
+    """
+
+    def __init__(self, read: Callable[[], Mapping[str, Any]]) -> None:
+        self._read: Final = read
+        self._tables: Mapping[str, Any] | Exception = {}
+
+    def take(self) -> None:
+        """Read the database now."""
+        try:
+            self._tables = self._read()
+        except Exception as error:  # noqa: BLE001  # the step must not notice
+            self._tables = error
+
+    def __call__(self) -> Mapping[str, Any]:
+        if isinstance(self._tables, Exception):
+            raise self._tables
+        return self._tables
+
+
+@frozen
+class Connection:
+    """A driver's connection.
+
+    Attributes:
+        raw: the driver's object.
+        in_transaction: tells whether a transaction is open.
+        autocommits: tells whether a statement outside a transaction takes effect at once.
+        undo: executes a statement that rolls back.
+        store: creates the ``Store``. Its argument is true if only this connection sees the writes.
+        is_always_open: the driver keeps a transaction open, so that says nothing about its owner.
+    """
+
+    raw: object
+    in_transaction: Callable[[], bool]
+    autocommits: Callable[[str], bool]
+    undo: Callable[[str], object]
+    store: Callable[[bool], Store]
+    is_always_open: bool = False
+
+
+class _Transaction:
+    """The uncommitted work of one attempt on one connection.
+
+    Attributes:
+        is_inherited: the transaction was open before the attempt began to use the connection.
+        savepoints: those that the attempt has in an inherited transaction.
+        tables: the tables that it has written to.
+    """
+
+    def __init__(self, attempt: Attempt, connection: Connection) -> None:
+        self.connection: Final = connection
+        self.is_inherited = connection.in_transaction() and not connection.is_always_open
+        self.savepoints: Final[list[str]] = []
+        self.tables: Final[dict[str, None]] = {}
+        attempt.after_death.append(self.abort)
+
+    def forget(self) -> None:
+        self.is_inherited = False
+        self.savepoints.clear()
+        self.tables.clear()
+
+    def abort(self) -> None:
+        """Do what the database does when its client dies."""
+        if self.is_inherited and self.savepoints:
+            self.connection.undo(f"ROLLBACK TO SAVEPOINT {self.savepoints[0]}")
+        elif not self.is_inherited and self.connection.in_transaction():
+            self.connection.undo("ROLLBACK")
+        self.savepoints.clear()
+        self.tables.clear()
+
+
+@cache
+def mixed(ours: type, theirs: Any) -> Any:
+    """A class that adds our observing methods to the user's subclass of a driver's class."""
+    if not isinstance(theirs, type) or issubclass(theirs, ours):
+        return theirs
+    return ours if issubclass(ours, theirs) else type(theirs.__name__, (ours, theirs), {})
+
+
+@contextmanager
+def statements(attempt: Attempt, connection: Connection, text: str) -> Iterator[None]:
+    """Surround the execution of one or more statements."""
+    parts = [each.strip() for each in _COMMENTS.sub(" ", text).split(";") if each.strip()] or [""]
+    writes = [each for each in parts if _is_write(each)]
+    sql = writes[0] if writes and len(parts) > 1 else parts[-1]
+    work = attempt.kept(id(connection.raw), lambda: _Transaction(attempt, connection))
+    if _is_write(sql):
+        commits = _write(attempt, work, sql) or parts[-1].lower() == "commit"
+    else:
+        commits = _control(attempt, work, sql)
+    if not commits:
+        with covered():
+            yield
+        return
+    tables = [name for name in work.tables if name and not name.startswith(OWN_TABLES)]
+    what = f"the commit to {', '.join(tables)}" if tables else "a commit"
+    work.tables.clear()
+    with covered():
+        store = connection.store(work.is_inherited)
+    with attempt.happening(Effect(what, store=store)):
+        yield
+        if isinstance(store.read, Snapshot):
+            store.read.take()
+
+
+def _is_write(sql: str) -> bool:
+    verb = sql.split(None, 1)[0].lower() if sql else ""
+    if verb == "copy":
+        return bool(re.search(r"\bfrom\s+stdin\b", sql, re.IGNORECASE))
+    return verb in _WRITES or (verb == "with" and bool(_NESTED_WRITE.search(sql)))
+
+
+def _write(attempt: Attempt, work: _Transaction, sql: str) -> bool:
+    """Return True if the statement takes effect at once."""
+    found, connection = _TABLE.search(sql), work.connection
+    table = found[1] if found else ""
+    is_shared = id(connection.raw) in IN_TEST_CASE
+    if work.tables or is_shared:  # a second attempt would wait for locks, or share this connection
+        attempt.check()
+        attempt.here()
+    else:
+        attempt.before_write(f"the write to {table}" if table else "a write")
+    work.tables[table] = None
+    if connection.in_transaction():
+        if work.is_inherited and not work.savepoints and not is_shared:
+            attempt.at_end.append(lambda: _note_uncommitted(attempt, work))
+        return is_shared and not work.savepoints
+    return connection.autocommits(sql)
+
+
+def _note_uncommitted(attempt: Attempt, work: _Transaction) -> None:
+    if work.is_inherited and work.tables and not attempt.is_dead:
+        attempt.recorder.note(
+            f"{attempt.line}: step `{attempt.step}` writes in a transaction of the test, and never"
+            " commits. With SQLAlchemy, use join_transaction_mode='create_savepoint'"
+        )
+
+
+def _control(attempt: Attempt, work: _Transaction, sql: str) -> bool:
+    """Return True if the statement commits writes."""
+    words = sql.lower().split() or [""]
+    name = sql.rsplit(maxsplit=1)[-1] if sql else ""
+    if words[0] in ("commit", "end"):
+        work.is_inherited = False
+        work.savepoints.clear()
+    elif words[0] == "savepoint":
+        begins = not work.connection.in_transaction() and work.connection.autocommits(sql)
+        if work.is_inherited or work.savepoints or begins:
+            work.savepoints.append(name)
+        return False
+    elif words[0] in ("rollback", "abort"):
+        if "to" not in words:
+            work.forget()
+        elif work.savepoints[:1] == [name]:
+            work.tables.clear()
+        return False
+    elif words[0] != "release" or name not in work.savepoints:
+        return False
+    elif (depth := work.savepoints.index(name)) or not work.tables:
+        del work.savepoints[depth:]
+        return False
+    try:
+        attempt.check()
+    except Crash:
+        with covered():
+            work.abort()
+        raise
+    work.savepoints.clear()
+    return bool(work.tables)

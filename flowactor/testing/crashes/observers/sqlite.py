@@ -1,0 +1,142 @@
+"""``sqlite3``. Its classes cannot be patched, so ``connect`` creates subclasses."""
+
+import functools
+import re
+import sqlite3
+from collections.abc import Callable
+from contextlib import AbstractContextManager, closing, nullcontext
+from pathlib import Path
+from typing import Any, Final
+
+from flowactor.testing.crashes.effects import Store, current_attempt
+from flowactor.testing.crashes.observers import sql
+from flowactor.testing.crashes.patching import replace
+
+_BEGINS_IMPLICITLY: Final = re.compile(r"(insert|update|delete|replace)\b", re.IGNORECASE)
+_FACTORY_INDEX: Final = 5
+
+
+def _query(db: sqlite3.Connection, text: str, *values: object) -> list[Any]:
+    cursor = sqlite3.Cursor(db)  # neither observed, nor subject to the user's row factory
+    return cursor.execute(text, values).fetchall()
+
+
+def _tables(db: sqlite3.Connection) -> dict[str, list[dict[str, Any]]]:
+    """Serial keys, and the foreign keys that refer to them, are left out."""
+    listed = _query(db, "SELECT name FROM sqlite_master WHERE type = 'table'")
+    names = [name for (name,) in listed if not name.startswith(sql.OWN_TABLES)]
+    columns = {x: _query(db, "SELECT name, type, pk FROM pragma_table_info(?)", x) for x in names}
+    serials = {}
+    for table, own in columns.items():
+        keys = [(name, kind.upper()) for name, kind, is_key in own if is_key]
+        if len(keys) == 1 and keys[0][1] == "INTEGER":
+            serials[table] = keys[0][0]
+    tables = {}
+    for table, own in columns.items():
+        links = _query(db, 'SELECT "from", "table" FROM pragma_foreign_key_list(?)', table)
+        masked = {serials.get(table), *(name for name, target in links if target in serials)}
+        rows = _query(db, 'SELECT * FROM "{}"'.format(table.replace('"', '""')))  # noqa: S608
+        tables[table] = [
+            {
+                x[0]: sql.SERIAL if x[0] in masked and value else value
+                for x, value in zip(own, row, strict=False)
+            }
+            for row in rows
+        ]
+    return tables
+
+
+def _read_file(path: str) -> dict[str, list[dict[str, Any]]]:
+    with closing(sqlite3.Connection(f"{Path(path).as_uri()}?mode=rw", uri=True)) as db:
+        return _tables(db)
+
+
+def _store(db: sqlite3.Connection, is_private: bool) -> Store:
+    path = _query(db, "PRAGMA database_list")[0][2]
+    if path and not is_private:
+        return Store(path, functools.partial(_read_file, path))
+    return Store(path or "SQLite in memory", sql.Snapshot(functools.partial(_tables, db)))
+
+
+def _autocommits(db: sqlite3.Connection, text: str) -> bool:
+    is_explicit = db.isolation_level is None or getattr(db, "autocommit", None) is True
+    return is_explicit or not _BEGINS_IMPLICITLY.match(text)
+
+
+def _undo(db: sqlite3.Connection, text: str) -> None:
+    if text == "ROLLBACK" and getattr(db, "autocommit", None) is not True:
+        sqlite3.Connection.rollback(db)
+    else:
+        _query(db, text)
+
+
+def _observed(db: sqlite3.Connection, text: object) -> AbstractContextManager[None]:
+    if (attempt := current_attempt()) is None or not isinstance(text, str):
+        return nullcontext()
+    connection = sql.Connection(
+        db,
+        lambda: db.in_transaction,
+        functools.partial(_autocommits, db),
+        functools.partial(_undo, db),
+        functools.partial(_store, db),
+        is_always_open=getattr(db, "autocommit", None) is False,
+    )
+    return sql.statements(attempt, connection, text)
+
+
+class _Cursor(sqlite3.Cursor):
+    def execute(self, text: str, /, *args: Any) -> Any:
+        with _observed(self.connection, text):
+            return super().execute(text, *args)
+
+    def executemany(self, text: str, /, *args: Any) -> Any:
+        with _observed(self.connection, text):
+            return super().executemany(text, *args)
+
+    def executescript(self, text: str, /) -> Any:
+        with _observed(self.connection, f"{text}\n;commit"):
+            return super().executescript(text)
+
+
+class _Connection(sqlite3.Connection):
+    def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
+        return super().cursor(sql.mixed(_Cursor, factory))
+
+    def execute(self, *args: Any) -> Any:
+        return self.cursor().execute(*args)
+
+    def executemany(self, *args: Any) -> Any:
+        return self.cursor().executemany(*args)
+
+    def executescript(self, *args: Any) -> Any:
+        return self.cursor().executescript(*args)
+
+    def commit(self) -> None:
+        with _observed(self, "COMMIT"):
+            super().commit()
+
+    def rollback(self) -> None:
+        with _observed(self, "ROLLBACK"):
+            super().rollback()
+
+    def __exit__(self, kind: Any, *rest: Any) -> Any:  # noqa: PYI036
+        with _observed(self, "COMMIT" if kind is None else "ROLLBACK"):
+            return super().__exit__(kind, *rest)
+
+
+def _connecting(connect: Callable[..., Any]) -> Callable[..., Any]:
+    def observed(*args: Any, **options: Any) -> Any:
+        if len(args) > _FACTORY_INDEX:
+            given = list(args)
+            given[_FACTORY_INDEX] = sql.mixed(_Connection, given[_FACTORY_INDEX])
+            return connect(*given, **options)
+        factory = sql.mixed(_Connection, options.pop("factory", sqlite3.Connection))
+        return connect(*args, factory=factory, **options)
+
+    return observed
+
+
+def install() -> None:
+    """Register the patches."""
+    replace("sqlite3:connect", _connecting)
+    replace("sqlite3.dbapi2:connect", _connecting)

@@ -1,0 +1,157 @@
+"""Wraps the functions of libraries when they are imported, and only under ``--crash-test``."""
+
+import functools
+import inspect
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from importlib.abc import Loader, MetaPathFinder
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import Any, Final
+
+from flowactor.errors import InvalidInput
+from flowactor.testing.crashes.effects import Attempt, Effect, covered, current_attempt
+
+Surround = Callable[..., AbstractContextManager[object]]
+"""Takes the attempt and the arguments of a call, and returns what surrounds the call."""
+
+
+class _Imports(MetaPathFinder):
+    """Calls functions once their module has been imported."""
+
+    def __init__(self) -> None:
+        self.is_active = False
+        self.waiting: Final[dict[str, list[Callable[[ModuleType], None]]]] = {}
+
+    def catch_up(self) -> None:
+        for name in [name for name in self.waiting if self.is_active and name in sys.modules]:
+            self.imported(sys.modules[name])
+
+    def imported(self, module: ModuleType) -> None:
+        for function in self.waiting.pop(module.__name__, ()):
+            function(module)
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if fullname not in self.waiting:
+            return None
+        specs = (x.find_spec(fullname, path, target) for x in sys.meta_path if x is not self)
+        spec = next(filter(None, specs), None)
+        if spec is not None and spec.loader is not None:
+            spec.loader = _NotifyingLoader(spec, spec.loader)
+        return spec
+
+
+class _NotifyingLoader(Loader):
+    def __init__(self, spec: ModuleSpec, loader: Loader) -> None:
+        self._spec: Final = spec
+        self._loader: Final = loader
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType | None:
+        return self._loader.create_module(spec)
+
+    def exec_module(self, module: ModuleType) -> None:
+        self._spec.loader = module.__loader__ = self._loader
+        self._loader.exec_module(module)
+        _IMPORTS.imported(module)
+
+
+_IMPORTS: Final = _Imports()
+
+
+def activate() -> None:
+    """Apply all patches, now or when their modules are imported."""
+    if not _IMPORTS.is_active:
+        _IMPORTS.is_active = True
+        sys.meta_path.insert(0, _IMPORTS)
+    _IMPORTS.catch_up()
+
+
+def when_imported(module: str, function: Callable[[Any], None]) -> None:
+    """Call ``function`` with a module, once that is imported and the crash test is active."""
+    _IMPORTS.waiting.setdefault(module, []).append(function)
+    _IMPORTS.catch_up()
+
+
+def replace(target: str, wrap: Callable[[Any], Any], *, is_optional: bool = False) -> None:
+    """Replace ``"module:Class.method"`` or ``"module:function"`` with ``wrap`` of the original.
+    ``is_optional`` is for what only some versions of a library have.
+    """
+    name, _, path = target.partition(":")
+    if not path:
+        raise InvalidInput(f"{target!r} is not a valid target: write 'module:Class.method'")
+
+    def patch(module: ModuleType) -> None:
+        *parents, attribute = path.split(".")
+        try:
+            owner = functools.reduce(getattr, parents, module)
+            original = getattr(owner, attribute)
+        except AttributeError:
+            if is_optional:
+                return
+            raise InvalidInput(
+                f"the crash test cannot observe {target}: it does not exist"
+            ) from None
+        setattr(owner, attribute, functools.wraps(original)(wrap(original)))
+
+    when_imported(name, patch)
+
+
+def surround(target: str, manager: Surround, *, is_optional: bool = False) -> None:
+    """Inside steps, execute a plain or async function within ``manager``."""
+
+    def wrap(original: Callable[..., Any]) -> Callable[..., Any]:
+        def plain(*args: Any, **kwargs: Any) -> Any:
+            if (attempt := current_attempt()) is None:
+                return original(*args, **kwargs)
+            with manager(attempt, *args, **kwargs):
+                return original(*args, **kwargs)
+
+        async def awaited(*args: Any, **kwargs: Any) -> Any:
+            if (attempt := current_attempt()) is None:
+                return await original(*args, **kwargs)
+            with manager(attempt, *args, **kwargs):
+                return await original(*args, **kwargs)
+
+        return awaited if inspect.iscoroutinefunction(original) else plain
+
+    replace(target, wrap, is_optional=is_optional)
+
+
+def cover(*targets: str) -> None:
+    """Declare that these functions send only what has no effect, such as a greeting."""
+    for target in targets:
+        surround(target, lambda *_, **__: covered(), is_optional=True)
+
+
+def observe(target: str, describe: Callable[..., Effect | None]) -> None:
+    """Teach ``pytest --crash-test`` the effects of another library. Without that flag, this does
+    nothing. Call it in ``conftest.py``::
+
+        observe("kafka:KafkaProducer.send", lambda _, topic, *args, **options: Effect(
+            f"a message to {topic}", is_message=True))
+
+    Args:
+        target: a plain or async function, as ``"module:Class.method"`` or ``"module:function"``.
+        describe: gets the arguments of each call in a step, and returns its effect, or None if
+            the call only reads.
+
+    Raises:
+        InvalidInput: there is no such function. This is raised when its module is imported.
+    """
+
+    @contextmanager
+    def manager(attempt: Attempt, /, *args: Any, **kwargs: Any) -> Iterator[None]:
+        with covered():
+            effect = describe(*args, **kwargs)
+        if effect is not None:
+            attempt.before_write(effect.what)
+        with covered() if effect is None else attempt.happening(effect):
+            yield
+
+    surround(target, manager)

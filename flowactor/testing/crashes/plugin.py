@@ -1,0 +1,291 @@
+"""Runs the trials of each test. pytest loads this module only if it has ``--crash-test``."""
+
+import os
+import shlex
+import threading
+from collections import Counter
+from collections.abc import Generator, Sequence
+from typing import Any, Final
+
+import pytest
+from _pytest.runner import runtestprotocol  # the usual way in which plugins repeat a test
+from attrs import define, field, fields_dict, frozen
+
+from flowactor.cluster.runs.step_probe import PROBES
+from flowactor.testing.crashes import verdicts
+from flowactor.testing.crashes.hosts import HOSTS
+from flowactor.testing.crashes.observers import unobservable_libraries
+from flowactor.testing.crashes.trial import Point, Trial
+
+POINTS_PER_LINE: Final = 4
+"""Of a loop, only the first iterations and the last one are tested."""
+WAIT_SECONDS: Final = 15
+WAIT_FACTOR: Final = 5
+"""A repetition may take ``WAIT_SECONDS`` plus this many times as long as the test itself."""
+
+
+def _patterns(given: object) -> tuple[str, ...]:
+    if not isinstance(given, list | tuple) or not all(isinstance(each, str) for each in given):
+        raise TypeError(f"{given!r:.80} is not a list of strings")
+    return tuple(given)
+
+
+@frozen(kw_only=True)
+class _Options:
+    """The arguments of ``@pytest.mark.crash_test``."""
+
+    may_repeat: tuple[str, ...] = field(default=(), converter=_patterns)
+    ignore: tuple[str, ...] = field(default=(), converter=_patterns)
+    skip: bool = False
+
+    @staticmethod
+    def of(item: pytest.Item) -> "_Options":
+        """Combine the markers of the test, its class and its module."""
+        every = [_Options(*each.args, **each.kwargs) for each in item.iter_markers("crash_test")]
+        return _Options(
+            may_repeat=[what for each in every for what in each.may_repeat],
+            ignore=[what for each in every for what in each.ignore],
+            skip=any(each.skip for each in every),
+        )
+
+
+@define
+class _Result:
+    """What the crash test has found in one test."""
+
+    faults: list[str] = field(factory=list)
+    notes: list[str] = field(factory=list)
+    steps: set[str] = field(factory=set)
+    points: Counter[str] = field(factory=Counter)
+
+
+class CrashTest:
+    """The hooks."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config: Final = config
+        self._trial: Trial | None = None
+        self._timeout: Any = None
+        self._total: Final = _Result()
+        self._reported: Final[dict[object, str]] = {}
+        HOSTS.allowed = config.getoption("crash_allow_host")
+
+    # -- running the trials -----------------------------------------------------------------------
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool:
+        """Report the test's first execution, with the faults that its repetitions have found."""
+        item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+        HOSTS.remote.clear()
+        first = Trial()
+        reports = self._play(item, first)
+        if first.steps and all(each.passed and not hasattr(each, "wasxfail") for each in reports):
+            result = self._examine(item, first, sum(each.duration for each in reports))
+            call: Any = next(each for each in reports if each.when == "call")
+            if result.faults:
+                call.outcome, call.longrepr = "failed", self._relative("\n\n".join(result.faults))
+            call.crash_test = sorted(result.steps), dict(result.points), result.notes  # for xdist
+        state = item.session._setupstate  # noqa: SLF001  # the wider fixtures have been kept so far
+        ending = pytest.CallInfo.from_call(lambda: state.teardown_exact(nextitem), "teardown")
+        if ending.excinfo is not None:
+            reports[-1] = pytest.TestReport.from_item_and_call(item, ending)
+        for report in reports:
+            item.ihook.pytest_runtest_logreport(report=report)
+        item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+        return True
+
+    def _play(self, item: Any, trial: Trial) -> list[pytest.TestReport]:
+        """Execute the test with new function-scoped fixtures."""
+        function = getattr(item, "_obj", None)  # pytest-trio replaces it in each execution
+        PROBES.active = self._trial = trial
+        try:
+            reports = runtestprotocol(item, log=False, nextitem=item.parent)
+        finally:
+            PROBES.active = self._trial = None
+        if function is not None and not hasattr(function, "__self__"):
+            item.obj = function
+        for report in [each for each in reports if each.failed][:1]:
+            crash = getattr(report.longrepr, "reprcrash", None)
+            message = crash.message if crash else report.longreprtext
+            trial.error = next(iter(message.splitlines()), "") or "it has no message"
+            trial.traceback = report.longreprtext
+        return reports
+
+    def _repeat(self, item: pytest.Item, trial: Trial, seconds: float) -> Trial:
+        limit = WAIT_SECONDS + WAIT_FACTOR * seconds
+        watchdog = threading.Timer(limit, trial.give_up, (limit,))
+        if (timeout := self._timeout) is not None:  # each repetition gets the whole time
+            item.config.hook.pytest_timeout_cancel_timer(item=item)
+            item.config.hook.pytest_timeout_set_timer(item=item, settings=timeout)
+        HOSTS.is_repetition = True
+        watchdog.start()
+        try:
+            self._play(item, trial)
+        finally:
+            watchdog.cancel()
+            HOSTS.is_repetition = False
+        return trial
+
+    @pytest.hookimpl(optionalhook=True, tryfirst=True)
+    def pytest_timeout_set_timer(self, settings: Any) -> None:
+        """Remember the timeout of the test."""
+        self._timeout = None if settings.func_only else settings
+
+    @pytest.hookimpl(optionalhook=True, tryfirst=True)
+    def pytest_timeout_cancel_timer(self) -> None:
+        """Forget it, because the next test may have none."""
+        self._timeout = None
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_call(self) -> Generator[None, None, None]:
+        """Read the stores before the fixtures clean up."""
+        try:
+            return (yield)
+        finally:
+            if self._trial is not None:
+                self._trial.read_stores()
+
+    # -- choosing the trials ----------------------------------------------------------------------
+
+    def _examine(self, item: pytest.Item, first: Trial, seconds: float) -> _Result:
+        result = _Result()
+        try:
+            options = _Options.of(item)
+        except TypeError as error:
+            known = ", ".join(fields_dict(_Options))
+            return _Result([f"@pytest.mark.crash_test accepts {known}: {error}"])
+        if options.skip:
+            return result
+        if hasattr(getattr(item, "obj", None), "hypothesis"):
+            return _Result(notes=[f"{item.nodeid} was left out, because Hypothesis varies it"])
+        judge = verdicts.Judge(first, options.may_repeat, options.ignore)
+        try:
+            if not HOSTS.remote:
+                self._crash(item, first, judge, seconds, result)
+        except verdicts.NotRepeatableError as error:
+            result.faults.append(
+                f"not crash-tested, because the test is not repeatable: {error}\n  fix: reset what"
+                " it changes in a function-scoped fixture, and give each run a new workflow id\n "
+                " or:  mark it with @pytest.mark.crash_test(skip=True)"
+            )
+        if HOSTS.remote:
+            host = min(HOSTS.remote)
+            result.faults.insert(
+                0,
+                f"not crash-tested, because the test contacts {host}, where its effects would be"
+                f" repeated\n  If that is a test server, pass --crash-allow-host {host}",
+            )
+        result.notes += [
+            *first.notes,
+            *unobservable_libraries(),
+            *(f"{item.nodeid}: {each}" for each in judge.notes),
+        ]
+        return result
+
+    def _crash(
+        self,
+        item: pytest.Item,
+        first: Trial,
+        judge: verdicts.Judge,
+        seconds: float,
+        result: _Result,
+    ) -> None:
+        names, wanted = _names_of(first.points), self._config.getoption("crash_point")
+        points = [x for x in first.points if names[x] == wanted] if wanted else self._chosen(first)
+        result.points["skipped in loops"] = (
+            0 if wanted else len(self._eligible(first)) - len(points)
+        )
+        if not points:
+            return
+        # Steps without effects rarely go wrong, so they are first crashed all in one trial.
+        ends = [x for x in points if x.kind == "end" and not first.points[x].is_at_most_once]
+        points = [x for x in points if x not in ends]
+        if has_learned := bool(points):
+            judge.learn(self._repeat(item, Trial(clean=first), seconds))
+        if ends:
+            trial = self._repeat(item, Trial(ends, first), seconds)
+            if judge.symptoms(trial) or len(trial.struck) < len(ends):
+                points += ends
+            else:
+                result.points["tested"] += len(ends)
+                result.steps.update(each.place.step for each in ends)
+        if points and not has_learned:
+            judge.learn(self._repeat(item, Trial(clean=first), seconds))
+        reported: set[tuple[str, str]] = set()
+        for point in points:
+            if HOSTS.remote:
+                return
+            trial = self._repeat(item, Trial([point], first), seconds)
+            symptoms = judge.symptoms(trial)
+            result.points["tested" if trial.struck else "not reached again"] += 1
+            result.notes += trial.notes
+            if trial.struck and not HOSTS.remote:
+                result.steps.add(point.place.step)
+                subjects = {(point.place.step, each.subject) for each in symptoms if each.subject}
+                if subjects and not subjects <= reported:
+                    command = self._command(item, names[point])
+                    text = verdicts.report(point, trial.struck[point], symptoms, command)
+                    title = verdicts.title_of(point, trial.struck[point])
+                    where = self._reported.setdefault((title, frozenset(subjects)), item.nodeid)
+                    if wanted:
+                        text = f"{text}\n\n{trial.traceback}".strip()
+                    elif where != item.nodeid:
+                        text = f"{title}\n  the same fault as in {where}"
+                    result.faults.append(text)
+                    reported |= {*subjects, (point.place.step, "test")}
+
+    def _eligible(self, first: Trial) -> list[Point]:
+        overlaps = self._config.getoption("crash_overlap")
+        points = (each for each in first.points if overlaps or each.kind != "overlap")
+        return sorted(points, key=lambda each: each.kind == "overlap")
+
+    def _chosen(self, first: Trial) -> list[Point]:
+        points = self._eligible(first)
+        by_line: dict[object, list[Point]] = {}
+        for each in points:
+            by_line.setdefault((each.place.step, each.kind, first.points[each]), []).append(each)
+        skipped = {x for same in by_line.values() for x in same[POINTS_PER_LINE - 1 : -1]}
+        return [each for each in points if each not in skipped or each.kind == "end"]
+
+    def _command(self, item: pytest.Item, name: str) -> str:
+        allowed = (word for host in HOSTS.allowed for word in ("--crash-allow-host", host))
+        test = os.path.relpath(item.path, self._config.invocation_params.dir)
+        test += "".join(item.nodeid.partition("::")[1:])
+        return shlex.join(["pytest", test, "--crash-test", *allowed, "--crash-point", name])
+
+    # -- the summary ------------------------------------------------------------------------------
+
+    def _relative(self, text: str) -> str:
+        return text.replace(f"{self._config.invocation_params.dir}/", "")
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        """Add up the tests, which may have run in other processes."""
+        steps, points, notes = getattr(report, "crash_test", ((), {}, ()))
+        self._total.steps.update(steps)
+        self._total.points.update(points)
+        self._total.notes += notes
+
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
+        """Say what was tested, and what was not."""
+        total = self._total
+        terminalreporter.section("crash test")
+        for note in dict.fromkeys(total.notes):
+            terminalreporter.line(f"not checked: {self._relative(note)}", yellow=True)
+        tested = f"{_counted(total.points['tested'], 'crash point')} tested"
+        others = [f"{n} {what}" for what, n in total.points.items() if n and what != "tested"]
+        parts = [f"{tested} in {_counted(len(total.steps), 'step')}", *others]
+        terminalreporter.line(", ".join(parts), yellow=not total.points["tested"])
+
+
+def _names_of(points: Sequence[Point] | dict[Point, Any]) -> dict[Point, str]:
+    """Names for ``--crash-point`` that do not depend on the order of concurrent steps."""
+    counts, names = Counter[str](), {}
+    for point in sorted(points):
+        prefix = f"{point.place.step}:{'overlap' * (point.kind == 'overlap')}"
+        counts[prefix] += 1
+        names[point] = f"{prefix}{counts[prefix]}"
+    return names
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'s' * (count != 1)}"

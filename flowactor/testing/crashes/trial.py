@@ -1,0 +1,263 @@
+"""One execution of a test, without a fault or with a fault at one point."""
+
+import asyncio
+import inspect
+import threading
+from collections import Counter
+from collections.abc import Callable, Collection, Hashable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, Final, Literal, NamedTuple
+
+import trio
+from attrs import evolve, frozen
+
+from flowactor.cluster.runs.step_probe import CRASHED, ProbedStep, RunBody
+from flowactor.cluster.system_clock import SystemClock
+from flowactor.errors import FlowactorError
+from flowactor.machine.failures import Failure
+from flowactor.machine.replies import RunStatus
+from flowactor.simulation.real_steps.states import State, read_state
+from flowactor.steps import Outcome
+from flowactor.testing.crashes.effects import Attempt, Effect, Store, observing
+from flowactor.workflow import StepCall, StepInfo
+
+EXTRA_FAILURES_MAX: Final = 3
+"""After a crash, a step may fail this many more times than without one. Then its run fails."""
+OVERLAP_SECONDS: Final = 1.0
+"""For how long a held attempt waits for the next one, which may be waiting for its locks."""
+_CATCH_UP_SECONDS: Final = 10.0
+
+
+class Place(NamedTuple):
+    """Identifies an attempt in every trial.
+
+    Attributes:
+        step: the name of the step.
+        key: the workflow type, and the step's key in its run.
+        call: counts the calls with that key, which different runs make.
+        attempt: the number of the attempt.
+    """
+
+    step: str
+    key: tuple[str, str]
+    call: int
+    attempt: int
+
+
+class Point(NamedTuple):
+    """Where a fault can strike: after an effect, at the end of an attempt that has had none, or,
+    for an overlap, before a write. ``index`` counts the points of that kind in the attempt.
+    """
+
+    place: Place
+    kind: Literal["effect", "end", "overlap"]
+    index: int  # type: ignore[assignment]  # hides a method of tuples
+
+
+@frozen
+class Site:
+    """What happens at a point, and the user's line."""
+
+    what: str
+    line: str
+    is_at_most_once: bool = False
+
+
+@frozen
+class Sent:
+    """An effect that is a message."""
+
+    effect: Effect
+    step: str
+    line: str
+
+
+class Trial:
+    """Implements ``StepProbe`` for the engine, and ``Recorder`` for the attempts.
+
+    Args:
+        targets: the points at which faults strike.
+        clean: the trial without faults, if this is a repetition.
+
+    Attributes:
+        points, struck: the points that were passed, and the targets among them.
+        notes: what could not be observed or compared.
+        stuck: why a step has kept failing after the fault, or a run did not end.
+        state: the contents of the stores, once ``read_stores`` has been called.
+        error: why the test has failed, if it has.
+    """
+
+    def __init__(self, targets: Collection[Point] = (), clean: "Trial | None" = None) -> None:
+        self.points: Final[dict[Point, Site]] = {}
+        self.struck: Final[dict[Point, Site]] = {}
+        self.sent: Final[list[Sent]] = []
+        self.notes: Final[dict[str, None]] = {}
+        self.steps: Final[set[str]] = set()
+        self.stuck = self.error = self.traceback = ""
+        self.state: State = {}
+        self._targets: Final = targets
+        self._clean: Final = clean
+        self._stores: Final[dict[Hashable, Store]] = {}
+        self._calls: Final[dict[Hashable, list[Hashable]]] = {}
+        self._failures: Final = Counter[Hashable]()
+        self._counts: Final = Counter[Hashable]()
+        self._at_most_once: Final[set[Hashable]] = set()
+        self._abandon: Final[dict[Hashable, Callable[[], object]]] = {}
+        self._held: Attempt | None = None
+        self._overtaken: Final = threading.Event()
+        self._clients: Final[dict[Any, None]] = {}
+        self._lock: Final = threading.RLock()
+
+    # -- for the engine ---------------------------------------------------------------------------
+
+    def wrap(self, step: ProbedStep, run: RunBody) -> RunBody:
+        """See ``StepProbe``. The relay of an outbox is flowactor's own."""
+        is_ours = getattr(step.declared.function, "__module__", "") == "flowactor.ext.outbox.relay"
+        return run if is_ours else partial(self._run, step, run)
+
+    async def _run(
+        self,
+        step: ProbedStep,
+        run: RunBody,
+        call: StepCall,
+        info: StepInfo,
+        seconds: float | None,
+        ended: Callable[[], None],
+    ) -> Outcome | None:
+        place = self._place_of(call, info)
+        attempt, outcome = Attempt(self, call.name, place), None
+        attempt.line = _definition(step.declared)
+        if step.is_at_most_once:
+            self._at_most_once.add(place)
+        if info.client is not None:
+            self._clients[info.client()] = None
+        if where := step.elsewhere:
+            self.note(f"{attempt.line}: step `{call.name}` runs {where}, which cannot be observed")
+        else:
+            call = evolve(call, around=(lambda _: _living(attempt), *call.around))
+        with trio.CancelScope() as scope:
+            if call.is_plain and not step.is_at_most_once:
+                token = trio.lowlevel.current_trio_token()
+                self._abandon[place] = partial(token.run_sync_soon, scope.cancel)
+            outcome = await run(call, info, seconds, ended)
+        is_done = isinstance(outcome, bytes)
+        if is_done and not self._counts[place, "effect"] and attempt is not self._held:
+            attempt.is_dead |= self._passes(
+                attempt, "end", "its last line", _definition(step.declared)
+            )
+        if attempt.is_dead or attempt is self._held:
+            return CRASHED
+        await self._let_held_attempt_finish(place)
+        return self._judged(place, outcome) if isinstance(outcome, Failure) else outcome
+
+    def _place_of(self, call: StepCall, info: StepInfo) -> Place:
+        key = info.workflow_type, info.name
+        with self._lock:
+            runs = self._calls.setdefault(key, [])
+            if info.run_id not in runs:
+                runs.append(info.run_id)
+            self.steps.add(call.name)
+            return Place(call.name, key, runs.index(info.run_id), info.attempt)
+
+    def _judged(self, place: Place, failure: Failure) -> Failure:
+        """A failure that only the fault has caused is retried at once, but not for long."""
+        call = place._replace(attempt=0)
+        self._failures[call] += 1
+        if self._clean is None or not self.struck:
+            return failure
+        extra = self._failures[call] - self._clean._failures[call]  # noqa: SLF001  # its own class
+        if extra <= 0:
+            return failure
+        is_last = extra >= EXTRA_FAILURES_MAX or not failure.retryable
+        if is_last:
+            kind = failure.error_type.removeprefix("builtins.")
+            self.stuck = (
+                self.stuck or f"step `{place.step}` then fails with {kind}: {failure.message}"
+            )
+        return evolve(failure, retryable=not is_last, retry_after_ns=0, retry_at_ns=0)
+
+    async def _let_held_attempt_finish(self, place: Place) -> None:
+        held: Any = self._held
+        if held is not None and held.place._replace(attempt=place.attempt) == place:
+            self._overtaken.set()
+            with trio.move_on_after(_CATCH_UP_SECONDS):
+                while not held.has_ended:  # noqa: ASYNC110  # it is in another thread
+                    await trio.sleep(0.005)
+
+    # -- for the attempts -------------------------------------------------------------------------
+
+    def record(self, attempt: Attempt, effect: Effect, line: str) -> bool:
+        """See ``Recorder``."""
+        if effect.is_message:
+            self.sent.append(Sent(effect, attempt.step, line))
+        if effect.store is not None:
+            self._stores[effect.store.identity] = effect.store
+        return self._passes(attempt, "effect", effect.what, line)
+
+    def before_write(self, attempt: Attempt, what: str, line: str) -> None:
+        """See ``Recorder``. Only a step with a thread of its own can be held."""
+        abandon = self._abandon.get(attempt.place)
+        has_thread = abandon is not None and not trio.lowlevel.in_trio_run()
+        if abandon and has_thread and self._passes(attempt, "overlap", what, line):
+            self._held = attempt
+            abandon()
+            self._overtaken.wait(OVERLAP_SECONDS)
+
+    def note(self, text: str) -> None:
+        """See ``Recorder``."""
+        self.notes[text] = None
+
+    def _passes(self, attempt: Attempt, kind: Any, what: str, line: str) -> bool:
+        place: Any = attempt.place
+        with self._lock:
+            point = Point(place, kind, self._counts[place, kind])
+            self._counts[place, kind] += 1
+        self.points[point] = site = Site(what, line, place in self._at_most_once)
+        if point in self._targets:
+            self.struck[point] = site
+        return point in self._targets
+
+    # -- for the plugin ---------------------------------------------------------------------------
+
+    def read_stores(self) -> None:
+        """Copy what the steps have written. Tables with the same name are merged."""
+        tables: dict[str, list[Any]] = {"": []}  # an empty dict would count as one table
+        for store in list(self._stores.values()):
+            try:
+                for name, rows in store.read().items():
+                    tables.setdefault(name, []).extend(rows)
+            except Exception as error:  # noqa: BLE001  # the test may have stopped its server
+                self.note(f"a store could not be read, so it was not compared: {error!r:.200}")
+        for name, rows in tables.items():
+            self.state |= read_state(name, rows, SystemClock().now_ns() / 1e9)
+
+    def give_up(self, seconds: float) -> None:
+        """End all runs, because the test is still waiting for them. Called in another thread."""
+
+        async def terminate(client: Any) -> None:
+            async for run in client.select(status=RunStatus.RUNNING):
+                self.stuck = (
+                    self.stuck
+                    or f"a run of `{run.workflow_type}` was still waiting after {seconds:.0f} s"
+                )
+                await client.get_handle(run.workflow_id).terminate("the crash test has timed out")
+
+        for client in list(self._clients):
+            with suppress(FlowactorError):
+                asyncio.run(terminate(client))
+
+
+@contextmanager
+def _living(attempt: Attempt) -> Iterator[None]:
+    """The outermost hook of a step."""
+    try:
+        with observing(attempt):
+            yield
+    finally:
+        attempt.end()
+
+
+def _definition(call: StepCall) -> str:
+    code = getattr(inspect.unwrap(call.function), "__code__", None)
+    return f"{code.co_filename}:{code.co_firstlineno}" if code else call.name

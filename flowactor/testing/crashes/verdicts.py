@@ -1,0 +1,210 @@
+"""Compares a trial that had a fault with the trials that had none, and words the report."""
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+from fnmatch import fnmatchcase
+from typing import Final
+
+from attrs import frozen
+
+from flowactor.simulation.real_steps import states
+from flowactor.testing.crashes.observers.files import is_file, is_leftover
+from flowactor.testing.crashes.trial import Point, Site, Trial
+
+_KEY: Final = "fa.step_info().idempotency_key"
+_EMAIL: Final = "an email"
+
+
+@frozen
+class Symptom:
+    """One way in which a trial has gone wrong. ``subject`` is equal for the same fault."""
+
+    subject: str
+    text: str
+    fixes: tuple[str, ...] = ()
+
+
+class NotRepeatableError(Exception):
+    """Two trials without faults differ, so a difference after a fault would prove nothing."""
+
+
+class Judge:
+    """Knows the outcome without faults.
+
+    Args:
+        first: the trial that the user would have run anyway.
+        harmless: patterns for the messages, tables and files that may be repeated.
+        ignored: patterns for ``table.column``.
+
+    Attributes:
+        notes: what is left out of the comparison.
+    """
+
+    def __init__(self, first: Trial, harmless: Collection[str], ignored: Collection[str]) -> None:
+        self.notes: Final[list[str]] = []
+        self._first: Final = first
+        self._harmless: Final = harmless
+        self._previous = self._expected = first.state
+        self._growing: dict[str, int] = {}
+        self._ignored = frozenset(
+            (table, column)
+            for table, column in states.columns_of(first.state)
+            if any(fnmatchcase(f"{table}.{column}", each) for each in ignored)
+        )
+
+    def learn(self, second: Trial) -> None:
+        """Find out from a second trial without faults what is generated or left over.
+
+        Raises:
+            NotRepeatableError: the trials differ in more than that.
+        """
+        first = self._first
+        if second.error:
+            raise NotRepeatableError(f"it fails when it runs again: {second.error}")
+        if differing := first.steps ^ second.steps:
+            raise NotRepeatableError(f"only one of two runs calls the step `{min(differing)}`")
+        before, after = _counts(first), _counts(second)
+        for what in sorted(before.keys() | after.keys()):
+            if before[what] != after[what] and not self._is_harmless(what):
+                raise NotRepeatableError(
+                    f"{what} was sent {_times(before[what])}, and then {_times(after[what])}"
+                )
+        for name in first.state.keys() | second.state.keys():
+            growth = states.size_of(second.state, name) - states.size_of(first.state, name)
+            if growth > 0:
+                self._growing[name] = growth
+                self.notes.append(f"{name} is not reset, so only its number of rows was compared")
+        one, other = self._comparable(first.state), self._comparable(second.state)
+        generated, measured = states.varying_columns(one, other)
+        for table, column in sorted(measured - self._ignored):
+            self.notes.append(f"{table}.{column} differs without any crash, so it was not compared")
+        self._ignored |= generated | measured
+        if difference := states.describe_difference(one, other, self._ignored):
+            raise NotRepeatableError(f"a second run leaves other data: {difference}")
+        self._previous = second.state
+
+    def symptoms(self, trial: Trial) -> list[Symptom]:
+        """What is wrong after a fault. Call this for each trial, in order."""
+        found = [*self._messages(trial), *self._stores(trial)]
+        self._previous = trial.state
+        if any(site.is_at_most_once for site in trial.struck.values()):
+            # It may have had its effect or not, and its workflow gets an error.
+            is_waiting = trial.stuck.startswith("a run")
+            return [Symptom("stuck", trial.stuck, (_FIX_OF_WAITING,))] if is_waiting else []
+        if trial.stuck:
+            found.insert(0, Symptom("stuck", trial.stuck, (_FIX_OF_FAILING,)))
+        if trial.error:
+            fixes = () if found else (_FIX_OF_ASSERTION, _FIX_OF_MOCK)
+            found.append(Symptom("" if found else "test", f"the test failed: {trial.error}", fixes))
+        return found
+
+    def _is_harmless(self, what: str) -> bool:
+        return any(what == each or fnmatchcase(what, each) for each in self._harmless)
+
+    def _comparable(self, state: states.State) -> states.State:
+        return {name: rows for name, rows in state.items() if name not in self._growing}
+
+    def _messages(self, trial: Trial) -> Iterator[Symptom]:
+        expected, found = _counts(self._first), _counts(trial)
+        for what in sorted(expected.keys() | found.keys()):
+            is_lost = found[what] < expected[what]
+            if is_lost or (found[what] > expected[what] and not self._is_harmless(what)):
+                sent = [x for x in (*trial.sent, *self._first.sent) if x.effect.what == what]
+                text = f"{what} was sent {_times(found[what])} instead of {expected[what]}"
+                fixes = (_FIX_OF_LOSS,) if is_lost else _fixes_of_repeated(sent[0].effect.key, what)
+                yield Symptom(what, f"{sent[0].line.partition(', called')[0]}: {text}", fixes)
+
+    def _stores(self, trial: Trial) -> Iterator[Symptom]:
+        for name in sorted(self._expected.keys() | trial.state.keys()):
+            before, after = (states.size_of(x, name) for x in (self._expected, trial.state))
+            if name in self._growing:
+                before, after = self._growing[name], after - states.size_of(self._previous, name)
+                text = f"{name} gained {after} rows instead of {before}" * (before != after)
+            else:
+                one, other = ({name: x.get(name, [])} for x in (self._expected, trial.state))
+                text = states.describe_difference(one, other, self._ignored)
+            is_excused = after >= before and self._is_harmless(name)
+            if text and not is_excused and not is_leftover(name, self._expected):
+                yield Symptom(name, text, _fixes_of_store(name, is_lost=after < before))
+
+
+def _counts(trial: Trial) -> Counter[str]:
+    """How often each message has taken effect."""
+    keys = {
+        (each.effect.what, (index,) if each.effect.key is None else each.effect.key)
+        for index, each in enumerate(trial.sent)
+    }
+    return Counter(what for what, _ in keys)
+
+
+def _times(count: int) -> str:
+    return "1 time" if count == 1 else f"{count} times"
+
+
+def _may_repeat(what: str) -> str:
+    marker = f'@pytest.mark.crash_test(may_repeat=["{what}"])'
+    return f"if a repetition is harmless, mark the test with {marker}"
+
+
+_AT_MOST_ONCE: Final = "if losing it is better than repeating it, use @fa.step(at_most_once=True)"
+_FIX_OF_LOSS: Final = (
+    "the second attempt believes that the work is done. Record that only after the work, or make"
+    " each part a step of its own"
+)
+_FIX_OF_FAILING: Final = (
+    "let the step accept that an earlier attempt has done part of its work, or make each part a"
+    " step of its own"
+)
+_FIX_OF_WAITING: Final = (
+    "let the workflow continue when the step raises fa.StepOutcomeUnknown, or limit its wait"
+)
+_FIX_OF_ASSERTION: Final = (
+    f"the step runs again after a crash. Let it recognize its earlier attempt by {_KEY}, and return"
+    " the same result"
+)
+_FIX_OF_MOCK: Final = (
+    "if the test only counts the calls of a mock, mark it with @pytest.mark.crash_test(skip=True)"
+)
+
+
+def _fixes_of_repeated(key: object, what: str) -> tuple[str, ...]:
+    if key is not None:
+        return (f"its key differs in each attempt. Derive it from {_KEY}",)
+    if what == _EMAIL:
+        return _AT_MOST_ONCE, _may_repeat(what)
+    where = "in the header Idempotency-Key" if what.startswith(("POST", "PATCH")) else "as its id"
+    return f"if the receiver supports it, send {_KEY} {where}", _AT_MOST_ONCE, _may_repeat(what)
+
+
+def _fixes_of_store(name: str, *, is_lost: bool) -> tuple[str, ...]:
+    if is_file(name):
+        fix = "write a temporary file, and rename it when it is complete"
+    elif name.startswith("Redis"):
+        fix = f"set values instead of changing them, or check and store {_KEY} in the same script"
+    else:
+        fix = (
+            "put @once (Django) or @db.once (SQLAlchemy) below @fa.step, or do all writes in one"
+            f" transaction that stores {_KEY} in a unique column"
+        )
+    return (fix, _FIX_OF_LOSS) if is_lost else (fix, _may_repeat(name))
+
+
+def title_of(point: Point, site: Site) -> str:
+    """Say which fault has struck where."""
+    step = f"step `{point.place.step}`"
+    if point.kind == "overlap":
+        return f"overlap in {step}: a second attempt ran before {site.what} ({site.line})"
+    return f"crash in {step} after {site.what} ({site.line})"
+
+
+def report(point: Point, site: Site, symptoms: list[Symptom], command: str) -> str:
+    """Describe a fault, how to fix it, and how to see it again."""
+    fixes = dict.fromkeys(fix for each in symptoms for fix in each.fixes)
+    if point.kind == "overlap":
+        fixes = {"let the database decide: use a unique constraint, a row lock or `once`": None}
+    lines = [
+        *(each.text for each in symptoms),
+        *(f"{'or:' if index else 'fix:':4} {fix}" for index, fix in enumerate(fixes)),
+        f"to repeat it: {command}",
+    ]
+    return "\n  ".join((title_of(point, site), *lines))

@@ -1,0 +1,157 @@
+"""With each driver, a step debits an account and notes that it has, in one transaction or two."""
+
+import asyncio
+import sqlite3
+from contextlib import closing
+
+import aiosqlite
+import asyncpg
+import psycopg
+import psycopg2
+import psycopg2.extras
+import pytest
+import sqlalchemy as sql
+from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.orm import Session
+
+import flowactor as fa
+
+DEBIT = "update accounts set cents = cents - 10"
+SCHEMA = """
+    create table accounts (number integer primary key autoincrement, cents int);
+    create table done (number integer primary key autoincrement, key unique, account);
+    insert into accounts (cents) values (100);
+"""
+SHARED = {}
+
+
+def with_dbapi(db, statements):
+    with closing(db), closing(db.cursor()) as cursor:
+        for each in statements:
+            cursor.execute(each)
+        rows = cursor.fetchall() if cursor.description else None
+        db.commit()
+        return rows
+
+
+def with_block(db, block, statements):
+    with closing(db), block(db):
+        cursor = db.cursor()
+        for each in statements:
+            cursor.execute(each)
+        return cursor.fetchall() if cursor.description else None
+
+
+def with_session(bind, statements, **options):
+    with Session(bind, **options) as session, session.begin():
+        result = [session.execute(sql.text(each)) for each in statements][-1]
+        return result.all() if result.returns_rows else None
+
+
+async def with_aiosqlite(url, statements):
+    async with aiosqlite.connect(url) as db:
+        rows = [await db.execute_fetchall(each) for each in statements][-1]
+        await db.commit()
+        return rows
+
+
+async def with_async_psycopg(url, statements):
+    async with await psycopg.AsyncConnection.connect(url) as db:
+        cursor = [await db.execute(each) for each in statements][-1]
+        return await cursor.fetchall() if cursor.description else None
+
+
+async def with_asyncpg(url, statements):
+    async with asyncpg.create_pool(url, min_size=1) as pool, pool.acquire() as db, db.transaction():
+        return [await db.fetch(each) for each in statements][-1]
+
+
+async def with_async_engine(url, statements):
+    engine = create_async_engine(url.replace(":", "+asyncpg:", 1), poolclass=sql.NullPool)
+    async with engine.begin() as db:
+        result = [await db.execute(sql.text(each)) for each in statements][-1]
+        return result.all() if result.returns_rows else None
+
+
+DICTS = {"cursor_factory": psycopg2.extras.RealDictCursor}
+DRIVERS = {
+    "sqlite3": lambda url, x: with_dbapi(sqlite3.connect(url), x),
+    "sqlite3 block": lambda url, x: with_block(sqlite3.connect(url), lambda db: db, x),
+    "sqlite3 memory": lambda _, x: with_session(SHARED["engine"], x),
+    "aiosqlite": with_aiosqlite,
+    "psycopg": lambda url, x: with_dbapi(psycopg.connect(url), x),
+    "psycopg block": lambda url, x: with_block(
+        psycopg.connect(url, autocommit=True), psycopg.Connection.transaction, x
+    ),
+    "psycopg savepoints": lambda _, x: with_session(
+        SHARED["connection"], x, join_transaction_mode="create_savepoint"
+    ),
+    "psycopg async": with_async_psycopg,
+    "psycopg2": lambda url, x: with_dbapi(psycopg2.connect(url, **DICTS), x),
+    "psycopg2 block": lambda url, x: with_block(psycopg2.connect(url), lambda db: db, x),
+    "asyncpg": with_asyncpg,
+    "asyncpg sqlalchemy": with_async_engine,
+}
+
+
+@fa.step
+async def debit(driver: str, url: str, bug: bool) -> None:
+    async def transaction(*statements):
+        rows = DRIVERS[driver](url, statements)
+        return await rows if asyncio.iscoroutine(rows) else rows
+
+    if await transaction("select 1 from done"):
+        return
+    key = fa.step_info().idempotency_key
+    note = f"insert into done (key, account) select '{key}', number from accounts"
+    await transaction("insert into accounts (cents) select 0 where false")
+    for statements in [[DEBIT], [note]] if bug else [[DEBIT, note]]:
+        await transaction(*statements)
+
+
+@fa.step
+def sign_up(is_racy: bool) -> None:
+    with closing(sqlite3.connect("shop.db", isolation_level=None)) as db:
+        if not is_racy:
+            db.execute("insert into done (key) values ('ann') on conflict do nothing")
+        elif not db.execute("select 1 from done where account = 'ann'").fetchall():
+            db.execute("insert into done (account) values ('ann')")
+        db.execute("insert into done (key) values ('bob') on conflict do nothing")
+
+
+WORKFLOWS = [debit, sign_up]
+
+
+@pytest.fixture
+def file():
+    with closing(sqlite3.connect("shop.db")) as db:
+        db.executescript(SCHEMA)
+    return "shop.db"
+
+
+@pytest.fixture(params=DRIVERS)
+def database(request):
+    driver = request.param
+    url = request.getfixturevalue("file" if "sqlite" in driver else "postgres_url")
+    if "memory" in driver:
+        options = {"poolclass": sql.StaticPool, "connect_args": {"check_same_thread": False}}
+        engine = SHARED["engine"] = sql.create_engine("sqlite://", **options)
+        with_session(engine, SCHEMA.split(";")[:-1])
+        request.addfinalizer(engine.dispose)
+    if "savepoints" in driver:
+        engine = sql.create_engine(url.replace(":", "+psycopg:", 1), poolclass=sql.NullPool)
+        connection = SHARED["connection"] = engine.connect()
+        connection.execute(sql.text("select 1"))
+        request.addfinalizer(connection.close)  # noqa: PT021
+    return driver, url
+
+
+def test_debit(client, bug, database):
+    """The bug commits twice."""
+    client.execute(debit.run, *database, bug)
+
+
+@pytest.mark.parametrize("kind", ["race", "twin"])
+def test_select_then_insert(client, file, kind):
+    """The race survives every crash. The twin uses up numbers of a sequence."""
+    client.execute(sign_up.run, kind == "race")

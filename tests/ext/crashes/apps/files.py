@@ -1,0 +1,115 @@
+"""Files, subprocesses, and what the crash test cannot observe."""
+
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+import flowactor as fa
+from flowactor.testing import Effect, observe
+
+PUBLISHED = []
+
+
+class Broker:
+    def publish(self, topic, key):
+        PUBLISHED.append((topic, key))
+
+
+observe(
+    f"{__name__}:Broker.publish",
+    lambda _, topic, key: Effect(f"a message to {topic}", is_message=True, key=key),
+)
+
+
+@fa.step
+def export(bug: bool) -> None:
+    target = Path("orders.csv")
+    if target.exists():
+        return
+    if bug:
+        target.write_text("lamp\n")
+        return
+    with tempfile.NamedTemporaryFile("w", dir=".", delete=False) as file:
+        file.write("lamp\n")
+    Path(file.name).replace(target)
+
+
+@fa.step
+def clean_up(bug: bool) -> None:
+    Path("download").unlink(missing_ok=not bug)
+
+
+@fa.step
+def append(bug: bool) -> None:
+    subprocess.run(["sh", "-c", f"echo lamp {'>>' if bug else '>'} log"], check=True)
+
+
+@fa.step
+def publish(bug: bool) -> None:
+    Broker().publish("orders", None if bug else fa.step_info().idempotency_key)
+
+
+@fa.step
+def speak(port: int) -> None:
+    with socket.create_connection(("127.0.0.1", port)) as connection:
+        connection.sendall(b"hello")
+
+
+@fa.step(process=True)
+def elsewhere() -> int:
+    return os.getpid()
+
+
+WORKFLOWS = [export, clean_up, append, publish, speak, elsewhere]
+
+
+def test_half_written_file(client, bug):
+    """The bug takes an empty file for a finished one."""
+    client.execute(export.run, bug)
+
+
+def test_removal(client, bug):
+    """The bug fails for good in its second attempt."""
+    Path("download").touch()
+    client.execute(clean_up.run, bug)
+
+
+def test_subprocess(client, bug):
+    """Only the assertion can see the damage."""
+    client.execute(append.run, bug)
+    assert Path("log").read_text() == "lamp\n"
+
+
+def test_own_observer(client, bug):
+    """The library is known only through ``observe``."""
+    client.execute(publish.run, bug)
+
+
+def test_unknown_protocol(client):
+    """It passes with a note."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        client.execute(speak.run, server.getsockname()[1])
+
+
+def test_other_process(client):
+    """It passes with a note."""
+    assert client.execute(elsewhere.run) != os.getpid()
+
+
+@pytest.mark.parametrize("host", ["203.0.113.5", "203.0.113.6"], ids=["remote", "allowed"])
+def test_host(client, host):
+    """The test is repeated only if its host is allowed."""
+    sys.audit("socket.connect", None, (host, 443))  # only the announcement: nothing is contacted
+    PUBLISHED.append(host)
+    client.execute(publish.run, False)
+    assert PUBLISHED.count("203.0.113.5") == 1
+
+
+def test_unrepeatable(client):
+    """Its second execution gets the result of the first."""
+    client.execute(publish.run, False, id="always the same")

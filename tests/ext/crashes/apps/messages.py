@@ -1,0 +1,118 @@
+"""Each HTTP client sends a key that is random or stable, and each mail client may repeat."""
+
+import smtplib
+import urllib.request
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from threading import Thread
+
+import aiohttp
+import httpx
+import pytest
+import requests
+import urllib3
+
+import flowactor as fa
+
+
+def headers(bug):
+    return {"Idempotency-Key": uuid.uuid4().hex if bug else fa.step_info().idempotency_key}
+
+
+def with_urllib(url, headers):
+    urllib.request.urlopen(urllib.request.Request(url, b"{}", headers)).close()
+
+
+def in_pool(url, headers):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(with_urllib, url, headers).result()
+
+
+def in_thread(url, headers):
+    thread = Thread(target=with_urllib, args=(url, headers))
+    thread.start()
+    thread.join()
+
+
+PLAIN = {
+    "requests": lambda url, headers: requests.post(url, headers=headers, timeout=30),
+    "httpx": lambda url, headers: httpx.post(url, headers=headers, verify=False),
+    "urllib3": lambda url, headers: urllib3.request("POST", url, headers=headers),
+    "urllib": with_urllib,
+    "pool": in_pool,
+    "thread": in_thread,
+}
+
+
+@fa.step
+def charge(library: str, url: str, bug: bool) -> None:
+    urllib.request.urlopen(url).close()
+    PLAIN[library](f"{url}/orders/{uuid.uuid4()}/{library}", headers(bug))
+
+
+@fa.step
+async def charge_async(library: str, url: str, bug: bool) -> None:
+    async with aiohttp.ClientSession() if library == "aiohttp" else httpx.AsyncClient() as http:
+        await http.post(f"{url}/async/{library}", headers=headers(bug))
+
+
+@fa.step
+def charge_with_field(url: str, bug: bool) -> None:
+    reference = uuid.uuid4().hex if bug else fa.step_info().idempotency_key
+    requests.post(f"{url}/form", data={"reference": reference, "nonce": uuid.uuid4()}, timeout=30)
+
+
+def mail(port: int) -> None:
+    with smtplib.SMTP("127.0.0.1", port, "localhost") as server:
+        server.sendmail("shop@example.com", "ann@example.com", "Subject: welcome\n\nHello")
+
+
+welcome = fa.step(name="welcome")(mail)
+welcome_once = fa.step(name="welcome_once", at_most_once=True, start_to_close=30)(mail)
+
+
+@fa.step
+def clean_up_in_finally(url: str) -> None:
+    try:
+        with_urllib(f"{url}/hold", headers(bug=False))
+        with_urllib(f"{url}/book", headers(bug=False))
+    finally:
+        if fa.step_info().attempt == 1:  # so only the dead attempt could send it
+            with_urllib(f"{url}/release", {})
+
+
+WORKFLOWS = [charge, charge_async, charge_with_field, welcome, welcome_once, clean_up_in_finally]
+
+
+@pytest.mark.parametrize("library", PLAIN)
+def test_http(client, provider, bug, library):
+    """The bug makes a new key in each attempt."""
+    client.execute(charge.run, library, provider.url, bug)
+
+
+@pytest.mark.parametrize("library", ["aiohttp", "httpx"])
+def test_async_http(client, provider, bug, library):
+    """The same in an async step."""
+    client.execute(charge_async.run, library, provider.url, bug)
+
+
+def test_key_in_a_field(client, provider, bug):
+    """The key is in the body, beside a value that changes."""
+    client.execute(charge_with_field.run, provider.url, bug)
+
+
+def test_email(client, smtp_port, bug):
+    """The twin is an at-most-once step."""
+    client.execute((welcome if bug else welcome_once).run, smtp_port)
+
+
+@pytest.mark.crash_test(may_repeat=["an email"])
+def test_a_harmless_repetition(client, smtp_port):
+    """The marker excuses it."""
+    client.execute(welcome.run, smtp_port)
+
+
+@pytest.mark.parametrize("kind", ["bug"])
+def test_finally(client, provider, kind):
+    """A dead attempt does not get to clean up."""
+    client.execute(clean_up_in_finally.run, provider.url)

@@ -1,0 +1,105 @@
+"""``pytest --crash-test`` finds each planted bug in ``apps``, and passes its correct twin."""
+
+import re
+import shlex
+
+import pytest
+
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
+
+
+def check(result, others=()):
+    """Exactly the tests with a bug fail, with a verdict. Returns the notes of the summary."""
+    bugs = {name for name in result.names if re.search(r"\bbug\b", name)}
+    assert bugs
+    assert result.failed.keys() == bugs | set(others), result.output
+    assert all(result.failed[name].startswith("crash in step") for name in bugs), result.output
+    assert "not reached" not in result.output
+    return re.findall(r"^not checked: (.*)", result.output, re.MULTILINE)
+
+
+def test_http_and_email(crash_test):
+    """The report has the step, the effect, the line, the damage, the fix and a working command."""
+    result = crash_test("--crash-test", app="messages")
+    assert check(result) == []
+    title, damage, fix, repeat = result.failed["test_http[bug-requests]"].splitlines()
+    line = r"test_messages.py:\d+"
+    assert re.fullmatch(
+        rf"crash in step `charge` after POST /orders/\*/requests \({line}, called from {line}\)",
+        title,
+    )
+    assert re.fullmatch(
+        rf"  {line}: POST /orders/\*/requests was sent 2 times instead of 1", damage
+    )
+    assert "Derive it from fa.step_info().idempotency_key" in fix
+    assert "at_most_once=True" in result.failed["test_email[bug]"]
+    assert 'may_repeat=["an email"]' in result.failed["test_email[bug]"]
+    assert result.failed["test_finally[bug]"].count("POST /release was sent 0 times") == 1
+    again = crash_test(*shlex.split(repeat.partition(": pytest ")[2]))
+    assert again.failed["test_http[bug-requests]"].startswith(title)
+    assert "1 crash point tested in 1 step" in again.output
+
+
+def test_sql(crash_test, postgres):
+    """Each driver, with serial keys that are never reset. Only an overlap finds the race."""
+    url = postgres.url.replace("+psycopg", "")
+    result = crash_test("--crash-overlap", app="databases", POSTGRES_URL=url)
+    assert check(result, ["test_select_then_insert[race]"]) == []
+    reports = [text for name, text in result.failed.items() if "debit" in name]
+    assert "found (cents=80, number='<id>') instead of (cents=90," in reports[0]
+    assert any("the same fault as in test_databases.py::test_debit" in text for text in reports)
+    race = result.failed["test_select_then_insert[race]"]
+    assert race.startswith(
+        "overlap in step `sign_up`: a second attempt ran before the write to done"
+    )
+    assert "done has 3 rows instead of 2" in race
+
+
+def test_redis(crash_test, redis_port):
+    """Also under pytest-xdist, whose workers contribute to the summary."""
+    options = {"plugins": ["xdist"], "REDIS_PORT": str(redis_port)}
+    result = crash_test("--crash-test", "-n1", app="caches", **options)
+    assert check(result) == []
+    assert "visits=2" in result.failed["test_count[bug-async pipeline]"]
+    assert "12 crash points tested in 1 step" in result.output
+
+
+def test_files_and_limits(crash_test):
+    """Whatever is not tested is reported."""
+    result = crash_test("--crash-test", "--crash-allow-host", "203.0.113.6", app="files")
+    notes = check(result, ["test_host[remote]", "test_unrepeatable"])
+    assert [re.sub(r"^test_files.py:\d+: step (`\w+` \w+ \w+).*", r"\1", x) for x in notes] == [
+        "`append` runs sh",
+        "`speak` writes to",
+        "`elsewhere` runs in",
+    ]
+    assert "after opening orders.csv" in result.failed["test_half_written_file[bug]"]
+    assert "then fails with FileNotFoundError" in result.failed["test_removal[bug]"]
+    assert "pass --crash-allow-host 203.0.113.5" in result.failed["test_host[remote]"]
+    assert "only one of two runs calls the step `publish`" in result.failed["test_unrepeatable"]
+
+
+def test_features_and_runners(crash_test):
+    """Heartbeats, checkpoints, sagas, ``once`` and more, with ``fa.run``, asyncio and Trio."""
+    result = crash_test("--crash-test", app="engine", plugins=["asyncio", "trio"])
+    assert check(result) == []
+    assert "after a heartbeat" in result.failed["test_heartbeats[bug]"]
+    assert "the signal add was sent 2 times" in result.failed["test_step_client[bug]"]
+    assert result.failed["test_steps_without_effects[bug]"].count("crash in step") == 1
+
+
+def test_without_the_flag_nothing_is_patched(crash_test, tmp_path):
+    """Not even by ``observe``."""
+    (tmp_path / "test_plain.py").write_text("""
+import socket, sqlite3, sys
+
+def test():
+    assert "flowactor" not in sys.modules
+    from flowactor.testing import observe
+    before = socket.socket.connect, sqlite3.connect, list(sys.meta_path)
+    observe("socket:socket.connect", print)
+    assert (socket.socket.connect, sqlite3.connect, sys.meta_path) == before
+""")
+    result = crash_test()
+    assert (result.names, result.failed) == (["test"], {})
+    assert "crash test" not in result.output
