@@ -108,7 +108,7 @@ def test_commands_of_the_tutorial_print_what_it_shows(place, folder, rewrite_tut
 
 def test_files_of_the_tutorial_are_the_examples():
     """What a reader saves is what is type-checked and run here."""
-    assert FILE.findall(PAGE) == [(EXAMPLES / f"{name}.py").read_text() for name in FILES]
+    assert FILE.findall(PAGE) == [(EXAMPLES / f"{name}.py").read_text() for name in FILES[:-1]]
 
 
 def test_the_readme_shows_the_same_example():

@@ -1,8 +1,8 @@
 """A support agent that refunds an order after a person has approved it, and never refunds twice.
 
 It needs ``pip install 'flowactor[pydantic-ai]'``. The model is a script, so it needs no API key,
-and a SQLite file stands in for the payment provider. This command crashes the node at every point
-of a run, and checks that the refunds are the same as without a crash:
+and a SQLite file stands in for the payment provider. ``pytest --crash-test`` checks that a crash
+never repeats a refund. This command does the same in a simulated cluster:
 
     flowactor simulate refunds:app --input '"Please refund order 7"' --resolve true \\
         --real-steps --setup refunds:reset --state refunds:refunds --exhaustive owner-crash

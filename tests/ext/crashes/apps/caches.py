@@ -23,7 +23,7 @@ async def count(kind: str, bug: bool) -> None:
             await (visit(cache.pipeline(), bug).execute() if "pipe" in kind else visit(cache, bug))
     else:
         with redis.Redis(host="127.0.0.1", port=PORT) as cache:
-            cache.set("token", os.urandom(5).hex())
+            cache.set("token", f"t{os.urandom(5).hex()}")
             _ = visit(cache.pipeline(), bug).execute() if "pipe" in kind else visit(cache, bug)
 
 

@@ -83,7 +83,7 @@ async def trip(bug: bool) -> None:
     await fa.sleep(timedelta(days=1))
     try:
         async with fa.saga() as saga:
-            await saga.step(reserve, "hotel", False, undo=lambda _: reserve("refund", bug))
+            await saga.step(reserve, "hotel", False, undo=lambda *_: reserve("refund", bug))
             raise LookupError  # noqa: TRY301
     except LookupError:
         pass
