@@ -54,7 +54,7 @@ async def test_silent_connections_are_closed(config):
         await silent[1].receive()
 
         async def revoke():
-            await trio.sleep(0.05)
+            await node.client.status()  # by then, the node is waiting for the next message
             await trio.Path(config.tokens).write_text("")
 
         with trio.fail_after(3):
@@ -81,7 +81,7 @@ async def test_a_silent_connection_ends_with_its_certificate(tmp_path, monkeypat
     async with fa.Node(APP, config) as node:
         tls = open_tls(tmp_path / "ann")
         connection = await connect(node, WebSocketTransport(tls=tls))
-        await trio.sleep(0.05)
+        await node.client.status()  # by then, the node is waiting for the next message
         await trio.Path(tmp_path, "n1", "revoked").write_text(tls.credentials.own.serial)
         with trio.fail_after(3), pytest.raises(fa.Unavailable):
             await connection.receive()

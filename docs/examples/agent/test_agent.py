@@ -18,7 +18,7 @@ def test_an_approved_refund_is_paid(
     with fa.sync.Node(app, config) as node:
         run = node.client.start("support", "Please refund order 7")
         flowactor_clock.skip_blocking()
-        [approval] = run.describe().interactions.promises
+        [approval] = run.describe().calls.promises
         node.client.resolve(approval.token, value=True)
         run.result(timeout=60)
     assert refunds()["refunds"]
