@@ -8,7 +8,7 @@ import pydantic
 import pytest
 
 import flowactor as fa
-from flowactor.cluster.runs.worker_values import reported_payload
+from flowactor.cluster.runs.worker_values import _reported_payload
 from flowactor.codec import payloads
 from flowactor.codec.api_json import from_api_json, to_api_json
 from flowactor.codec.blob_ids import find_blob_ids, is_shown_blob
@@ -89,4 +89,4 @@ def test_the_payload_limit_names_blobs_except_in_older_runs(wrap):
 def test_the_limit_for_workers_names_blobs():
     """A worker's values are checked separately."""
     with pytest.raises(fa.InvalidInput, match=r"fa\.Blobs"):
-        reported_payload(bytes(PAYLOAD_BYTES_MAX + 1), PAYLOAD_BYTES_MAX, "v")
+        _reported_payload(bytes(PAYLOAD_BYTES_MAX + 1), PAYLOAD_BYTES_MAX, "v")

@@ -196,6 +196,8 @@ def _checked_chain(failure: Failure, level: int, depth: int) -> Failure:
         or any(abs(frame.line) > _LINE_MAX for frame in failure.traceback)
     ):
         raise MalformedDataError("an error with too many causes, or with a number out of range")
+    if failure.was_cut_off:  # with both, nodes of different versions would disagree on the delay
+        failure = evolve(failure, retry_after_ns=None)
     if failure.cause is not None:
         failure = evolve(failure, cause=_checked_chain(failure.cause, level, depth + 1))
     return without_later_fields(failure, level)
