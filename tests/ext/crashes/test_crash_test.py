@@ -60,7 +60,7 @@ def test_redis(crash_test, redis_port):
     options = {"plugins": ["xdist"], "REDIS_PORT": str(redis_port)}
     result = crash_test("--crash-test", "-n1", app="caches", **options)
     assert check(result) == []
-    assert "visits=2" in result.failed["test_count[bug-async pipeline]"]
+    assert "visits=2" in result.failed["test_count[bug-async]"]
     assert "12 crash points tested in 1 step" in result.output
 
 
