@@ -258,11 +258,13 @@ def all_are_guilty(original: Original, notes: Sequence[Note]) -> list[int]:
 
 
 @mutant(SignalRun.apply, rule="one_delivery_path", workload=SWARM)
-def signals_lost(original: Original, signal: SignalRun, state: MachineState) -> Reply:
+def signals_lost(
+    original: Original, signal: SignalRun, state: MachineState, cause: bytes = b""
+) -> Reply:
     """One signal in 50 is acknowledged, but never reaches the inbox."""
     if state.live.clock_ns // 1000 % 50 == 0:
         return Done()
-    reply: Reply = original(signal, state)
+    reply: Reply = original(signal, state, cause)
     return reply
 
 
