@@ -15,7 +15,6 @@ from attrs import Factory, define, frozen
 from flowactor.client.bulk_forks import BulkForks
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.cluster.api.built_in_rights import role_for
 from flowactor.cluster.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
 from flowactor.cluster.protocol.calls import UpdateRunJson, UpdateState
 from flowactor.cluster.protocol.requests import Answer, Mutation, Request, SignalJson
@@ -94,6 +93,9 @@ class OwnNode:
 @step(name="flowactor.list_runs", retry=_RETRY)
 async def list_runs(order: bytes, after: _Listed | None) -> list[_Listed]:
     """The next page of the selection."""
+    # It imports the engine, which most commands do not need.
+    from flowactor.cluster.api.built_in_rights import role_for
+
     criteria, sender = records.decode(order).criteria, RequestSender(OwnNode(), SystemEntropy())
     while True:
         body = SelectRuns(criteria, PAGE_ITEMS_MAX, 0, None if after is None else ListPlace(*after))
