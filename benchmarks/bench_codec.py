@@ -20,7 +20,7 @@ from common import machine, options, versions
 from rich.console import Console
 from rich.table import Table
 
-from flowactor.codec.payloads import decode_payload, encode_payload
+from flowactor.codec import decode_payload, encode_payload
 
 
 class Line(pydantic.BaseModel):

@@ -10,7 +10,7 @@ from functools import partial
 from common import Row, options, report, row
 
 import flowactor as fa
-from flowactor.codec.payloads import encode_arguments
+from flowactor.codec import encode_arguments
 from flowactor.identity import RunId
 from flowactor.limits import LEVEL
 from flowactor.machine.events import RunStarted, SignalReceived

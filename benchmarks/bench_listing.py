@@ -18,8 +18,8 @@ import httpx
 from common import Row, options, progress, report, row
 
 import flowactor as fa
-from flowactor.cluster.protocol.selection import ListPlace
 from flowactor.machine.rows.tables import RUN_COLUMNS
+from flowactor.protocol.selection import ListPlace
 from flowactor.storage.file_names import state_file
 
 REPEATS = 30

@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from flowactor.cluster.group.compaction import Compaction
-from flowactor.codec.payloads import encode_payload
+from flowactor.codec import encode_payload
 from flowactor.codec.records import encode
 from flowactor.errors import StorageError
 from flowactor.identity import GroupId, NodeId, RunId, SessionId

@@ -7,8 +7,8 @@ minority of machines. ``README.md`` is where to begin.
 
 from typing import TYPE_CHECKING
 
-import flowactor.startup  # noqa: F401
-from flowactor.lazy_names import hide_subpackage, import_on_first_use
+import flowactor._support.startup  # noqa: F401
+from flowactor._support.lazy_names import hide_subpackage, import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor import flows, sync, web
@@ -31,12 +31,10 @@ if TYPE_CHECKING:
         call,
         connect,
     )
+    from flowactor.client.backups.scheduled import Backups
     from flowactor.client.in_steps import step_client
-    from flowactor.client.scheduled_backups import Backups
     from flowactor.client.version_uses import VersionUse
-    from flowactor.cluster.protocol.calls import FailedMessage
-    from flowactor.cluster.protocol.problems import Problem
-    from flowactor.codec.class_changes import changed
+    from flowactor.codec.changes.classes import changed
     from flowactor.codec.converters import register_converter
     from flowactor.codec.values import decode_value, encode_value
     from flowactor.errors import (
@@ -91,6 +89,8 @@ if TYPE_CHECKING:
     from flowactor.machine.replies import RunStatus
     from flowactor.node import Node
     from flowactor.node_config import NodeConfig, World
+    from flowactor.protocol.calls import FailedMessage
+    from flowactor.protocol.problems import Problem
     from flowactor.script import run
     from flowactor.worker import Worker
     from flowactor.workflow import (

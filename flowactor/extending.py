@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Any
 from attrs import astuple, evolve, frozen
 
 from flowactor.client.messages import Message, send_message
-from flowactor.cluster.protocol import outboxes
-from flowactor.codec import payloads
-from flowactor.codec.payload_context import DESCRIBED_VALUES
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.errors import InvalidInput
 from flowactor.machine.level import CHECKPOINT_POSITIONS
-from flowactor.workflow.checkpoints import Checkpoints
+from flowactor.protocol import outboxes
 from flowactor.workflow.starting.calls import Call
-from flowactor.workflow.step_calls import current_step, step_info
+from flowactor.workflow.steps.calls import current_step, step_info
+from flowactor.workflow.steps.checkpoints import Checkpoints
 
 if TYPE_CHECKING:
     from flowactor import sync

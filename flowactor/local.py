@@ -5,9 +5,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from os import PathLike
 
+from flowactor._support.conversions import to_path
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import EventLoop, current_loop, has_mock_clock, in_own_thread
-from flowactor.conversions import to_path
 from flowactor.node import Node
 from flowactor.node_config import NodeConfig, World
 from flowactor.observability import Observer, ignore

@@ -10,7 +10,7 @@ from typing import Any, Protocol, TypeVar
 
 import attrs
 
-from flowactor.fast_frozen import fast_frozen
+from flowactor._support.fast_frozen import fast_frozen
 
 T = TypeVar("T")
 

@@ -19,11 +19,9 @@ from attrs import evolve, frozen
 
 from flowactor import sync
 from flowactor.client import Call, call
+from flowactor.client.calls.results import outcome
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.client.results import outcome
-from flowactor.cluster.protocol.requests import Ended
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.codec.context_envelope import without_context
+from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.codec.sealing import Sealer, missing_key_of
 from flowactor.errors import (
     AlreadyExists,
@@ -40,6 +38,8 @@ from flowactor.machine.replies import RunStatus
 from flowactor.node_config import NodeConfig
 from flowactor.observability.event_log import event_text
 from flowactor.observability.events import AttemptFailed, LogTimeLeapt
+from flowactor.protocol.requests import Ended
+from flowactor.protocol.run_views import RunView
 from flowactor.script_journal import FinishedCall, ScriptJournal, journal_in
 from flowactor.security.key_file import read_ring
 from flowactor.security.keys import Keys

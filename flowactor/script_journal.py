@@ -24,16 +24,16 @@ from typing import Final
 
 from attrs import Factory, define, frozen
 
-from flowactor.cluster.protocol.requests import Ended
 from flowactor.codec import records
-from flowactor.codec.context_envelope import without_context
-from flowactor.codec.payload_marks import Payload
+from flowactor.codec.payloads.context_envelope import without_context
+from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import KeyMissing
 from flowactor.identity import RunId
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.sealed_records import opened, sealed
+from flowactor.protocol.requests import Ended
 from flowactor.storage.file_locks import FileLock, Locked
 from flowactor.workflow import Call, Signature
 from flowactor.workflow.starting.same_input import is_same_input

@@ -15,7 +15,7 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE
-from flowactor.simulation.checks.secrecy import marker
+from flowactor.simulation.checks.features.secrecy import marker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import Disaster
 from flowactor.simulation.scenario import (

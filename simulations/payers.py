@@ -7,7 +7,7 @@ from random import Random
 from typing import Final
 
 import flowactor as fa
-from flowactor.simulation.checks.backups import DISTINCT_CALLS
+from flowactor.simulation.checks.features.backups import DISTINCT_CALLS
 from flowactor.simulation.faults import Disaster
 from flowactor.simulation.generate.scenarios import draw_fault_plan
 from flowactor.simulation.scenario import Scenario, Start

@@ -1,6 +1,6 @@
 """A workload of runs with search attributes and short retention periods.
 
-``flowactor.simulation.checks.retention`` checks their rows, and ``checks.runs`` their deletion.
+``checks.features.retention`` checks their rows, and ``checks.runs`` their deletion.
 """
 
 from contextlib import suppress

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from trio._core import _run
 
-from flowactor.lazy_names import import_everything
+from flowactor._support.lazy_names import import_everything
 from tests.processes.warm import warm_starter
 from tests.soak import is_soak
 

@@ -13,7 +13,7 @@ import click
 import pytest
 
 import flowactor as fa
-from flowactor import lazy_names
+from flowactor._support import lazy_names
 from flowactor.cli.main import COMMAND_PATHS, main
 from flowactor.cli.summaries import SUMMARIES
 from flowactor.machine.requests import CONTROLS
@@ -99,7 +99,7 @@ def test_a_package_that_pytest_has_rewritten_has_only_its_own_names(tmp_path, mo
     (package / "part.py").write_text("ANSWER = 42\n")
     (package / "__init__.py").write_text(
         "from typing import TYPE_CHECKING\n"
-        "from flowactor.lazy_names import import_on_first_use\n"
+        "from flowactor._support.lazy_names import import_on_first_use\n"
         "if TYPE_CHECKING:\n"
         "    from rewritten.part import ANSWER\n"
         "else:\n"
@@ -133,11 +133,12 @@ def test_help_imports_no_command():
     modules = modules_after(COMMAND, "--help")
     assert within(modules, "flowactor", "attrs", "trio", "rich") == [
         "flowactor",
+        "flowactor._support",
+        "flowactor._support.lazy_names",
+        "flowactor._support.startup",
         "flowactor.cli",
         "flowactor.cli.main",
         "flowactor.cli.summaries",
-        "flowactor.lazy_names",
-        "flowactor.startup",
         "flowactor.workflow",
     ]
 
@@ -218,7 +219,7 @@ def test_import_everything_leaves_nothing_for_workflow_code_to_import():
             needed.update(map("".join, inner))
     needed.remove("pydantic.json_schema")  # optional, and only the HTTP API's document needs it
     needed = {name for name in needed if not name.startswith("cryptography.")}  # when a key is read
-    program = "from flowactor.lazy_names import import_everything; import_everything()"
+    program = "from flowactor._support.lazy_names import import_everything; import_everything()"
     assert needed - set(modules_after(program)) == set()
 
 
@@ -250,13 +251,13 @@ assert callable(workflow) and workflow is fa.workflow and fa.errors.NotFound is 
             "assert type(records.from_plain((762, 'a', 1, b''))).__name__ == 'Declaration'"
         ),
         (
-            "from flowactor.codec.payload_types import find_imported\n"
+            "from flowactor.codec.payloads.types import find_imported\n"
             "assert find_imported('flowactor.workflow.starting.queues.QueueView')"
         ),
         (
             "from flowactor.machine.rows.schema import all_tables\n"
             "tables = all_tables()\n"
-            "from flowactor.lazy_names import import_everything\n"
+            "from flowactor._support.lazy_names import import_everything\n"
             "import_everything()  # fails if it declares another table"
         ),
     ],

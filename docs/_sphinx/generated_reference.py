@@ -41,9 +41,9 @@ INTERNAL = {"errors.by_code", "web.bind_dashboard", "web.bind_metrics", "metrics
 
 RESULT_MODULES = (
     "flowactor.client.",
-    "flowactor.cluster.protocol.",
+    "flowactor.protocol.",
     "flowactor.machine.failures",
-    "flowactor.workflow.children",
+    "flowactor.workflow.messaging.children",
     "flowactor.workflow.engine.scheduler",
     "flowactor.workflow.starting.",
 )

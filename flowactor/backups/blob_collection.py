@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
+from flowactor._support.conversions import to_seconds
 from flowactor.backups.announcements import Announcement, listed
 from flowactor.backups.blob_search import blob_ids_of
 from flowactor.backups.catalog import ABANDONED_SECONDS
@@ -34,7 +35,6 @@ from flowactor.backups.manifest import (
 from flowactor.blobs.authors import author_of, author_tag
 from flowactor.blobs.blobs import Blobs, store_of
 from flowactor.codec.blob_ids import BLOB_ID
-from flowactor.conversions import to_seconds
 from flowactor.errors import FlowactorError, InvalidInput, NotFound
 from flowactor.limits import BLOB_GRACE_SECONDS, NANOSECONDS
 from flowactor.stores import Location, Store, StoredObject, read_object

@@ -31,8 +31,8 @@ from flowactor.blobs.reference import Blob
 from flowactor.blobs.simulated import simulated_blobs
 from flowactor.blobs.system import random_hex
 from flowactor.blobs.transfers import Download, Upload
-from flowactor.codec import payloads
-from flowactor.codec.payload_context import ACTIVE, STEP_INFO
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context import ACTIVE, STEP_INFO
 from flowactor.codec.truncation import shown
 from flowactor.errors import ConfigurationError, InvalidInput, UnencodableValue, WorkflowMisuse
 from flowactor.stores import Location, Store, open_store

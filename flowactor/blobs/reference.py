@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from flowactor.codec.blob_ids import BLOB_ID, BLOB_KEY, HIDDEN_KEY
-from flowactor.codec.declared_classes import declare
+from flowactor.codec.payloads.declared_classes import declare
 
 T_co = TypeVar("T_co", covariant=True)
 

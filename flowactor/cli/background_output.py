@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from flowactor.fork_safety import FORKS
+from flowactor._support.fork_safety import FORKS
 from flowactor.limits import OUTPUT_BYTES_MAX, OUTPUT_FLUSH_SECONDS
 
 

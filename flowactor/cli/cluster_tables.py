@@ -4,17 +4,17 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from flowactor.cli.output import Output
-from flowactor.cluster.protocol.group_health import (
+from flowactor.protocol.group_health import (
     GroupHealth,
     health_of_groups,
     node_state,
     undelivered,
     warnings,
 )
-from flowactor.cluster.protocol.key_views import NodeKeys
-from flowactor.cluster.protocol.problems import Problem, problems_of_workers
-from flowactor.cluster.protocol.views import ClusterView, GroupView, NodeView, PlacementView
-from flowactor.cluster.protocol.worker_views import LabelView, WorkersView, WorkerView
+from flowactor.protocol.key_views import NodeKeys
+from flowactor.protocol.problems import Problem, problems_of_workers
+from flowactor.protocol.views import ClusterView, GroupView, NodeView, PlacementView
+from flowactor.protocol.worker_views import LabelView, WorkersView, WorkerView
 
 MEMBER_COLUMNS: Final = ("node", "address", "state", "role", "pin", "groups", "runs", "workflows")
 GROUP_COLUMNS: Final = (

@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Final
 
+from flowactor._support.fork_safety import FORKS
 from flowactor.cli.exit_codes import Exit
-from flowactor.fork_safety import FORKS
 
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 

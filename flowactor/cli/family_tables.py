@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from flowactor.cli.output import Output
 from flowactor.cli.run_tables import day_and_time
 from flowactor.client.views.family import Branch, tree_rows
-from flowactor.cluster.protocol.run_views import RunView
+from flowactor.protocol.run_views import RunView
 
 
 def print_family(output: Output, run: RunView, tree: Sequence[Branch]) -> None:

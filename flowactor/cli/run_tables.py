@@ -9,14 +9,14 @@ from flowactor.cli.output import Output
 from flowactor.client.views.json_shapes import payload, time
 from flowactor.client.views.runs import failed_count, failure_line, sequel
 from flowactor.client.views.values import brief
-from flowactor.cluster.protocol.calls import CallsView, FailedMessage
-from flowactor.cluster.protocol.requests import EventView
-from flowactor.cluster.protocol.run_views import RunView, StepView
 from flowactor.identity import ACTOR_VERSION, describe_version
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import describe_attributes
+from flowactor.protocol.calls import CallsView, FailedMessage
+from flowactor.protocol.requests import EventView
+from flowactor.protocol.run_views import RunView, StepView
 from flowactor.workflow import failure_lines
 
 RUN_COLUMNS: Final = ("id", "type", "status", "owner", "started", "closed")

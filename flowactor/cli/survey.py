@@ -10,11 +10,11 @@ from attrs import evolve
 from flowactor.cli.options import CONNECT_SECONDS, Security
 from flowactor.client import connect
 from flowactor.client.connection.request_sender import expect
-from flowactor.cluster.protocol.group_health import GroupHealth, health_of_groups
-from flowactor.cluster.protocol.key_views import DescribeKeys, KeysView
-from flowactor.cluster.protocol.views import ClusterView
 from flowactor.errors import FlowactorError, Refused, Unavailable
 from flowactor.machine.level import WORKERS
+from flowactor.protocol.group_health import GroupHealth, health_of_groups
+from flowactor.protocol.key_views import DescribeKeys, KeysView
+from flowactor.protocol.views import ClusterView
 
 PATIENCE_SECONDS: Final = 3.0
 """How long to wait for a better answer after the first one."""

@@ -11,12 +11,13 @@ the design.
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import import_on_first_use
+from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.client.actor_handle import ActorHandle
     from flowactor.client.bulk import BulkOperation
     from flowactor.client.bulk_run import BulkReport
+    from flowactor.client.calls.typed import call
     from flowactor.client.client import Client
     from flowactor.client.cluster import Cluster
     from flowactor.client.cluster_variable import ClusterVariable
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
     from flowactor.client.ranges import Range
     from flowactor.client.selection import Selection
     from flowactor.client.streams import StreamReader
-    from flowactor.client.typed_calls import call
     from flowactor.client.variable_values import Versioned
     from flowactor.workflow.starting.calls import Call
 else:

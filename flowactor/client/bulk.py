@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from flowactor.client.bulk_run import BulkReport, BulkRun
 from flowactor.client.handle import WorkflowHandle
-from flowactor.cluster.protocol.bulk import BULK_TYPE
 from flowactor.errors import DeadlineExceeded, InvalidInput, NotFound, Unavailable
 from flowactor.machine.replies import RunStatus
+from flowactor.protocol.bulk import BULK_TYPE
 
 Progress = Callable[[int, int], object]
 """Called with the number of runs that are done, and of all."""

@@ -12,15 +12,9 @@ import attrs
 import trio
 from attrs import Factory, define, frozen
 
-from flowactor.client.bulk_forks import BulkForks
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.cluster.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
-from flowactor.cluster.protocol.calls import UpdateRunJson, UpdateState
-from flowactor.cluster.protocol.requests import Answer, Mutation, Request, SignalJson
-from flowactor.cluster.protocol.run_views import SelectedRuns
-from flowactor.cluster.protocol.selection import ListPlace, SelectRuns
-from flowactor.cluster.runs.builtin_steps import ENGINE_STEPS, SERVE
+from flowactor.client.forks.bulk import BulkForks
 from flowactor.codec import records
 from flowactor.errors import (
     AlreadyClosed,
@@ -33,6 +27,12 @@ from flowactor.identity import SessionId
 from flowactor.limits import BULK_AT_ONCE, BULK_REFUSALS_MAX, BULK_RUNS_MAX, PAGE_ITEMS_MAX
 from flowactor.machine.replies import Done
 from flowactor.machine.requests import CONTROLS, SignalRun
+from flowactor.protocol.built_ins import ENGINE_STEPS, SERVE, role_for
+from flowactor.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
+from flowactor.protocol.calls import UpdateRunJson, UpdateState
+from flowactor.protocol.requests import Answer, Mutation, Request, SignalJson
+from flowactor.protocol.run_views import SelectedRuns
+from flowactor.protocol.selection import ListPlace, SelectRuns
 from flowactor.security import Role
 from flowactor.workflow import RetryPolicy, query, step, summary, time_ns, workflow
 from flowactor.workflow.app import built_in
@@ -93,9 +93,6 @@ class OwnNode:
 @step(name="flowactor.list_runs", retry=_RETRY)
 async def list_runs(order: bytes, after: _Listed | None) -> list[_Listed]:
     """The next page of the selection."""
-    # It imports the engine, which most commands do not need.
-    from flowactor.cluster.api.built_in_rights import role_for
-
     criteria, sender = records.decode(order).criteria, RequestSender(OwnNode(), SystemEntropy())
     while True:
         body = SelectRuns(criteria, PAGE_ITEMS_MAX, 0, None if after is None else ListPlace(*after))

@@ -9,12 +9,18 @@ from urllib.parse import quote
 
 from attrs import evolve
 
-from flowactor.client import typed_calls
+from flowactor._support.conversions import to_seconds
 from flowactor.client.actor_handle import ActorHandle
-from flowactor.client.built_in_actors import BuiltInActors
 from flowactor.client.bulk import BulkOperation
 from flowactor.client.bulk_run import BulkReport
-from flowactor.client.checked_calls import check_call, with_json
+from flowactor.client.calls import typed as typed_calls
+from flowactor.client.calls.built_in_actors import BuiltInActors
+from flowactor.client.calls.checked import check_call, with_json
+from flowactor.client.calls.results import outcome, start_and_wait, wait_for_end
+from flowactor.client.calls.start_policy import (
+    StartOptions,
+    start_fields,
+)
 from flowactor.client.cluster import Cluster
 from flowactor.client.cluster_variable import ClusterVariable
 from flowactor.client.connection.channel import Channel
@@ -25,7 +31,6 @@ from flowactor.client.handle import WorkflowHandle
 from flowactor.client.imports import ImportPlan
 from flowactor.client.queues import Queues
 from flowactor.client.ranges import Range, encode_conditions
-from flowactor.client.results import outcome, start_and_wait, wait_for_end
 from flowactor.client.schedules import Schedules
 from flowactor.client.search import (
     QueueTerm,
@@ -39,22 +44,10 @@ from flowactor.client.search import (
     type_names,
 )
 from flowactor.client.selection import Selection
-from flowactor.client.start_policy import (
-    StartOptions,
-    start_fields,
-)
 from flowactor.client.streams import EventStream
 from flowactor.client.version_uses import VersionUse, version_uses
-from flowactor.cluster.protocol.calls import SettlePromiseJson
-from flowactor.cluster.protocol.key_views import DescribeKeys, KeysView
-from flowactor.cluster.protocol.requests import Answer, EventPlace, ListRuns, StartJson
-from flowactor.cluster.protocol.run_views import RunPage, SelectedRuns
-from flowactor.cluster.protocol.selection import Criteria, SelectRuns
-from flowactor.cluster.protocol.views import ClusterView
-from flowactor.cluster.protocol.worker_views import DescribeWorkers, WorkersView
-from flowactor.codec import payloads
+from flowactor.codec.payloads import api as payloads
 from flowactor.concurrency.bridge import Home
-from flowactor.conversions import to_seconds
 from flowactor.identity import DEBOUNCE_TYPE, NodeId, RunId
 from flowactor.limits import REQUEST_TIMEOUT_SECONDS
 from flowactor.machine.interaction.promises import parse_token
@@ -65,6 +58,13 @@ from flowactor.machine.retention.attributes import Attribute
 from flowactor.observability.tracing import is_tracing
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
+from flowactor.protocol.calls import SettlePromiseJson
+from flowactor.protocol.key_views import DescribeKeys, KeysView
+from flowactor.protocol.requests import Answer, EventPlace, ListRuns, StartJson
+from flowactor.protocol.run_views import RunPage, SelectedRuns
+from flowactor.protocol.selection import Criteria, SelectRuns
+from flowactor.protocol.views import ClusterView
+from flowactor.protocol.worker_views import DescribeWorkers, WorkersView
 from flowactor.workflow import (
     Call,
     Queue,
@@ -577,7 +577,7 @@ class Client:
                 state.
             Refused: a node's version of flowactor does not support backups.
         """
-        from flowactor.client import backups  # most programs never need it
+        from flowactor.client.backups import taking as backups  # most programs never need it
 
         job = backups.BackgroundBackup(
             url,

@@ -10,10 +10,10 @@ from functools import cached_property, partial
 from types import GenericAlias
 from typing import Any, Final, TypeVar
 
-from flowactor.cluster.protocol.requests import EventView
-from flowactor.codec import payloads
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import describe_version
+from flowactor.protocol.requests import EventView
 from flowactor.workflow import Signature, Step, WorkflowDefinition
 from flowactor.workflow.definition import imported_definitions
 from flowactor.workflow.guards.program_code import Program

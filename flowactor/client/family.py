@@ -6,9 +6,9 @@ import anyio
 
 from flowactor.client.client import Client
 from flowactor.client.views.family import Branch
-from flowactor.cluster.protocol.family import ChildView
-from flowactor.cluster.protocol.run_views import RunView
 from flowactor.errors import FlowactorError, NotFound
+from flowactor.protocol.family import ChildView
+from flowactor.protocol.run_views import RunView
 
 _RUNS_MAX: Final = 50
 _GENERATION_SECONDS: Final = 2.0

@@ -3,28 +3,15 @@
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 
-from flowactor.client import typed_calls, updates
+from flowactor.client.calls import typed as typed_calls
+from flowactor.client.calls import updates
+from flowactor.client.calls.results import outcome, wait_for_end
 from flowactor.client.connection.request_sender import RequestSender, expect, request_span
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks import Before, check_forkable, era_of, fork_request, step_name
-from flowactor.client.results import outcome, wait_for_end
+from flowactor.client.forks.planning import Before, check_forkable, era_of, fork_request, step_name
 from flowactor.client.streams import RunEventStream, StreamReader, newest_events
-from flowactor.cluster.protocol.calls import AnswersPage, GetUpdate, ReadAnswers, UpdateRunJson
-from flowactor.cluster.protocol.inspection import ReadLogs, RunLogs
-from flowactor.cluster.protocol.requests import (
-    DescribeRun,
-    Ended,
-    EventView,
-    ExportHistory,
-    HistoryPart,
-    PayloadAnswer,
-    Query,
-    QueryJson,
-    ReadRunVariable,
-    SignalJson,
-)
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.codec import payloads, records
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import (
     InvalidInput,
     MalformedDataError,
@@ -46,6 +33,21 @@ from flowactor.machine.requests import (
     TerminateRun,
     UpdateRun,
 )
+from flowactor.protocol.calls import AnswersPage, GetUpdate, ReadAnswers, UpdateRunJson
+from flowactor.protocol.inspection import ReadLogs, RunLogs
+from flowactor.protocol.requests import (
+    DescribeRun,
+    Ended,
+    EventView,
+    ExportHistory,
+    HistoryPart,
+    PayloadAnswer,
+    Query,
+    QueryJson,
+    ReadRunVariable,
+    SignalJson,
+)
+from flowactor.protocol.run_views import RunView
 from flowactor.workflow import HandlerKind, Span, Stream, attach_context_to_json, span_seconds
 from flowactor.workflow.names import checked_signal_id
 from flowactor.workflow.starting.calls import Call

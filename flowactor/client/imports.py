@@ -7,7 +7,6 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.client.exports import ExportedHistory
-from flowactor.cluster.protocol.import_checks import check_piece
 from flowactor.codec.records import encode
 from flowactor.errors import InvalidInput, MalformedDataError
 from flowactor.identity import NodeId
@@ -21,6 +20,7 @@ from flowactor.machine.input_digests import input_digest
 from flowactor.machine.operations import Advance
 from flowactor.machine.requests import ImportRun
 from flowactor.machine.retention.attributes import Filing
+from flowactor.protocol.import_checks import check_piece
 
 
 class ImportPlan:

@@ -7,14 +7,14 @@ import trio
 from attrs import frozen
 
 from flowactor.client.client import Client
-from flowactor.cluster.protocol.requests import Answer, Request
-from flowactor.cluster.protocol.validation import Serve
 from flowactor.concurrency.bridge import has_mock_clock
 from flowactor.errors import WorkflowMisuse
 from flowactor.ports import Entropy
+from flowactor.protocol.requests import Answer, Request
+from flowactor.protocol.validation import Serve
 from flowactor.steps.inline_calls import InlineHome
 from flowactor.workflow.engine.context import ACTIVE
-from flowactor.workflow.step_calls import current_step, outside_a_step
+from flowactor.workflow.steps.calls import current_step, outside_a_step
 
 
 def step_client() -> Client:

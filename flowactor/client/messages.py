@@ -5,9 +5,10 @@ from typing import Any, Literal, TypeVar, TypeVarTuple, overload
 
 from attrs import evolve, field, frozen
 
-from flowactor.client import typed_calls
+from flowactor.client.calls import typed as typed_calls
 from flowactor.client.connection.request_sender import RequestSender
-from flowactor.codec import payloads, records
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES, actor_of
 from flowactor.limits import TEXT_BYTES_MAX

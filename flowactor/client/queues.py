@@ -5,7 +5,7 @@ from typing import Any
 
 from attrs import evolve
 
-from flowactor.client.built_in_actors import BuiltInActors
+from flowactor.client.calls.built_in_actors import BuiltInActors
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.errors import NotFound
 from flowactor.identity import QUEUE_TYPE, shard_id

@@ -6,9 +6,9 @@ from typing import cast
 
 from attrs import frozen
 
-from flowactor.cluster.protocol.selection import OPERATORS, Bound
 from flowactor.errors import InvalidInput
 from flowactor.machine.retention.attributes import Attribute, Attributes, encode_attributes
+from flowactor.protocol.selection import OPERATORS, Bound
 
 
 @frozen(kw_only=True)

@@ -3,16 +3,16 @@
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from flowactor.client.built_in_actors import BuiltInActors
-from flowactor.client.checked_calls import check_call
+from flowactor.client.calls.built_in_actors import BuiltInActors
+from flowactor.client.calls.checked import check_call
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.queues import Queues
 from flowactor.client.search import moment_ns
-from flowactor.cluster.protocol.run_views import SelectedRuns
-from flowactor.cluster.protocol.selection import Criteria, SelectRuns
 from flowactor.errors import InvalidInput, NotFound, UnknownWorkflowType
 from flowactor.identity import SCHEDULE_TYPE
+from flowactor.protocol.run_views import SelectedRuns
+from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.workflow import Schedule, ScheduleView
 from flowactor.workflow.starting.schedules import schedule_name
 

@@ -14,12 +14,12 @@ from typing import Any, Final
 
 from attrs import evolve
 
+from flowactor.client.calls.typed import workflow_name
 from flowactor.client.ranges import Range
-from flowactor.client.typed_calls import workflow_name
-from flowactor.cluster.protocol.selection import OPERATORS
 from flowactor.errors import InvalidInput
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.replies import RunStatus
+from flowactor.protocol.selection import OPERATORS
 from flowactor.workflow.functions import WorkflowType
 
 Types = str | WorkflowType | Collection[str | WorkflowType] | None

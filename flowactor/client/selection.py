@@ -5,18 +5,18 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final, TypeVarTuple, overload
 
-from flowactor.client import typed_calls
 from flowactor.client.bulk import BulkOperation, Progress, check_progress
 from flowactor.client.bulk_run import BulkReport
+from flowactor.client.calls import typed as typed_calls
 from flowactor.client.connection.request_sender import RequestSender, expect
-from flowactor.client.forks import Before, step_name
+from flowactor.client.forks.planning import Before, step_name
 from flowactor.client.handle import WorkflowHandle
-from flowactor.cluster.protocol.bulk import StartBulk, reached_by
-from flowactor.cluster.protocol.run_views import RunView, SelectedRuns
-from flowactor.cluster.protocol.selection import Criteria, ListPlace, Placed, SelectRuns
 from flowactor.concurrency.bridge import checkpoint
 from flowactor.identity import RunId
 from flowactor.limits import COUNTED_RUNS_MAX, REQUEST_NUMBER_MAX
+from flowactor.protocol.bulk import StartBulk, reached_by
+from flowactor.protocol.run_views import RunView, SelectedRuns
+from flowactor.protocol.selection import Criteria, ListPlace, Placed, SelectRuns
 from flowactor.workflow import HandlerKind, attach_context_to_json
 
 Ts = TypeVarTuple("Ts")

@@ -13,8 +13,11 @@ from typing import Any, Final, TypeVar
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.event_types import EventTypes
 from flowactor.client.variable_values import Versioned, versioned
-from flowactor.cluster.protocol.calls import ReadStream, StreamPage
-from flowactor.cluster.protocol.requests import (
+from flowactor.concurrency.bridge import checkpoint
+from flowactor.errors import InvalidInput, NotFound
+from flowactor.machine.replies import RunStatus
+from flowactor.protocol.calls import ReadStream, StreamPage
+from flowactor.protocol.requests import (
     EventPage,
     EventPlace,
     EventView,
@@ -24,9 +27,6 @@ from flowactor.cluster.protocol.requests import (
     VariableView,
     WatchVariable,
 )
-from flowactor.concurrency.bridge import checkpoint
-from flowactor.errors import InvalidInput, NotFound
-from flowactor.machine.replies import RunStatus
 
 T = TypeVar("T")
 

@@ -4,8 +4,8 @@ from typing import Any, Generic, TypeVar
 
 from attrs import frozen
 
-from flowactor.cluster.protocol.requests import VariableView
-from flowactor.codec import payloads
+from flowactor.codec.payloads import api as payloads
+from flowactor.protocol.requests import VariableView
 
 T = TypeVar("T")
 
@@ -21,8 +21,8 @@ class Versioned(Generic[T]):
 def versioned(view: VariableView, value_type: Any) -> Versioned[Any]:
     """Decode the value of a variable and pair it with its version.
 
-    The value is stored data, so ``payload_guard`` does not apply: older versions wrote objects that
-    only their constructor can rebuild.
+    The value is stored data, so ``payloads.guard`` does not apply: older versions wrote objects
+    that only their constructor can rebuild.
     """
     if view.value is None:
         return Versioned(None, 0)

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 
 from attrs import frozen
 
-from flowactor.cluster.protocol.selection import VersionCount
+from flowactor.protocol.selection import VersionCount
 
 
 @frozen

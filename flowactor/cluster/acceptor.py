@@ -17,14 +17,14 @@ from flowactor.cluster.api.client_connection import refuse_unanswered, serve_cli
 from flowactor.cluster.api.token_connection import REVOKED, TokenConnections
 from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.peers.disk_marks import DiskMarks
-from flowactor.cluster.protocol.validation import Serve, readable_at
-from flowactor.cluster.protocol.workers import WORKER_FACT, WORKER_PROTOCOL
-from flowactor.cluster.runs.workers import WorkerPool
+from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.errors import Refused
 from flowactor.identity import NodeId
 from flowactor.observability.events import AccountRefused, ForeignCluster, Observer
 from flowactor.placement import Topology
 from flowactor.ports import Connection
+from flowactor.protocol.validation import Serve, readable_at
+from flowactor.protocol.workers import WORKER_FACT, WORKER_PROTOCOL
 from flowactor.security import EVERYTHING, Account, Role, TokenFile
 from flowactor.transport import CLIENT, PEER, Hello, OtherCluster, facts_of, greet, level_of
 from flowactor.transport.hello import OLD_COPY

@@ -13,13 +13,13 @@ from collections.abc import Callable, Iterable
 import trio
 
 from flowactor.cluster.group.actor import ManagementGroup
-from flowactor.cluster.protocol.peers import Peers
-from flowactor.cluster.protocol.requests import DescribeCluster, Request
-from flowactor.cluster.protocol.views import ClusterView
 from flowactor.errors import FlowactorError
 from flowactor.identity import NodeId, SessionId
 from flowactor.limits import RESEND_SECONDS, TICK_SECONDS
 from flowactor.ports import Clock
+from flowactor.protocol.peers import Peers
+from flowactor.protocol.requests import DescribeCluster, Request
+from flowactor.protocol.views import ClusterView
 
 
 def hears_leader(management: ManagementGroup, lease_seconds: float) -> bool:

@@ -3,12 +3,13 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from flowactor.cluster.attempts.crash_tracking import TrackedCalls
+from flowactor.cluster.attempts.flight_recorder import FlightRecorder
+from flowactor.cluster.attempts.steps import StepRunner
+from flowactor.cluster.attempts.suspect_reports import SuspectReports
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.group.replicas import Replica
-from flowactor.cluster.protocol.peers import Peers
-from flowactor.cluster.runs.crash_tracking import TrackedCalls
-from flowactor.cluster.runs.flight_recorder import FlightRecorder
 from flowactor.cluster.runs.large_sealing import LargeSealing
 from flowactor.cluster.runs.message_delivery import Courier, RoutedGroups
 from flowactor.cluster.runs.owner_leases import CommonLevel, OwnerLeases
@@ -17,19 +18,18 @@ from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_scheduler import RunScheduler
 from flowactor.cluster.runs.run_spans import RunSpans
-from flowactor.cluster.runs.steps import StepRunner
-from flowactor.cluster.runs.suspect_reports import SuspectReports
 from flowactor.cluster.runs.variable_actors import VariableActors
-from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.dispatch import GroupService
 from flowactor.cluster.service.queries import RunQueries
 from flowactor.cluster.user_code import UserCode
+from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.identity import NodeId, RunId
 from flowactor.machine.notices import Notice
 from flowactor.observability.events import Observer
 from flowactor.observability.tracing import SpanRecorder
 from flowactor.ports import Clock
+from flowactor.protocol.peers import Peers
 from flowactor.steps import StepExecutor
 from flowactor.workflow import App
 

@@ -14,8 +14,6 @@ import trio
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
-from flowactor.cluster.protocol.peer_messages import Forward, GroupMessage
-from flowactor.cluster.protocol.requests import Answer, DescribeMove, MoveProgress, Request
 from flowactor.codec.records import encode
 from flowactor.errors import FlowactorError
 from flowactor.identity import GroupId, NodeId, SessionId
@@ -23,6 +21,8 @@ from flowactor.limits import LOOK_SECONDS, RESEND_SECONDS
 from flowactor.machine import MigrationPhase
 from flowactor.machine.migration.operations import CopyProgress, ForgetSlots, MoveOperation
 from flowactor.placement import AdvanceMigration, MoveId, SlotMove
+from flowactor.protocol.peer_messages import Forward, GroupMessage
+from flowactor.protocol.requests import Answer, DescribeMove, MoveProgress, Request
 
 _PROPOSALS_REMEMBERED_MAX: Final = 1000
 """How many proposals are remembered in order not to repeat them too soon."""

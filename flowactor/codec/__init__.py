@@ -8,10 +8,10 @@ the layout of a payload.
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import import_on_first_use
+from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
-    from flowactor.codec.payloads import (
+    from flowactor.codec.payloads.api import (
         decode_arguments,
         decode_payload,
         encode_arguments,

@@ -13,7 +13,7 @@ from typing import Any, Final, NoReturn
 
 import cbor2
 
-from flowactor.codec.payload_context import CALL
+from flowactor.codec.payloads.context import CALL
 
 if sys.version_info >= (3, 15):
     FrozenMap = frozendict  # noqa: F821  # cbor2 uses the builtin type where there is one

@@ -4,16 +4,14 @@ import sys
 from collections.abc import Callable
 from typing import TypeVar
 
-from flowactor.codec import (
-    descriptions,
-    payload_decoder,
-    payload_encoder,
-    payload_readers,
-    payload_writers,
-)
-from flowactor.codec.declared_classes import declare
-from flowactor.codec.payload_converters import Converter, add_converter
-from flowactor.codec.value_classes import announce
+from flowactor.codec.changes import descriptions
+from flowactor.codec.generated import readers as payload_readers
+from flowactor.codec.generated import writers as payload_writers
+from flowactor.codec.payloads import decoder as payload_decoder
+from flowactor.codec.payloads import encoder as payload_encoder
+from flowactor.codec.payloads.converter_registry import Converter, add_converter
+from flowactor.codec.payloads.declared_classes import declare
+from flowactor.codec.payloads.value_classes import announce
 
 T = TypeVar("T")
 S = TypeVar("S")

@@ -13,9 +13,9 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
+from flowactor._support.lazy_names import import_everything
 from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, MalformedDataError
-from flowactor.lazy_names import import_everything
 
 T = TypeVar("T")
 Convert = Callable[[Any], Any]

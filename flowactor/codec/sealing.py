@@ -1,7 +1,7 @@
 """Seals a payload, which means compressing and encrypting it, and opens it again.
 
 A sealed payload is the envelope ``27(["fa.sealed", first, [key id, plain size, blob ids, box]])``.
-It has the shape of an annotation (``payload_forms``). ``first`` is an HMAC for the input of a
+It has the shape of an annotation (``payloads.forms``). ``first`` is an HMAC for the input of a
 start, and otherwise undefined. The key id is empty if the value is only compressed.
 
 The box begins with one byte that says whether the value is compressed with zlib. Without a key, the
@@ -23,8 +23,8 @@ import cbor2
 from attrs import frozen
 
 from flowactor.codec.blob_ids import find_blob_ids
-from flowactor.codec.context_envelope import without_context
-from flowactor.codec.payload_forms import first_form
+from flowactor.codec.payloads.context_envelope import without_context
+from flowactor.codec.payloads.forms import first_form
 from flowactor.errors import KeyMissing, UnsealError
 from flowactor.limits import OPERATION_BYTES_MAX
 from flowactor.security.keys import (

@@ -7,8 +7,8 @@ from cbor2 import CBORTag
 
 from flowactor.codec.blob_ids import without_blob_keys
 from flowactor.codec.cbor import FrozenMap
-from flowactor.codec.payload_context import CALL
-from flowactor.codec.payload_forms import Stored
+from flowactor.codec.payloads.context import CALL
+from flowactor.codec.payloads.forms import Stored
 
 
 def shortened(text: str, bytes_max: int) -> str:

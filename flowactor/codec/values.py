@@ -2,8 +2,8 @@
 
 from typing import Any, TypeVar, overload
 
-from flowactor.codec import payloads
-from flowactor.codec.context_envelope import without_context
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.errors import InvalidInput
 
 T = TypeVar("T")

@@ -19,7 +19,7 @@ Between threads:
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import import_on_first_use
+from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.concurrency.mailbox import Mailbox, MailboxClosed

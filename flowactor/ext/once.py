@@ -24,8 +24,8 @@ from typing import Any, Final
 from attrs import frozen
 
 import flowactor as fa
+from flowactor._support.lazy_annotations import read_signature
 from flowactor.extending import decode_value, encode_value
-from flowactor.lazy_annotations import read_signature
 
 _USED: Final[weakref.WeakValueDictionary[int, fa.StepInfo]] = weakref.WeakValueDictionary()
 """The attempts that have made their transactional call, by the ``id`` of their ``StepInfo``."""

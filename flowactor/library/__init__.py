@@ -6,7 +6,7 @@ for its workflows as for any other.
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import import_on_first_use
+from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.library.debounce import DebounceActor

@@ -12,8 +12,8 @@ import typing
 from collections.abc import Awaitable, Coroutine, Hashable, Mapping, Sequence
 from typing import Any, Final
 
+from flowactor._support.lazy_annotations import read_signature
 from flowactor.errors import ConfigurationError
-from flowactor.lazy_annotations import read_signature
 from flowactor.library.graph_workflow import GraphWorkflow
 from flowactor.workflow import Step
 

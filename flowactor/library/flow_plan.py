@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from attrs import define, field, frozen
 
+from flowactor._support.lazy_annotations import required_keys
 from flowactor.errors import ConfigurationError
-from flowactor.lazy_annotations import required_keys
 from flowactor.library.annotations import (
     add_signals,
     check_async,

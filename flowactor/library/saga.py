@@ -6,8 +6,8 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, TypeVarTuple
 
+from flowactor._support.lazy_annotations import read_signature
 from flowactor.errors import AlreadyClosed, InvalidInput, NotFound, WorkflowMisuse
-from flowactor.lazy_annotations import read_signature
 from flowactor.workflow import (
     Cancelled,
     CancelScope,

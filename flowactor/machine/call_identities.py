@@ -16,7 +16,7 @@ identify them already, so their commands record no identity.
 from hashlib import blake2b
 from typing import Final
 
-from flowactor.codec.description_envelope import without_description
+from flowactor.codec.changes.envelope import without_description
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.commands import ScheduleStep

@@ -6,9 +6,9 @@ for diagnostics and never compared: moving a line is not a determinism violation
 
 from attrs import field, frozen
 
-from flowactor.codec.payload_marks import NotPayload, Payload, StateRows
+from flowactor._support.fast_frozen import fast_frozen
+from flowactor.codec.payloads.marks import NotPayload, Payload, StateRows
 from flowactor.codec.record_layouts import record, since
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import StepKey, TimerKey
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure

@@ -9,10 +9,10 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Final
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec import records
 from flowactor.codec.record_layouts import record
 from flowactor.errors import MalformedDataError
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import SessionId
 from flowactor.limits import SCHEMA_VERSION
 from flowactor.machine.interaction.heartbeats import ReportProgress

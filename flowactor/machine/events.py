@@ -2,9 +2,9 @@
 
 from attrs import frozen
 
-from flowactor.codec.payload_marks import NotPayload, Payload, StartInput
+from flowactor._support.fast_frozen import fast_frozen
+from flowactor.codec.payloads.marks import NotPayload, Payload, StartInput
 from flowactor.codec.record_layouts import record, since
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import RunId, StepKey, TimerKey
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import Done, Rejected, RunStatus

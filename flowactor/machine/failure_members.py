@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 from typing import Final
 
-from flowactor.codec import payloads, records
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
 from flowactor.codec.sealing import is_sealed
 from flowactor.machine.failures import Failure
 

@@ -10,10 +10,10 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec import records
-from flowactor.codec.payload_marks import Payload
+from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import NodeId, StepKey
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure

@@ -7,8 +7,8 @@ So whoever proposes a large input computes the digest in advance, away from the 
 from hashlib import blake2b
 from typing import Final
 
-from flowactor.codec.context_envelope import without_context
-from flowactor.codec.payload_forms import EXACT_VALUES, first_form
+from flowactor.codec.payloads.context_envelope import without_context
+from flowactor.codec.payloads.forms import EXACT_VALUES, first_form
 from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine.level import CONTEXTS, DIGESTS_IN_ADVANCE
 

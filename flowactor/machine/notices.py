@@ -7,7 +7,7 @@ state.
 
 from attrs import frozen
 
-from flowactor.fast_frozen import fast_frozen
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.identity import NodeId, RunId, SessionId, Slot, StepKey, TimerKey
 from flowactor.machine.commands import Send
 from flowactor.machine.events import RunEvent

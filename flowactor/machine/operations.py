@@ -6,8 +6,8 @@ leader's term) and is refused if that is stale when it is applied.
 
 from attrs import frozen
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.record_layouts import record, since
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
 from flowactor.machine.commands import Command
 from flowactor.machine.events import StepCompleted

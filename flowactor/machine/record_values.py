@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final, TypeVar
 from attrs import evolve, frozen
 
 from flowactor.codec import records
-from flowactor.codec.payload_marks import Mark
+from flowactor.codec.payloads.marks import Mark
 from flowactor.codec.record_layouts import BY_CLASS
 from flowactor.machine.actors.rows import REMINDER
 from flowactor.machine.commands import MarkUndo

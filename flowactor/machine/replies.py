@@ -4,8 +4,8 @@ import enum
 
 from attrs import frozen
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.record_layouts import record, since
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import GroupId, RunId
 from flowactor.machine.failures import Failure
 

@@ -11,11 +11,11 @@ A value is shared only if its bytes are equal, so this does not depend on the fo
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec import records
-from flowactor.codec.description_envelope import only_value, without_description
-from flowactor.codec.payload_marks import NotPayload
+from flowactor.codec.changes.envelope import only_value, without_description
+from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import RunId
 from flowactor.machine.commands import CompleteRun, ScheduleStep
 from flowactor.machine.events import RunEvent, RunStarted, StepCompleted

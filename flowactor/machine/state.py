@@ -9,8 +9,8 @@ from typing import Final
 
 from attrs import Factory, define, field, frozen
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.record_layouts import record
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import BUILT_IN_TYPES, NodeId, RunId, Slot, StepKey, TimerKey, slot_of
 from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.events import RunEvent

@@ -15,18 +15,15 @@ from typing import Final
 
 from attrs import frozen
 
-from flowactor.client.backup_age import unprotected_since_ns
+from flowactor.client.backups.age import unprotected_since_ns
 from flowactor.cluster.acceptor import ConnectionAcceptor
 from flowactor.cluster.api.admission import Admission
 from flowactor.cluster.bootstrap import NodeIdentity
 from flowactor.cluster.group.findings import findings_of, outboxes_of
 from flowactor.cluster.group.replicas import Replica, Replicas
 from flowactor.cluster.peers.connections import PeerConnections
-from flowactor.cluster.protocol.findings import Cause, Finding
-from flowactor.cluster.protocol.group_health import GroupHealth
-from flowactor.cluster.protocol.worker_views import WorkersView
-from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.user_code import UserCode
+from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.concurrency.bridge import Home
 from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.identity import GroupId, NodeId
@@ -58,6 +55,9 @@ from flowactor.observability.events import (
 )
 from flowactor.observability.histogram import Histogram
 from flowactor.ports import Clock
+from flowactor.protocol.findings import Cause, Finding
+from flowactor.protocol.group_health import GroupHealth
+from flowactor.protocol.worker_views import WorkersView
 from flowactor.steps import StepExecutor
 from flowactor.workflow import StepCall, StepInfo
 

@@ -14,9 +14,9 @@ from starlette.types import ASGIApp
 from flowactor.client import Client
 from flowactor.client.views.health import node_health, stop_safety
 from flowactor.client.views.json_shapes import Json
-from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.errors import FlowactorError
 from flowactor.metrics.node_metrics import NodeMetrics, Readings
+from flowactor.protocol.node_checks import NodeCheck
 
 _ANSWER_SECONDS: Final = 5.0
 """A node that needs longer is not healthy."""

@@ -14,7 +14,7 @@ from flowactor.limits import METRIC_SERIES_MAX
 from flowactor.machine import Machine
 from flowactor.machine.replies import RunStatus
 from flowactor.metrics.exposition import Sample
-from flowactor.workflow.steps import STEP_NAMES
+from flowactor.workflow.steps.definition import STEP_NAMES
 
 _ENDS: Final = tuple(status.value for status in RunStatus if not status.is_open)
 _ATTEMPTS: Final = ("completed", "failed", "timed_out", "cancelled")

@@ -30,6 +30,8 @@ import sniffio
 import trio
 from attrs import evolve
 
+from flowactor._support.conversions import to_optional_seconds
+from flowactor._support.lazy_names import import_everything
 from flowactor.client import Client
 from flowactor.cluster.api.router import FIRST_GROUP
 from flowactor.cluster.bootstrap import NodeIdentity
@@ -50,7 +52,6 @@ from flowactor.concurrency.bridge import (
 )
 from flowactor.concurrency.bridge.event_loops import shielded
 from flowactor.concurrency.bridge.inherited_context import InheritedContext, copying_changes_to
-from flowactor.conversions import to_optional_seconds
 from flowactor.errors import (
     CallerError,
     ConfigurationError,
@@ -59,7 +60,6 @@ from flowactor.errors import (
     InvalidInput,
 )
 from flowactor.identity import ClusterId, GroupId, NodeId
-from flowactor.lazy_names import import_everything
 from flowactor.limits import LEAVE_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node.assembly import Assembly

@@ -25,6 +25,7 @@ from flowactor.cluster.api.backups import BackupService
 from flowactor.cluster.api.cluster_status import ClusterStatus
 from flowactor.cluster.api.node_checks import NodeChecks
 from flowactor.cluster.api.router import Router
+from flowactor.cluster.attempts.flight_recorder import FlightRecorder, open_recorder
 from flowactor.cluster.controller import NodeController
 from flowactor.cluster.discovery import hears_leader
 from flowactor.cluster.group.actor import GroupActor
@@ -35,16 +36,15 @@ from flowactor.cluster.hash_seed import report_hash_seed
 from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.peers.failure_detector import FailureDetector, quiet_ticks
 from flowactor.cluster.peers.wall_clocks import WallClocks
-from flowactor.cluster.runs.flight_recorder import FlightRecorder, open_recorder
 from flowactor.cluster.runs.message_delivery import RoutedGroups
 from flowactor.cluster.runs.owner_leases import common_level
 from flowactor.cluster.runs.recent_logs import RecentLogs
 from flowactor.cluster.runs.residency import IdleRuns
-from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.service.dispatch import GroupService
 from flowactor.cluster.shutdown import hand_over
 from flowactor.cluster.slot_migration import SlotMigrator
 from flowactor.cluster.user_code import UserCode
+from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import EventLoop, Home, has_mock_clock

@@ -11,8 +11,6 @@ from flowactor.cluster.bootstrap import Bootstrap, NodeIdentity, identity_facts,
 from flowactor.cluster.discovery import discover_peers
 from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.peers.disk_marks import MARK_DIGITS, DiskMarks
-from flowactor.cluster.protocol.peer_messages import MARKS_LEVEL
-from flowactor.cluster.protocol.views import ClusterView
 from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Promise
 from flowactor.errors import ConfigurationError, Refused, StorageError, StorageFull, StorageRefused
@@ -23,6 +21,8 @@ from flowactor.node_config import World
 from flowactor.observability.events import Observer, StorageFailed
 from flowactor.placement import NodeState, Topology
 from flowactor.ports import Disk
+from flowactor.protocol.peer_messages import MARKS_LEVEL
+from flowactor.protocol.views import ClusterView
 from flowactor.storage import OUTDATED, Mark, remember
 from flowactor.transport import PEER, Hello, with_facts
 from flowactor.transport.hello import OLD_COPY

@@ -26,7 +26,7 @@ The reconciler's loop, on each node, at each notice and each tick:
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import import_on_first_use
+from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.placement.machine import ManagementMachine

@@ -71,7 +71,7 @@ The driver's other duties:
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import import_on_first_use
+from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.raft.config import RaftConfig, Restored

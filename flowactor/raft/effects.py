@@ -4,7 +4,7 @@ import enum
 
 from attrs import Factory, define, frozen
 
-from flowactor.fast_frozen import fast_frozen
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Configuration, Snapshot
 from flowactor.raft.entries import Entry

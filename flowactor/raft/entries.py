@@ -2,9 +2,9 @@
 
 import enum
 
-from flowactor.codec.payload_marks import NotPayload
+from flowactor._support.fast_frozen import fast_frozen
+from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record
-from flowactor.fast_frozen import fast_frozen
 
 
 class EntryKind(enum.IntEnum):

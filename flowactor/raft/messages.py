@@ -2,8 +2,8 @@
 
 from attrs import frozen
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.record_layouts import record
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Snapshot
 from flowactor.raft.entries import Entry

@@ -6,6 +6,6 @@ and disks, with injected faults. One seed reproduces a run exactly.
 Needs neither pytest nor Hypothesis; ``flowactor.testing`` holds what depends on them.
 """
 
-from flowactor.lazy_names import import_everything
+from flowactor._support.lazy_names import import_everything
 
 import_everything()  # an import in the middle of a simulation would count as file access

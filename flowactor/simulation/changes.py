@@ -16,7 +16,7 @@ from typing import Final
 
 from attrs import field, frozen
 
-from flowactor.conversions import to_optional_seconds, to_seconds
+from flowactor._support.conversions import to_optional_seconds, to_seconds
 from flowactor.errors import ConfigurationError
 from flowactor.simulation.faults import DOWN, Fault, Pause, end_of, misfit, nodes_of
 from flowactor.simulation.orders import Found, Order

@@ -5,8 +5,8 @@ from contextlib import ExitStack, contextmanager
 from inspect import isasyncgenfunction, iscoroutinefunction
 from typing import Any
 
+from flowactor._support.lazy_annotations import read_signature
 from flowactor.errors import ConfigurationError
-from flowactor.lazy_annotations import read_signature
 from flowactor.workflow import App, Step
 
 Function = Callable[..., Any]

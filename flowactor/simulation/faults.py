@@ -14,7 +14,7 @@ from typing import Final
 
 from attrs import AttrsInstance, field, fields_dict, frozen
 
-from flowactor.conversions import to_optional_seconds, to_seconds
+from flowactor._support.conversions import to_optional_seconds, to_seconds
 from flowactor.errors import ConfigurationError
 
 __all__ = [

@@ -10,7 +10,7 @@ from typing import assert_never
 
 from attrs import field, frozen
 
-from flowactor.conversions import to_seconds
+from flowactor._support.conversions import to_seconds
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.limits import SLOTS
 from flowactor.placement import Topology

@@ -6,9 +6,9 @@ from typing import Final, Self
 
 from attrs import field, frozen
 
+from flowactor._support.stack_frames import is_user
 from flowactor.simulation.failure import CheckFailed, Deadlocked, Endless, SimulationEscape
 from flowactor.simulation.trace import Line
-from flowactor.stack_frames import is_user
 
 ESCAPE: Final = "escape"
 """Checker name for code that leaves the simulation."""

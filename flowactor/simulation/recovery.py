@@ -13,16 +13,13 @@ from typing import Any, Final, Protocol
 import trio
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.codec.payloads import decode_payload, payload_to_json
+from flowactor.codec.payloads.api import decode_payload, payload_to_json
 from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import is_actor_message
 from flowactor.machine.level import level_awaited
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState, RunSummary, StepState
-from flowactor.simulation.checks.actor_calls import check_calls
-from flowactor.simulation.checks.actors import check_state, state_rows
-from flowactor.simulation.checks.answers import Observed, check_answers
 from flowactor.simulation.checks.checkers import FIRST_GROUP, Checkers
 from flowactor.simulation.checks.clients import (
     Held,
@@ -34,10 +31,13 @@ from flowactor.simulation.checks.clients import (
     final_reads,
 )
 from flowactor.simulation.checks.deliveries import Accepted, check_deliveries
-from flowactor.simulation.checks.idempotency import check_keys
+from flowactor.simulation.checks.features.actor_calls import check_calls
+from flowactor.simulation.checks.features.actors import check_state, state_rows
+from flowactor.simulation.checks.features.answers import Observed, check_answers
+from flowactor.simulation.checks.features.idempotency import check_keys
+from flowactor.simulation.checks.features.queues import check_queues
+from flowactor.simulation.checks.features.retention import check_retention
 from flowactor.simulation.checks.linearizability import Undecided, check_linearizable
-from flowactor.simulation.checks.queues import check_queues
-from flowactor.simulation.checks.retention import check_retention
 from flowactor.simulation.checks.runs import RunsChecker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Signal

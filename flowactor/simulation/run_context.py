@@ -16,7 +16,7 @@ from flowactor.simulation.changes import (
     kind_of_change,
 )
 from flowactor.simulation.checks.checkers import Checkers
-from flowactor.simulation.checks.flow_control import USUAL, Windows
+from flowactor.simulation.checks.consensus.flow_control import USUAL, Windows
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.event_queue import EventQueue
 from flowactor.simulation.faults import (

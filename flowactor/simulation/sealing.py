@@ -8,8 +8,8 @@ from typing import Final, TypeVar
 
 from attrs import field, frozen
 
+from flowactor._support.conversions import to_seconds
 from flowactor.codec.sealing import Sealer
-from flowactor.conversions import to_seconds
 from flowactor.errors import ConfigurationError
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.record_values import converted_rows

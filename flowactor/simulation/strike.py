@@ -16,7 +16,7 @@ from typing import Final
 
 from attrs import field, frozen
 
-from flowactor.conversions import to_seconds
+from flowactor._support.conversions import to_seconds
 from flowactor.errors import ConfigurationError
 
 __all__ = ["STRIKES", "Strike"]

@@ -4,7 +4,8 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.codec import payloads, records
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
 from flowactor.identity import SCHEDULE_TYPE, actor_of
 from flowactor.machine.queues.declarations import LAST_RELEASE, Declare
 from flowactor.machine.queues.declared import Declaration

@@ -11,7 +11,7 @@ the end of the node does not wait for it. It keeps its slots until it really end
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import import_on_first_use
+from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.steps.executor import IsolatedSteps, open_steps

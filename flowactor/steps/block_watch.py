@@ -18,12 +18,12 @@ from attrs import define
 # must not start.
 from trio._core._run import GLOBAL_RUN_CONTEXT
 
+from flowactor._support.stack_frames import user_line
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.concurrency.gil import Enrolled
 from flowactor.limits import BLOCKED_REPORT_SECONDS, NANOSECONDS, WATCH_SECONDS
 from flowactor.observability.events import Observer, StepBlocked
 from flowactor.ports import Clock
-from flowactor.stack_frames import user_line
 from flowactor.steps.slots import Slots
 from flowactor.workflow import StepInfo, step_info_of
 

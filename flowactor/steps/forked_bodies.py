@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from flowactor.workflow import StepInfo
-from flowactor.workflow.step_calls import current_step
+from flowactor.workflow.steps.calls import current_step
 
 _FORKED_BY: Final[list[StepInfo | None]] = [None]
 """The attempt whose body has forked this process, if any."""

@@ -21,7 +21,7 @@ from flowactor.steps.loop_threads import scope_of
 from flowactor.steps.outcomes import Outcome, failure_of, perform
 from flowactor.workflow import encode_failure, step_context
 from flowactor.workflow.engine.tracebacks import stopped_at
-from flowactor.workflow.step_calls import current_step
+from flowactor.workflow.steps.calls import current_step
 
 
 class HostLoop(ABC):

@@ -14,7 +14,7 @@ from typing import Any, Final
 from attrs import evolve, frozen
 
 from flowactor.workflow import logger, step_context
-from flowactor.workflow.step_calls import current_step
+from flowactor.workflow.steps.calls import current_step
 
 _PLAIN: Final = (str, int, float, bool, bytes, type(None))
 

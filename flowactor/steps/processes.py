@@ -19,10 +19,10 @@ from typing import Final
 
 import trio
 
+from flowactor._support.fork_safety import hide_from_forks
 from flowactor.concurrency import Promise, single_error
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import Overloaded, Refused, Unavailable
-from flowactor.fork_safety import hide_from_forks
 from flowactor.limits import EXIT_SECONDS, STEP_GRACE_SECONDS, WORKER_IDLE_SECONDS
 from flowactor.steps.outcomes import Outcome
 from flowactor.steps.process_logs import handle_records

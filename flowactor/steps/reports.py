@@ -10,14 +10,14 @@ from weakref import WeakValueDictionary
 
 import trio
 
+from flowactor._support.fork_safety import FORKS
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import EventLoop, current_loop
 from flowactor.errors import Overloaded, Refused, UnsealError, WorkflowMisuse
-from flowactor.fork_safety import FORKS
 from flowactor.limits import STREAM_BUFFER_BYTES_MAX
 from flowactor.steps.asyncio_inline import call_trio, in_inline_loop
 from flowactor.workflow import Cancelled
-from flowactor.workflow.checkpoints import checkpoint_bytes
+from flowactor.workflow.steps.checkpoints import checkpoint_bytes
 
 _VALUE_BYTES: Final = 128
 """What a value counts beside its payload."""

@@ -19,6 +19,7 @@ from typing import Any, Final, Self
 import apsw
 from attrs import evolve
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec import records
 from flowactor.errors import (
     StorageCorrupt,
@@ -27,7 +28,6 @@ from flowactor.errors import (
     StoragePoisoned,
     StorageRefused,
 )
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import GroupId
 from flowactor.ports import Disk
 from flowactor.raft import Configuration, Entry, HardState, LogWrite, Restored, Snapshot

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 
 import apsw
 
+from flowactor._support.unflushed_rows import UnflushedRows
 from flowactor.errors import (
     StorageCorrupt,
     StorageError,
@@ -30,7 +31,6 @@ from flowactor.storage.file_names import copy_file, remove_database, state_file
 from flowactor.storage.open_database import open_database, transaction
 from flowactor.storage.snapshots import SnapshotFile, applied_index_of, copy_state
 from flowactor.storage.table_sql import TableSql, conversion, create
-from flowactor.unflushed_rows import UnflushedRows
 
 CHECKPOINT_PAGES: Final = 1000
 """As for the log, the WAL is copied to the main file when it is larger than this (4 MiB)."""

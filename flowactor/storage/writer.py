@@ -7,8 +7,8 @@ from typing import Any, Final, Protocol
 
 from attrs import define, frozen
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.errors import StorageCorrupt, StorageError, StorageFull, StoragePoisoned
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import GroupId
 from flowactor.limits import NANOSECONDS
 from flowactor.observability.histogram import FAST_SECONDS, Histogram

@@ -8,8 +8,8 @@ from datetime import timedelta
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
+from flowactor._support.fork_safety import FORKS
 from flowactor.errors import ConfigurationError, FlowactorError, Unavailable
-from flowactor.fork_safety import FORKS
 from flowactor.limits import NANOSECONDS
 from flowactor.stores.store import CHUNK_BYTES, StoredObject, check_answers, checked_key, missing
 

@@ -6,7 +6,7 @@ Any thread may use them. Most of this package is generated from ``flowactor.clie
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import import_on_first_use
+from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.sync.actor_handle import ActorHandle

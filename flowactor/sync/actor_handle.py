@@ -7,12 +7,12 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 
 from flowactor.client.connection.request_sender import expect
-from flowactor.cluster.protocol.calls import FailedMessage, FailedMessagePage, ReadFailedMessages
-from flowactor.cluster.protocol.run_views import RunView
 from flowactor.errors import InvalidInput
 from flowactor.identity import actor_of
 from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.machine.requests import DiscardMessages, RedeliverMessages, SkipMessage
+from flowactor.protocol.calls import FailedMessage, FailedMessagePage, ReadFailedMessages
+from flowactor.protocol.run_views import RunView
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.streams import StreamReader
 from flowactor.workflow import Span, Stream

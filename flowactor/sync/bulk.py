@@ -8,9 +8,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from flowactor.client.bulk_run import BulkReport, BulkRun
-from flowactor.cluster.protocol.bulk import BULK_TYPE
 from flowactor.errors import DeadlineExceeded, InvalidInput, NotFound, Unavailable
 from flowactor.machine.replies import RunStatus
+from flowactor.protocol.bulk import BULK_TYPE
 from flowactor.sync.handle import WorkflowHandle
 
 Progress = Callable[[int, int], object]

@@ -8,9 +8,9 @@ from contextlib import suppress
 from attrs import evolve
 
 from flowactor.client.connection.request_sender import expect
-from flowactor.cluster.protocol.calls import CheckCall
-from flowactor.cluster.protocol.requests import PayloadAnswer
 from flowactor.errors import Refused
+from flowactor.protocol.calls import CheckCall
+from flowactor.protocol.requests import PayloadAnswer
 from flowactor.sync.request_sender import BlockingSender
 from flowactor.workflow import Call, attach_context_to_json
 

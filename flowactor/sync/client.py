@@ -12,14 +12,18 @@ from urllib.parse import quote
 
 from attrs import evolve
 
-from flowactor.client import typed_calls
 from flowactor.client.bulk_run import BulkReport
+from flowactor.client.calls import typed as typed_calls
+from flowactor.client.calls.results import outcome, start_and_wait, wait_for_end
+from flowactor.client.calls.start_policy import (
+    StartOptions,
+    start_fields,
+)
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.connection.system import wall_time
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.imports import ImportPlan
 from flowactor.client.ranges import Range, encode_conditions
-from flowactor.client.results import outcome, start_and_wait, wait_for_end
 from flowactor.client.search import (
     QueueTerm,
     Statuses,
@@ -31,19 +35,8 @@ from flowactor.client.search import (
     status_names,
     type_names,
 )
-from flowactor.client.start_policy import (
-    StartOptions,
-    start_fields,
-)
 from flowactor.client.version_uses import VersionUse, version_uses
-from flowactor.cluster.protocol.calls import SettlePromiseJson
-from flowactor.cluster.protocol.key_views import DescribeKeys, KeysView
-from flowactor.cluster.protocol.requests import Answer, EventPlace, ListRuns, StartJson
-from flowactor.cluster.protocol.run_views import RunPage, SelectedRuns
-from flowactor.cluster.protocol.selection import Criteria, SelectRuns
-from flowactor.cluster.protocol.views import ClusterView
-from flowactor.cluster.protocol.worker_views import DescribeWorkers, WorkersView
-from flowactor.codec import payloads
+from flowactor.codec.payloads import api as payloads
 from flowactor.identity import DEBOUNCE_TYPE, NodeId, RunId
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.level import WORKERS
@@ -52,6 +45,13 @@ from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.machine.retention.attributes import Attribute
 from flowactor.observability.tracing import is_tracing
 from flowactor.placement.operations import ManagementBody
+from flowactor.protocol.calls import SettlePromiseJson
+from flowactor.protocol.key_views import DescribeKeys, KeysView
+from flowactor.protocol.requests import Answer, EventPlace, ListRuns, StartJson
+from flowactor.protocol.run_views import RunPage, SelectedRuns
+from flowactor.protocol.selection import Criteria, SelectRuns
+from flowactor.protocol.views import ClusterView
+from flowactor.protocol.worker_views import DescribeWorkers, WorkersView
 from flowactor.sync.actor_handle import ActorHandle
 from flowactor.sync.built_in_actors import BuiltInActors
 from flowactor.sync.bulk import BulkOperation
@@ -567,7 +567,7 @@ class Client:
                 state.
             Refused: a node's version of flowactor does not support backups.
         """
-        from flowactor.client import backups  # most programs never need it
+        from flowactor.client.backups import taking as backups  # most programs never need it
 
         job = backups.BackgroundBackup(
             url,

@@ -7,16 +7,11 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import Literal
 
+from flowactor._support.conversions import to_seconds
 from flowactor.client.connection.level_hold import set_level_hold
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.connection.slot_moves import move_slots
 from flowactor.client.search import moment_ns
-from flowactor.cluster.protocol.inspection import DescribeHosts, Hosts, HostView
-from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop, NodeCheck
-from flowactor.cluster.protocol.requests import DescribeCluster, TransferLead
-from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics
-from flowactor.cluster.protocol.views import ClusterView
-from flowactor.conversions import to_seconds
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.machine.replies import Done
 from flowactor.placement import MoveId, Pin
@@ -35,6 +30,11 @@ from flowactor.placement.operations import (
     SplitGroup,
 )
 from flowactor.placement.replies import Created
+from flowactor.protocol.inspection import DescribeHosts, Hosts, HostView
+from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop, NodeCheck
+from flowactor.protocol.requests import DescribeCluster, TransferLead
+from flowactor.protocol.statistics import GetStatistics, RunStatistics
+from flowactor.protocol.views import ClusterView
 from flowactor.sync.request_sender import BlockingSender
 
 

@@ -8,12 +8,12 @@ from typing import Any, Generic, TypeVar
 
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.variable_values import Versioned, versioned
-from flowactor.cluster.protocol.requests import ReadVariable, VariableView
-from flowactor.codec import payloads
-from flowactor.codec.declared_classes import declare
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.declared_classes import declare
 from flowactor.errors import NotFound, VersionMismatch
 from flowactor.machine.replies import Done, Written
 from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
+from flowactor.protocol.requests import ReadVariable, VariableView
 from flowactor.sync.request_sender import BlockingSender
 from flowactor.sync.streams import VariableWatch
 

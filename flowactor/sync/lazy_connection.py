@@ -8,8 +8,8 @@ from datetime import timedelta
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Self, SupportsIndex, cast
 
+from flowactor._support.lazy_names import FIRST_USE
 from flowactor.client.connection.options import ConnectOptions, checked_options
-from flowactor.lazy_names import FIRST_USE
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS
 
 if TYPE_CHECKING:

@@ -6,9 +6,9 @@ from typing import Concatenate, Final, ParamSpec, TypeVar
 
 from flowactor.client.connection.request_sender import RequestSender, request_span
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.cluster.protocol.requests import Answer, Mutation, Read
 from flowactor.errors import FlowactorError
 from flowactor.ports import Entropy
+from flowactor.protocol.requests import Answer, Mutation, Read
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.search import moment_ns
-from flowactor.cluster.protocol.run_views import SelectedRuns
-from flowactor.cluster.protocol.selection import Criteria, SelectRuns
 from flowactor.errors import InvalidInput, NotFound, UnknownWorkflowType
 from flowactor.identity import SCHEDULE_TYPE
+from flowactor.protocol.run_views import SelectedRuns
+from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.sync.built_in_actors import BuiltInActors
 from flowactor.sync.checked_calls import check_call
 from flowactor.sync.handle import WorkflowHandle

@@ -8,15 +8,15 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Final, TypeVarTuple, overload
 
-from flowactor.client import typed_calls
 from flowactor.client.bulk_run import BulkReport
+from flowactor.client.calls import typed as typed_calls
 from flowactor.client.connection.request_sender import expect
-from flowactor.client.forks import Before, step_name
-from flowactor.cluster.protocol.bulk import StartBulk, reached_by
-from flowactor.cluster.protocol.run_views import RunView, SelectedRuns
-from flowactor.cluster.protocol.selection import Criteria, ListPlace, Placed, SelectRuns
+from flowactor.client.forks.planning import Before, step_name
 from flowactor.identity import RunId
 from flowactor.limits import COUNTED_RUNS_MAX, REQUEST_NUMBER_MAX
+from flowactor.protocol.bulk import StartBulk, reached_by
+from flowactor.protocol.run_views import RunView, SelectedRuns
+from flowactor.protocol.selection import Criteria, ListPlace, Placed, SelectRuns
 from flowactor.sync.bulk import BulkOperation, Progress, check_progress
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.request_sender import BlockingSender

@@ -15,8 +15,10 @@ from typing import Any, Final, TypeVar
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.event_types import EventTypes
 from flowactor.client.variable_values import Versioned, versioned
-from flowactor.cluster.protocol.calls import ReadStream, StreamPage
-from flowactor.cluster.protocol.requests import (
+from flowactor.errors import InvalidInput, NotFound
+from flowactor.machine.replies import RunStatus
+from flowactor.protocol.calls import ReadStream, StreamPage
+from flowactor.protocol.requests import (
     EventPage,
     EventPlace,
     EventView,
@@ -26,8 +28,6 @@ from flowactor.cluster.protocol.requests import (
     VariableView,
     WatchVariable,
 )
-from flowactor.errors import InvalidInput, NotFound
-from flowactor.machine.replies import RunStatus
 from flowactor.sync.request_sender import BlockingSender
 
 T = TypeVar("T")

@@ -6,7 +6,7 @@ on them. ``pip install 'flowactor[testing]'`` installs both.
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import Extra, import_on_first_use
+from flowactor._support.lazy_names import Extra, import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.simulation.failure import CheckFailed

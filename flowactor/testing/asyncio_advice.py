@@ -4,8 +4,8 @@ from traceback import walk_tb
 from types import FrameType
 from typing import Final
 
+from flowactor._support.stack_frames import is_user, top_package
 from flowactor.errors import WorkflowMisuse
-from flowactor.stack_frames import is_user, top_package
 
 _NO_LOOP: Final = ("no running event loop", "There is no current event loop")
 _FOREIGN_AWAIT: Final = "unrecognized yield message"

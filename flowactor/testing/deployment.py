@@ -10,16 +10,16 @@ from typing import Final
 from attrs import evolve, field, frozen
 
 from flowactor.client import Client
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.codec.class_changes import ADVICE, collecting_doubts
-from flowactor.codec.context_envelope import without_context
-from flowactor.codec.description_envelope import only_value
+from flowactor.codec.changes.classes import ADVICE, collecting_doubts
+from flowactor.codec.changes.envelope import only_value
 from flowactor.codec.escaping import escaped
+from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import Forbidden, InvalidInput, NotFound, UnknownWorkflowType, UnsealError
 from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, describe_version
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.sealed_records import opened
+from flowactor.protocol.run_views import RunView
 from flowactor.testing.replay import Replayed, Verdict, replay_histories, sealer_of
 from flowactor.testing.stored_actors import check_actor, rows_of
 from flowactor.testing.stored_variables import VariableFindings, check_variables

@@ -14,15 +14,15 @@ from pathlib import Path
 
 from attrs import evolve, frozen
 
+from flowactor._support.conversions import to_path
+from flowactor._support.lazy_names import import_everything
 from flowactor.client.exports import HISTORY_SUFFIX, ExportedHistory, read_histories
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.codec.escaping import escaped, escaped_message
 from flowactor.codec.sealing import Sealer
 from flowactor.codec.text import utf8_lines
-from flowactor.conversions import to_path
 from flowactor.errors import DeterminismViolation, MalformedDataError, UnsealError
 from flowactor.identity import describe_types
-from flowactor.lazy_names import import_everything
 from flowactor.machine.commands import Command, FailRun
 from flowactor.machine.sealed_records import opened
 from flowactor.security.key_file import read_ring

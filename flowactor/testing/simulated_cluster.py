@@ -9,8 +9,8 @@ from typing import Any, Final, ParamSpec, TypeVar
 import trio
 from attrs import evolve
 
+from flowactor._support.conversions import to_seconds
 from flowactor.client import ActorHandle, Client, WorkflowHandle, connect
-from flowactor.conversions import to_seconds
 from flowactor.errors import ConfigurationError, NotFound
 from flowactor.limits import NANOSECONDS
 from flowactor.machine import Machine

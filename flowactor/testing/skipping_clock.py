@@ -15,13 +15,13 @@ import sniffio
 import trio
 from attrs import evolve
 
+from flowactor._support.conversions import to_seconds
 from flowactor.client import Call
 from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group_runtime import GroupRuntime
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.concurrency.bridge import Home
-from flowactor.conversions import to_seconds
 from flowactor.errors import (
     CallerError,
     ConfigurationError,

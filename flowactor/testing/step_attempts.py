@@ -4,15 +4,15 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
-from flowactor.codec import payloads
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import WorkflowMisuse
 from flowactor.identity import RunId
 from flowactor.limits import LEVEL
 from flowactor.workflow import StepInfo, Stream
-from flowactor.workflow.checkpoint_positions import without_note
-from flowactor.workflow.checkpoints import Checkpoints
-from flowactor.workflow.lifespans import provided
-from flowactor.workflow.step_calls import step_context
+from flowactor.workflow.steps.calls import step_context
+from flowactor.workflow.steps.checkpoint_positions import without_note
+from flowactor.workflow.steps.checkpoints import Checkpoints
+from flowactor.workflow.steps.lifespans import provided
 
 T = TypeVar("T")
 

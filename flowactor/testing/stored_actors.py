@@ -4,11 +4,11 @@ from collections.abc import Sequence
 
 from flowactor.client import Client
 from flowactor.client.connection.request_sender import expect
-from flowactor.cluster.protocol.calls import ActorRowsPage, ReadActorRows
-from flowactor.cluster.protocol.run_views import RunView
 from flowactor.codec import records
 from flowactor.errors import InvalidInput
 from flowactor.machine.actors.rows import PAST_ALL, REMINDER, StatePage
+from flowactor.protocol.calls import ActorRowsPage, ReadActorRows
+from flowactor.protocol.run_views import RunView
 from flowactor.testing.replay import Replayed, Verdict
 from flowactor.workflow import App, RunInfo
 from flowactor.workflow.keyed.definition import ActorDefinition

@@ -11,16 +11,16 @@ from attrs import define, field
 
 from flowactor.client import Client
 from flowactor.client.connection.request_sender import expect
-from flowactor.cluster.protocol.requests import ReadVariable, VariableView
-from flowactor.cluster.protocol.variable_names import ListVariables, VariableNames
-from flowactor.codec import payloads
-from flowactor.codec.class_changes import ADVICE, collecting_doubts
-from flowactor.codec.description_envelope import split_description
-from flowactor.codec.descriptions import StoredTypes, stored_types
+from flowactor.codec.changes.classes import ADVICE, collecting_doubts
+from flowactor.codec.changes.descriptions import StoredTypes, stored_types
+from flowactor.codec.changes.envelope import split_description
 from flowactor.codec.escaping import escaped
-from flowactor.codec.payload_types import find_imported
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.types import find_imported
 from flowactor.errors import Forbidden, InvalidInput, Refused
 from flowactor.limits import SLOTS
+from flowactor.protocol.requests import ReadVariable, VariableView
+from flowactor.protocol.variable_names import ListVariables, VariableNames
 
 # ruff: noqa: SLF001  # there is no public API for encoded variables
 
@@ -31,7 +31,7 @@ class VariableFindings:
 
     Attributes:
         unreadable: the problem of each variable that the code cannot read.
-        doubts: see ``class_changes.doubt``; each with the name of a variable.
+        doubts: see ``changes.classes.doubt``; each with the name of a variable.
         warnings: what could not be checked, and why.
     """
 

@@ -19,8 +19,8 @@ from typing import Any, Final
 from attrs import frozen
 from hypothesis import strategies as st
 
-from flowactor.client.typed_calls import workflow_name
-from flowactor.conversions import to_seconds
+from flowactor._support.conversions import to_seconds
+from flowactor.client.calls.typed import workflow_name
 from flowactor.errors import ConfigurationError
 from flowactor.simulation import faults as f
 from flowactor.simulation.fakes import Fakes

@@ -15,7 +15,7 @@ The path of a message from one node to another::
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import import_on_first_use
+from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.transport.addresses import format_address, is_loopback, parse_address, reachable

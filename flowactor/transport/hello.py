@@ -21,8 +21,8 @@ import attrs
 import trio
 
 from flowactor.codec import records
-from flowactor.codec.input_shape import excess_in_frame
-from flowactor.codec.payload_marks import NotPayload
+from flowactor.codec.payloads.input_shape import excess_in_frame
+from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.errors import MalformedDataError, Refused, Unavailable
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, HELLO_BYTES_MAX, PROTOCOL_VERSION

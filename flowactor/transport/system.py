@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from flowactor.fork_safety import FORKS, hide_from_forks, hide_port_from_forks
+from flowactor._support.fork_safety import FORKS, hide_from_forks, hide_port_from_forks
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS
 from flowactor.security.certificates import Credentials
 from flowactor.transport.addresses import format_address

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, overload
 
 from flowactor.client import Client
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.cluster.protocol.validation import Serve
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.concurrency.bridge import Home, has_mock_clock, in_own_thread
 from flowactor.errors import ConfigurationError
 from flowactor.node_config import NodeConfig
 from flowactor.observability import Observer
+from flowactor.protocol.validation import Serve
 from flowactor.security import TokenFile
 from flowactor.transport import open_tls
 from flowactor.workflow import App

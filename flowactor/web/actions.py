@@ -11,7 +11,6 @@ import attrs
 from attrs import frozen
 
 from flowactor.client import WorkflowHandle
-from flowactor.cluster.protocol.run_views import RunView
 from flowactor.errors import DeadlineExceeded, InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.actors.lifecycle import DELETED, IDLE
@@ -29,6 +28,7 @@ from flowactor.machine.requests import (
     SkipMessage,
     TerminateRun,
 )
+from flowactor.protocol.run_views import RunView
 from flowactor.security import Role
 
 Form = Mapping[str, str]

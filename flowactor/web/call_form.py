@@ -13,11 +13,10 @@ from typing import Any, Final
 from attrs import Factory, define
 from starlette.responses import Response
 
-from flowactor.client.encoded_calls import EncodedCalls
-from flowactor.cluster.protocol.call_types import CallType
-from flowactor.codec.json_numbers import exact_json
-from flowactor.codec.payload_schema import Schema
-from flowactor.codec.typed_input import TypedInput
+from flowactor.client.calls.encoded import EncodedCalls
+from flowactor.codec.json.numbers import exact_json
+from flowactor.codec.json.schema import Schema
+from flowactor.codec.json.typed_input import TypedInput
 from flowactor.errors import (
     AlreadyExists,
     DeadlineExceeded,
@@ -26,6 +25,7 @@ from flowactor.errors import (
     NotFound,
     UpdateFailed,
 )
+from flowactor.protocol.call_types import CallType
 from flowactor.web.calls import Arguments, FormCall, PromiseCall, Result, StartCall
 from flowactor.web.typed_forms.fields import EDIT, Field, build_fields, focus_of
 from flowactor.web.visit import Visit

@@ -9,11 +9,11 @@ from typing import Any, Protocol
 from attrs import frozen
 from starlette.responses import Response
 
-from flowactor.client.encoded_calls import EncodedCalls, Run
-from flowactor.cluster.protocol.call_types import START, ReadCallType, ReadPromiseType
-from flowactor.codec import payloads
+from flowactor.client.calls.encoded import EncodedCalls, Run
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import AlreadyExists, Refused
 from flowactor.machine.interaction.promises import parse_token
+from flowactor.protocol.call_types import START, ReadCallType, ReadPromiseType
 from flowactor.web.actions import SIGNAL, UPDATE_SECONDS
 from flowactor.web.visit import Visit
 from flowactor.workflow import Call, HandlerKind, attach_context

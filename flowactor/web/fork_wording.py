@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
-from flowactor.cluster.protocol.requests import Ended
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
+from flowactor.protocol.requests import Ended
 from flowactor.web.actions import FORK, Action, Field
 from flowactor.web.history_rows import HistoryRows, Row
 from flowactor.workflow import members_of, message_of

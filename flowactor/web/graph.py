@@ -7,8 +7,8 @@ from typing import Any, Final
 from attrs import define, frozen
 
 from flowactor.client import WorkflowHandle
-from flowactor.cluster.protocol.run_views import RunView
 from flowactor.errors import FlowactorError, NotFound
+from flowactor.protocol.run_views import RunView
 from flowactor.web.groups import Group, grouped
 from flowactor.web.visit import Site
 

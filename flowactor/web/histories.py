@@ -9,13 +9,13 @@ from typing import Any, Final
 
 from flowactor.client import WorkflowHandle
 from flowactor.client.connection.request_sender import expect
-from flowactor.cluster.protocol.requests import EventPage, EventView, GetHistory
-from flowactor.cluster.protocol.run_views import RunView
 from flowactor.cluster.service.revealing import placeholder
 from flowactor.identity import ACTOR_VERSION
 from flowactor.limits import NANOSECONDS, PAGE_ITEMS_MAX
 from flowactor.machine.sealed_failures import names_a_key
 from flowactor.ports import Clock
+from flowactor.protocol.requests import EventPage, EventView, GetHistory
+from flowactor.protocol.run_views import RunView
 from flowactor.security import Account, Role
 from flowactor.web.history_rows import HistoryRows
 

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from attrs import define, field
 
-from flowactor.cluster.protocol.requests import EventView
+from flowactor.protocol.requests import EventView
 
 _ATTEMPT: Final = re.compile(r"(.+?) attempt (\d+)(?:: (.*))?", re.DOTALL)
 _ENDED: Final = re.compile(r"(.+?) after (\d+): (.*)", re.DOTALL)

@@ -13,11 +13,11 @@ from flowactor.client import ActorHandle, WorkflowHandle
 from flowactor.client.event_types import EventTypes
 from flowactor.client.family import read_tree
 from flowactor.client.views.family import tree_rows
-from flowactor.cluster.protocol.family import ChildView, FamilyView
-from flowactor.cluster.protocol.requests import Ended
-from flowactor.cluster.protocol.run_views import RunView, StepView
 from flowactor.errors import Forbidden, NotFound, UnsealError
 from flowactor.identity import ACTOR_VERSION, describe_version
+from flowactor.protocol.family import ChildView, FamilyView
+from flowactor.protocol.requests import Ended
+from flowactor.protocol.run_views import RunView, StepView
 from flowactor.security import Role
 from flowactor.web.graph import graph_of
 from flowactor.web.groups import GROUP_SIZE_MIN, PAGE_PREFIX, Group, Slice, grouped, slice_of

@@ -12,10 +12,10 @@ from attrs import evolve, field, frozen
 
 from flowactor.client import Selection
 from flowactor.client.search import parse_terms
-from flowactor.cluster.protocol.run_views import SelectedRuns
 from flowactor.errors import InvalidInput
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import encode_attributes
+from flowactor.protocol.run_views import SelectedRuns
 from flowactor.web.run_kinds import ACTORS, WORKFLOWS, Kinds
 from flowactor.web.visit import Visit
 

@@ -10,8 +10,8 @@ import trio
 from hypercorn import Config
 from starlette.types import ASGIApp
 
+from flowactor._support.fork_safety import hide_port_from_forks
 from flowactor.errors import ConfigurationError
-from flowactor.fork_safety import hide_port_from_forks
 from flowactor.limits import WEB_HEAD_BYTES_MAX
 from flowactor.observability import ignore
 from flowactor.transport.addresses import format_address, parse_address

@@ -10,12 +10,12 @@ from flowactor.client.search import term_of
 from flowactor.client.views.json_shapes import payload
 from flowactor.client.views.runs import failed_count, sequel
 from flowactor.client.views.values import size, without_declared_types, without_outer_type
-from flowactor.cluster.protocol.group_health import node_state
-from flowactor.cluster.protocol.run_views import RunView
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import decode_attributes, text_of
+from flowactor.protocol.group_health import node_state
+from flowactor.protocol.run_views import RunView
 from flowactor.workflow import failure_lines, summary
 
 _UNITS: Final = ((86_400, "d"), (3_600, "h"), (60, "min"))

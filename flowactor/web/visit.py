@@ -14,12 +14,12 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from flowactor.client import Client
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.cluster.protocol.key_views import DescribeKeys, KeysView
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.errors import Forbidden, InvalidInput, Refused
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.observability.events import AccountRefused
 from flowactor.ports import Clock, Entropy
+from flowactor.protocol.key_views import DescribeKeys, KeysView
 from flowactor.security import Account, Role
 from flowactor.web import texts
 from flowactor.web.assets import Assets

@@ -12,9 +12,9 @@ from starlette.requests import Request
 
 from flowactor.client import Client
 from flowactor.cluster.api.access import Access
-from flowactor.cluster.protocol.validation import Serve
 from flowactor.concurrency.bridge import Home
 from flowactor.observability.events import AccountActed, AccountRefused, Observer
+from flowactor.protocol.validation import Serve
 from flowactor.security import Account, Role
 from flowactor.security.tokens import without_tokens
 from flowactor.web.logins import Logins

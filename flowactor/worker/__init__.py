@@ -29,6 +29,7 @@ import sniffio
 import trio
 from attrs import evolve
 
+from flowactor._support.conversions import to_seconds
 from flowactor.client.client import Client
 from flowactor.client.connection.connect import dial_one_cluster
 from flowactor.client.connection.options import ConnectOptions, checked_options
@@ -36,8 +37,6 @@ from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.client.connection.remote import RemoteChannel
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.client.in_steps import inline_client
-from flowactor.cluster.protocol.requests import Answer, Request
-from flowactor.cluster.protocol.workers import WORKER_FACT, WORKER_PROTOCOL, Begin, Join
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import (
@@ -51,7 +50,6 @@ from flowactor.concurrency.bridge import (
 )
 from flowactor.concurrency.bridge.event_loops import shielded
 from flowactor.concurrency.bridge.inherited_context import InheritedContext, copying_changes_to
-from flowactor.conversions import to_seconds
 from flowactor.errors import CallerError, ConfigurationError
 from flowactor.limits import (
     CONNECT_TIMEOUT_SECONDS,
@@ -68,6 +66,8 @@ from flowactor.limits import (
 from flowactor.machine.level import WORKERS
 from flowactor.observability import EventSink, Observer, ignore
 from flowactor.ports import Clock, Connection, Entropy, Transport
+from flowactor.protocol.requests import Answer, Request
+from flowactor.protocol.workers import WORKER_FACT, WORKER_PROTOCOL, Begin, Join
 from flowactor.steps import open_steps
 from flowactor.transport import Hello, WebSocketTransport, dial_and_greet, level_of, with_facts
 from flowactor.transport.addresses import is_loopback
@@ -76,7 +76,7 @@ from flowactor.worker.links import Links
 from flowactor.worker.system import default_name, forwarding_logs
 from flowactor.workflow import App, Resources, Step, StepCall
 from flowactor.workflow.names import ALL_LABELS, checked_labels, has_label
-from flowactor.workflow.steps import call_of
+from flowactor.workflow.steps.definition import call_of
 
 _LOGGER: Final = logging.getLogger("flowactor")
 

@@ -14,7 +14,6 @@ from typing import Final, Protocol
 
 import trio
 
-from flowactor.cluster.protocol.workers import Begin, Ended, OutOfTime, Unknown
 from flowactor.errors import MalformedDataError, WorkerLost
 from flowactor.identity import RunId
 from flowactor.limits import WORKER_RESULTS_BYTES_MAX
@@ -22,10 +21,11 @@ from flowactor.machine.failures import Failure
 from flowactor.machine.traces import TraceContext
 from flowactor.observability.events import Observer, StepAbandoned, StepFinished, StepStarted
 from flowactor.observability.tracing import below
+from flowactor.protocol.workers import Begin, Ended, OutOfTime, Unknown
 from flowactor.steps import StepExecutor, TakenSlots
 from flowactor.worker.reports import BodyReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure
-from flowactor.workflow.checkpoints import Checkpoints
+from flowactor.workflow.steps.checkpoints import Checkpoints
 
 _KEY_WEIGHT: Final = 64
 """Every beat repeats the key of a result, so each byte of the key counts this many times."""

@@ -9,22 +9,10 @@ from typing import Final, assert_never
 
 import trio
 
-from flowactor.cluster.protocol.workers import (
-    Beat,
-    Begin,
-    CheckpointAnswer,
-    FromNode,
-    Join,
-    Nodes,
-    Nothing,
-    Offer,
-    Stop,
-    Take,
-)
 from flowactor.codec import records
-from flowactor.codec.description_envelope import without_descriptions
-from flowactor.codec.payload_context import DESCRIBED_VALUES
-from flowactor.codec.payload_forms import with_payloads
+from flowactor.codec.changes.envelope import without_descriptions
+from flowactor.codec.payloads.context import DESCRIBED_VALUES
+from flowactor.codec.payloads.forms import with_payloads
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import has_mock_clock
 from flowactor.errors import (
@@ -41,6 +29,18 @@ from flowactor.limits import (
     WORKER_BEAT_SECONDS,
 )
 from flowactor.ports import Connection
+from flowactor.protocol.workers import (
+    Beat,
+    Begin,
+    CheckpointAnswer,
+    FromNode,
+    Join,
+    Nodes,
+    Nothing,
+    Offer,
+    Stop,
+    Take,
+)
 from flowactor.steps import TakenSlots
 from flowactor.transport import Hello, Outbox, level_of, pump
 from flowactor.transport import message_batches as frames

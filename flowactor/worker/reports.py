@@ -10,7 +10,10 @@ from typing import Final
 
 import trio
 
-from flowactor.cluster.protocol.workers import (
+from flowactor._support.fork_safety import FORKS
+from flowactor.errors import Overloaded, WorkflowMisuse
+from flowactor.limits import FRAME_BYTES_TARGET, LOG_LINES_MAX, STREAM_BUFFER_BYTES_MAX
+from flowactor.protocol.workers import (
     Begin,
     CheckpointAnswer,
     LoadCheckpoints,
@@ -18,9 +21,6 @@ from flowactor.cluster.protocol.workers import (
     Report,
     SaveCheckpoint,
 )
-from flowactor.errors import Overloaded, WorkflowMisuse
-from flowactor.fork_safety import FORKS
-from flowactor.limits import FRAME_BYTES_TARGET, LOG_LINES_MAX, STREAM_BUFFER_BYTES_MAX
 from flowactor.steps.reports import ask_in_loop
 from flowactor.workflow import Cancelled, decode_failure
 

@@ -8,11 +8,11 @@ from contextlib import contextmanager, suppress
 from itertools import count
 from typing import Final
 
-from flowactor.cluster.protocol.workers import Logged
 from flowactor.cluster.runs.recent_logs import microseconds_of, text_of
+from flowactor.protocol.workers import Logged
 from flowactor.worker.bodies import Bodies
 from flowactor.workflow import logger
-from flowactor.workflow.step_calls import current_step
+from flowactor.workflow.steps.calls import current_step
 
 _NUMBERS: Final = count(1)
 

@@ -23,17 +23,15 @@ The driver (a run actor or a test) must do the following:
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import import_on_first_use
+from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
-    from flowactor.codec.payload_context import FAITHFUL_VALUES
+    from flowactor.codec.payloads.context import FAITHFUL_VALUES
     from flowactor.machine.failure_members import members_of
     from flowactor.machine.level import APP_ROLLBACKS, DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
     from flowactor.workflow.app import App, built_in
-    from flowactor.workflow.at_most_once import noting_at_most_once
     from flowactor.workflow.attributes import Retention, set_attributes
     from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
-    from flowactor.workflow.children import execute_child, start_child
     from flowactor.workflow.clock import (
         checkpoint,
         now,
@@ -88,18 +86,18 @@ if TYPE_CHECKING:
     from flowactor.workflow.engine.signatures import Signature
     from flowactor.workflow.functions import WorkflowFunction
     from flowactor.workflow.guards.awaits import must_await
-    from flowactor.workflow.handles import RunHandle, get_handle
-    from flowactor.workflow.heartbeats import heartbeat, last_heartbeat
-    from flowactor.workflow.hooks import Hook, Invocation
     from flowactor.workflow.keyed.collections import Log, Map
     from flowactor.workflow.keyed.definition import actor, actor_id
     from flowactor.workflow.keyed.handles import ActorRef, get_actor
-    from flowactor.workflow.lifespans import Lifespan, Resources, resources
     from flowactor.workflow.locks import Lock, Semaphore
     from flowactor.workflow.logs import is_repeated, logger, run_context
+    from flowactor.workflow.messaging.children import execute_child, start_child
+    from flowactor.workflow.messaging.handles import RunHandle, get_handle
+    from flowactor.workflow.messaging.promises import Promise, promise
+    from flowactor.workflow.messaging.streams import Stream
+    from flowactor.workflow.messaging.updates import Update, result_of, update
     from flowactor.workflow.nursery import Nursery, gather, open_nursery, race
     from flowactor.workflow.patches import deprecate_patch, patched
-    from flowactor.workflow.promises import Promise, promise
     from flowactor.workflow.reminders import remind, serve
     from flowactor.workflow.scopes import (
         CancelScope,
@@ -115,7 +113,8 @@ if TYPE_CHECKING:
     from flowactor.workflow.starting.held_runs import admit, postpone
     from flowactor.workflow.starting.queues import Queue, QueueView, Rate
     from flowactor.workflow.starting.schedules import Schedule, ScheduleEvent, ScheduleView
-    from flowactor.workflow.step_calls import (
+    from flowactor.workflow.steps.at_most_once import noting_at_most_once
+    from flowactor.workflow.steps.calls import (
         LoopKind,
         Reporter,
         SagaMarks,
@@ -128,9 +127,10 @@ if TYPE_CHECKING:
         step_info_of,
         undoing,
     )
-    from flowactor.workflow.steps import PlainStep, RetryPolicy, Step, compute, step
-    from flowactor.workflow.streams import Stream
-    from flowactor.workflow.updates import Update, result_of, update
+    from flowactor.workflow.steps.definition import PlainStep, RetryPolicy, Step, compute, step
+    from flowactor.workflow.steps.heartbeats import heartbeat, last_heartbeat
+    from flowactor.workflow.steps.hooks import Hook, Invocation
+    from flowactor.workflow.steps.lifespans import Lifespan, Resources, resources
     from flowactor.workflow.variables import Variable, variable
 else:
     import_on_first_use()

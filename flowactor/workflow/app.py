@@ -5,22 +5,22 @@ from functools import cached_property
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
-from flowactor.codec.declared_classes import declare
+from flowactor._support.lazy_names import FIRST_USE, import_everything
+from flowactor.codec.payloads.declared_classes import declare
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
 from flowactor.identity import BACKUP_TYPE, BUILT_IN_TYPES, describe_types, describe_version
-from flowactor.lazy_names import FIRST_USE, import_everything
 from flowactor.workflow.attributes import Retention, encode_retention
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
 from flowactor.workflow.functions import WorkflowType
 from flowactor.workflow.guards.set_order import order_sets
-from flowactor.workflow.hooks import Hook, checked_hooks
-from flowactor.workflow.lifespans import Lifespan
 from flowactor.workflow.names import checked_label
 from flowactor.workflow.starting.declared import declarations_of, listed
 from flowactor.workflow.starting.queues import Queue
 from flowactor.workflow.starting.schedules import Schedule
-from flowactor.workflow.step_calls import LoopKind
-from flowactor.workflow.steps import Step, checked_loop
+from flowactor.workflow.steps.calls import LoopKind
+from flowactor.workflow.steps.definition import Step, checked_loop
+from flowactor.workflow.steps.hooks import Hook, checked_hooks
+from flowactor.workflow.steps.lifespans import Lifespan
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
-from flowactor.codec.context_envelope import (
+from flowactor.codec.payloads.context_envelope import (
     NO_CONTEXT,
     Context,
     context_of,

@@ -10,13 +10,13 @@ from typing import Any, Final, Literal, ParamSpec, Protocol, Self, TypeVar, over
 
 from attrs import field, frozen
 
+from flowactor._support.lazy_annotations import read_annotations, read_signature, set_annotations
 from flowactor.errors import ConfigurationError, InvalidInput, NotFound
-from flowactor.lazy_annotations import read_annotations, read_signature, set_annotations
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.signatures import Signature, looks_async
 from flowactor.workflow.functions import WorkflowFunction
-from flowactor.workflow.hooks import Hook, Invocation, await_in_hooks, call_in_hooks
 from flowactor.workflow.names import checked_name
+from flowactor.workflow.steps.hooks import Hook, Invocation, await_in_hooks, call_in_hooks
 
 C = TypeVar("C", bound=type)
 P = ParamSpec("P")

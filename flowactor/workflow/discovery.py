@@ -12,7 +12,7 @@ from flowactor.workflow.functions import WorkflowFunction
 from flowactor.workflow.guards.program_code import Program, names_in
 from flowactor.workflow.starting.queues import Queue
 from flowactor.workflow.starting.schedules import Schedule
-from flowactor.workflow.steps import Step, has_options
+from flowactor.workflow.steps.definition import Step, has_options
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flowactor.codec.escaping import escaped
 from flowactor.workflow.engine.context import ACTIVE
-from flowactor.workflow.step_calls import StepInfo, current_step
+from flowactor.workflow.steps.calls import StepInfo, current_step
 
 if TYPE_CHECKING:
     _Adapter = logging.LoggerAdapter[logging.Logger]

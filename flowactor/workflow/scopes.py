@@ -8,7 +8,7 @@ import sys
 from types import TracebackType
 from typing import Final, Literal, Self
 
-from flowactor.codec.payload_context import FAITHFUL_VALUES
+from flowactor.codec.payloads.context import FAITHFUL_VALUES
 from flowactor.errors import InvalidInput, TooSlowError, WorkflowMisuse
 from flowactor.identity import TimerKey
 from flowactor.limits import ENDLESS_NS, NANOSECONDS

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
-from flowactor.codec import payloads
+from flowactor.codec.payloads import api as payloads
 from flowactor.machine.commands import SetVariable
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import ACTIVE, current

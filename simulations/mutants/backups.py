@@ -5,9 +5,9 @@ from typing import Any, Final
 
 from flowactor.cluster.api import backup_cut
 from flowactor.cluster.group.actor import GroupActor
-from flowactor.cluster.protocol.backups import Held, HoldWrites, NoCut, ReleaseWrites
 from flowactor.identity import GroupId, NodeId
 from flowactor.machine.messages import starts
+from flowactor.protocol.backups import Held, HoldWrites, NoCut, ReleaseWrites
 from flowactor.simulation.scenario import Depth
 from flowactor.workflow.engine.scheduler import Scheduler
 from simulations.disasters import draw_disaster

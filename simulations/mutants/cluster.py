@@ -8,8 +8,6 @@ from flowactor.cluster.controller import NodeController
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.ticking import Ticking
 from flowactor.cluster.peers import failure_detector
-from flowactor.cluster.protocol import validation
-from flowactor.cluster.protocol.requests import Body
 from flowactor.identity import NodeId
 from flowactor.machine.level import Level
 from flowactor.machine.migration.moves import MigrationPhase, SlotMigrations
@@ -24,6 +22,8 @@ from flowactor.placement.quorum_safety import QuorumAtRisk
 from flowactor.placement.replies import Admitted
 from flowactor.placement.state import SlotMove, Topology
 from flowactor.placement.terms import MovePhase
+from flowactor.protocol import validation
+from flowactor.protocol.requests import Body
 from flowactor.raft import (
     Configuration,
     Snapshot,
@@ -41,7 +41,7 @@ from flowactor.raft.messages import Vote
 from flowactor.raft.progress import FollowerProgress
 from flowactor.raft.roles import Leader
 from flowactor.raft.state import NOBODY, RaftState
-from flowactor.simulation.checks.consensus import ConsensusChecker
+from flowactor.simulation.checks.consensus.safety import ConsensusChecker
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import (
     CHANGING_CLUSTER,

@@ -5,7 +5,7 @@ from typing import Any, Final
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.client.compensations import Compensations
+from flowactor.client.forks.compensations import Compensations
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.forks.lineage import Lineage
 from flowactor.machine.interaction.updates import Updates

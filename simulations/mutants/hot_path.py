@@ -5,9 +5,9 @@ from typing import Final
 import trio
 from attrs import evolve
 
+from flowactor.cluster.attempts.direct_attempt import DirectAttempt, OnEnd
 from flowactor.cluster.group.batching import DeferredEntries, NextEntry
 from flowactor.cluster.group.messages import BatchInput
-from flowactor.cluster.runs.direct_attempt import DirectAttempt, OnEnd
 from flowactor.cluster.runs.residency import YoungRuns
 from flowactor.concurrency import Promise
 from flowactor.identity import NodeId

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.cluster.runs.at_most_once import StartRecords
+from flowactor.cluster.attempts.at_most_once import StartRecords
 from flowactor.concurrency import Promise
 from flowactor.machine import steps
 from flowactor.machine.state import PendingStep

@@ -9,7 +9,7 @@ from flowactor.machine.requests import fork
 from flowactor.simulation.faults import Partition
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.steps.reports import AttemptReports
-from flowactor.workflow.checkpoints import Checkpoints
+from flowactor.workflow.steps.checkpoints import Checkpoints
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload

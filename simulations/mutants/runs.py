@@ -5,16 +5,16 @@ from typing import Any
 
 from attrs import evolve
 
+from flowactor.cluster.attempts import flight_recorder
+from flowactor.cluster.attempts import steps as step_runner
+from flowactor.cluster.attempts.flight_recorder import Note
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.batching import BatchStamps
 from flowactor.cluster.group.log_clock import LogClock
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.group.reads import Reads, RemoteRead
 from flowactor.cluster.peers.wall_clocks import WallClocks
-from flowactor.cluster.runs import flight_recorder
-from flowactor.cluster.runs import steps as step_runner
 from flowactor.cluster.runs.code_session import CodeSession
-from flowactor.cluster.runs.flight_recorder import Note
 from flowactor.cluster.runs.owner_leases import OwnerLeases
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors

@@ -6,7 +6,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.cluster.api import direct
-from flowactor.cluster.runs.step_reports import StepReports
+from flowactor.cluster.attempts.step_reports import StepReports
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.user_code import hosted_run
 from flowactor.cluster.user_code.hosted_run import HostedRun

@@ -5,7 +5,7 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.codec.context_envelope import context_of
+from flowactor.codec.payloads.context_envelope import context_of
 from flowactor.workflow import contexts
 from flowactor.workflow.engine.scheduler import Scheduler
 from simulations import swarm

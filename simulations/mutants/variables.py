@@ -5,10 +5,10 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.client.connection.request_sender import DirectChange
-from flowactor.cluster.protocol.requests import Answer
 from flowactor.cluster.runs.variable_actors import UpdateTurns, VariableActor, _Write
 from flowactor.machine.replies import Rejected, Written
 from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
+from flowactor.protocol.requests import Answer
 from flowactor.simulation.faults import KINDS
 from flowactor.simulation.generate.scenarios import draw_fault_plan
 from flowactor.simulation.scenario import Depth, Scenario

@@ -4,7 +4,8 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.codec import description_envelope, payload_context
+from flowactor.codec.changes import envelope as description_envelope
+from flowactor.codec.payloads import context as payload_context
 from flowactor.limits import LEVEL
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.cluster.runs import builtin_steps
+from flowactor.cluster.attempts import builtin_steps
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.signal_ids import SIGNAL_IDS, SignalIds
 from flowactor.machine.migration import rows as slot_rows

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.cluster.runs.worker_offers import Offers
-from flowactor.cluster.runs.workers import WorkerPool
+from flowactor.cluster.workers.connected import WorkerPool
+from flowactor.cluster.workers.offers import Offers
 from flowactor.simulation.faults import Crash, WorkerPartition
 from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.steps import TakenSlots

@@ -8,9 +8,9 @@ from attrs import Factory, define
 
 from flowactor.cluster.group.probe import AnyMachine, Probe
 from flowactor.cluster.group.state_machine import ApplyResult
-from flowactor.cluster.protocol.peer_messages import RaftMessage
 from flowactor.codec.records import encode
 from flowactor.identity import GroupId, NodeId
+from flowactor.protocol.peer_messages import RaftMessage
 from flowactor.raft import Append, Effects, Entry, Raft, RaftEvent, Restored, Snapshot
 from flowactor.simulation.disk import Device
 

@@ -15,7 +15,8 @@ from flowactor.backups import parts
 from flowactor.backups.restore import restore_backup
 from flowactor.backups.verify import Verified, verify_backup
 from flowactor.cluster.bootstrap import check_usable, stored_identity
-from flowactor.codec import payloads, records
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import ConfigurationError, StorageCorrupt, StorageFull, StorageRefused
 from flowactor.limits import LEVEL
 from flowactor.machine.entries import ClientOperation, encode_batch

@@ -8,11 +8,11 @@ import pydantic
 import pytest
 
 import flowactor as fa
-from flowactor.cluster.runs.worker_values import _reported_payload
-from flowactor.codec import payloads
-from flowactor.codec.api_json import from_api_json, to_api_json
+from flowactor.cluster.workers.values import _reported_payload
 from flowactor.codec.blob_ids import find_blob_ids, is_shown_blob
-from flowactor.codec.payload_context import BLOB_ADVICE
+from flowactor.codec.json.api import from_api_json, to_api_json
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context import BLOB_ADVICE
 from flowactor.limits import LEVEL, PAYLOAD_BYTES_MAX
 
 BLOB = fa.Blob("fablob_" + "ab" * 16, 1234, "fablobkey_" + "5" * 64)

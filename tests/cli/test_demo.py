@@ -17,8 +17,8 @@ from flowactor.cli.demo.cluster import plan_nodes
 from flowactor.cli.demo.command import PATIENCE_SECONDS, Demo, DemoFailed, Summary
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.output import Output
-from flowactor.cluster.protocol.requests import EventView
 from flowactor.errors import Unavailable
+from flowactor.protocol.requests import EventView
 
 DEMO = [sys.executable, "-m", "flowactor", "demo"]
 

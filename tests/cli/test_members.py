@@ -14,9 +14,9 @@ from flowactor.cli.commands.members import is_gone
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.output import Output
 from flowactor.client.views.cluster import cluster, groups
-from flowactor.cluster.protocol.group_health import node_state, warnings
-from flowactor.cluster.protocol.views import ClusterView, GroupView, NodeView, PlacementView
 from flowactor.placement.settings import Settings
+from flowactor.protocol.group_health import node_state, warnings
+from flowactor.protocol.views import ClusterView, GroupView, NodeView, PlacementView
 
 pytestmark = pytest.mark.processes
 

@@ -14,10 +14,10 @@ from flowactor.cli.exit_codes import Exit
 from flowactor.cli.output import Output, is_read, to_json
 from flowactor.cli.run_tables import print_run
 from flowactor.client.views.runs import ended_text
-from flowactor.cluster.protocol.requests import Ended
-from flowactor.cluster.protocol.run_views import RunView
 from flowactor.identity import RunId
 from flowactor.machine.replies import RunStatus
+from flowactor.protocol.requests import Ended
+from flowactor.protocol.run_views import RunView
 from flowactor.workflow import encode_failure
 
 FLOWACTOR = [sys.executable, "-m", "flowactor"]

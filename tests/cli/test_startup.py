@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from flowactor.startup import check_system
+from flowactor._support.startup import check_system
 
 
 def test_windows_is_refused_by_name():

@@ -11,8 +11,8 @@ from flowactor.cli import survey as module
 from flowactor.cli.commands.health import health
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.survey import PATIENCE_SECONDS, stopped_groups, survey
-from flowactor.cluster.protocol.views import ClusterView, GroupView, NodeView
 from flowactor.errors import Refused, Unavailable
+from flowactor.protocol.views import ClusterView, GroupView, NodeView
 
 
 def view(node, *silent, cluster="ours"):

@@ -9,7 +9,10 @@ from attrs import frozen
 
 import flowactor as fa
 from flowactor.client import Client
-from flowactor.cluster.protocol.requests import (
+from flowactor.codec.payloads import api as payloads
+from flowactor.machine.replies import Done, Rejected, RunStatus, Started, Written
+from flowactor.machine.requests import CompareAndSetVariable, SignalRun, StartRun, WriteVariable
+from flowactor.protocol.requests import (
     BeginVariableUpdate,
     DescribeRun,
     Ended,
@@ -25,10 +28,7 @@ from flowactor.cluster.protocol.requests import (
     VariableView,
     WatchVariable,
 )
-from flowactor.cluster.protocol.run_views import RunPage
-from flowactor.codec import payloads
-from flowactor.machine.replies import Done, Rejected, RunStatus, Started, Written
-from flowactor.machine.requests import CompareAndSetVariable, SignalRun, StartRun, WriteVariable
+from flowactor.protocol.run_views import RunPage
 from flowactor.workflow import encode_failure
 
 

@@ -3,10 +3,10 @@
 import trio
 
 from flowactor.cluster.discovery import discover_peers
-from flowactor.cluster.protocol.requests import DescribeCluster
-from flowactor.cluster.protocol.views import ClusterView, NodeView
 from flowactor.errors import Unavailable
 from flowactor.identity import NodeId
+from flowactor.protocol.requests import DescribeCluster
+from flowactor.protocol.views import ClusterView, NodeView
 from tests.cluster.harness import TrioClock
 
 

@@ -12,7 +12,16 @@ from flowactor.cluster.api.client_connection import serve_client
 from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.peers.failure_detector import FailureDetector
 from flowactor.cluster.peers.wall_clocks import WallClocks
-from flowactor.cluster.protocol.requests import (
+from flowactor.codec import encode_payload
+from flowactor.codec.records import encode, join
+from flowactor.errors import InternalError, Refused, Unavailable
+from flowactor.identity import RunId
+from flowactor.limits import CLIENT_REQUESTS_MAX
+from flowactor.machine.replies import Done, Rejected
+from flowactor.machine.requests import RetryRun, SignalRun
+from flowactor.observability.connection_events import RequestFailed
+from flowactor.observability.events import LinkDown, LinkUp
+from flowactor.protocol.requests import (
     DescribeCluster,
     GetHistory,
     GetResult,
@@ -23,15 +32,6 @@ from flowactor.cluster.protocol.requests import (
     Response,
     StartJson,
 )
-from flowactor.codec import encode_payload
-from flowactor.codec.records import encode, join
-from flowactor.errors import InternalError, Refused, Unavailable
-from flowactor.identity import RunId
-from flowactor.limits import CLIENT_REQUESTS_MAX
-from flowactor.machine.replies import Done, Rejected
-from flowactor.machine.requests import RetryRun, SignalRun
-from flowactor.observability.connection_events import RequestFailed
-from flowactor.observability.events import LinkDown, LinkUp
 from flowactor.transport import Hello, with_facts
 from flowactor.transport import message_batches as frames
 from tests.cluster.harness import TrioClock, cluster

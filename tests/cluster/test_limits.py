@@ -7,10 +7,6 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol import requests
-from flowactor.cluster.protocol.requests import Request
-from flowactor.cluster.protocol.validation import check_limits
-from flowactor.cluster.protocol.views import ClusterView
 from flowactor.codec import encode_payload
 from flowactor.identity import SessionId
 from flowactor.limits import (
@@ -23,6 +19,10 @@ from flowactor.limits import (
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected, RunStatus
 from flowactor.machine.requests import CancelRun
+from flowactor.protocol import requests
+from flowactor.protocol.requests import Request
+from flowactor.protocol.validation import check_limits
+from flowactor.protocol.views import ClusterView
 from tests.cluster.harness import cluster
 
 MIB = 1 << 20
@@ -274,7 +274,7 @@ async def test_oversized_answer_is_refused(tmp_path, autojump_clock, monkeypatch
     async with cluster(tmp_path, APP) as c, remote(c) as client:
         run = await c.client(1).start(Hoards.run, 1, 10_000)
         await c.until(lambda: c.node(2).group.machine.run_variables(run.run_id))
-        monkeypatch.setattr("flowactor.cluster.protocol.validation.OPERATION_BYTES_MAX", 5000)
+        monkeypatch.setattr("flowactor.protocol.validation.OPERATION_BYTES_MAX", 5000)
         seen = client.get_handle(run.id)
         with pytest.raises(fa.InvalidInput, match=r"the answer has 10.* a message carries 5000"):
             await seen.variable("part 0", bytes)

@@ -7,8 +7,6 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.requests import Request, Response, SessionOpened
-from flowactor.cluster.protocol.views import ClusterView, NodeView
 from flowactor.codec import records
 from flowactor.errors import ConfigurationError, Refused, Unavailable
 from flowactor.identity import NodeId
@@ -17,6 +15,8 @@ from flowactor.machine.operations import OpenSession
 from flowactor.observability.events import JoinIgnored, LinkDown
 from flowactor.placement.operations import AdmitNode
 from flowactor.placement.replies import Admitted
+from flowactor.protocol.requests import Request, Response, SessionOpened
+from flowactor.protocol.views import ClusterView, NodeView
 from flowactor.transport import PEER, Hello, MemoryNetwork, MemoryTransport, greet
 from flowactor.transport import message_batches as frames
 from tests.cluster.harness import cluster

@@ -4,7 +4,6 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.requests import Request, SessionOpened
 from flowactor.codec import encode_payload
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
@@ -13,6 +12,7 @@ from flowactor.machine.entries import ClientOperation
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Done, Rejected, Written
 from flowactor.machine.requests import CompareAndSetVariable, SignalRun, WriteVariable
+from flowactor.protocol.requests import Request, SessionOpened
 from tests.cluster.harness import OUTSIDE, cluster
 
 EVERYWHERE = "memory:1,memory:2,memory:3"

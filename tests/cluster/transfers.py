@@ -7,14 +7,14 @@ from attrs import define
 
 from flowactor.cluster.group.snapshot_receiver import SnapshotReceiver
 from flowactor.cluster.group.snapshot_sender import SnapshotSender, TransferRate
-from flowactor.cluster.protocol.peer_messages import (
+from flowactor.errors import StorageFull
+from flowactor.ports import RowWrite, Table
+from flowactor.protocol.peer_messages import (
     SnapshotChunk,
     SnapshotHeld,
     SnapshotOffer,
     SnapshotWanted,
 )
-from flowactor.errors import StorageFull
-from flowactor.ports import RowWrite, Table
 from flowactor.raft import Configuration, PeerStatus, Snapshot
 from flowactor.storage import DirectoryDisk, InlineWorker, StateFiles
 

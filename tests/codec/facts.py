@@ -5,7 +5,6 @@ from typing import Any
 
 from attrs import field, frozen
 
-from flowactor.cluster.protocol.requests import ExportHistory, HistoryPart
 from flowactor.codec.record_layouts import record
 from flowactor.identity import NodeId, RunId
 from flowactor.machine.commands import RetryRule, SetVariable
@@ -14,6 +13,7 @@ from flowactor.machine.failures import Failure
 from flowactor.machine.history import Arrived, Closed, Opened
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
+from flowactor.protocol.requests import ExportHistory, HistoryPart
 
 
 class Kind(enum.Enum):

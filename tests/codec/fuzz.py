@@ -30,10 +30,11 @@ import cbor2
 import pydantic
 from cbor2 import CBORTag
 
-from flowactor.codec import payloads, records
-from flowactor.codec.payload_forms import first_form, freeze
-from flowactor.codec.payload_kinds import KINDS
-from flowactor.codec.payload_types import TAGGED, TypeMismatch, type_name
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.forms import first_form, freeze
+from flowactor.codec.payloads.kinds import KINDS
+from flowactor.codec.payloads.types import TAGGED, TypeMismatch, type_name
 from flowactor.errors import InvalidInput, MalformedDataError
 from flowactor.machine.failures import Failure
 from flowactor.workflow.engine.failures import checked_failure, decode_failure

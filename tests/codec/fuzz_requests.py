@@ -24,12 +24,13 @@ import pydantic
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.workers import Join
-from flowactor.codec import payloads, records
-from flowactor.codec.api_json import from_api_json
+from flowactor.codec import records
+from flowactor.codec.json.api import from_api_json
+from flowactor.codec.payloads import api as payloads
 from flowactor.codec.truncation import shown
 from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure, Frame
+from flowactor.protocol.workers import Join
 from flowactor.transport import Hello, WebSocketTransport, dial_and_greet, with_facts
 from tests.codec.fuzz import ATOMS, as_bytes, as_json, cap_memory, made_up
 from tests.features.workers.remote import RawWorker

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flowactor.codec.payloads import decode_payload, encode_payload
+from flowactor.codec.payloads.api import decode_payload, encode_payload
 
 THREADS = 6
 

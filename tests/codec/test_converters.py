@@ -13,8 +13,8 @@ import pydantic
 import pytest
 
 import flowactor as fa
-from flowactor.codec import payloads
-from flowactor.codec.payload_converters import Converter
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.converter_registry import Converter
 from tests.codec.money import Money
 
 T = TypeVar("T")

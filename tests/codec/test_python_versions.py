@@ -6,8 +6,8 @@ import cbor2
 import pytest
 
 import flowactor as fa
-from flowactor.codec.payload_forms import annotated
-from flowactor.codec.payloads import decode_payload
+from flowactor.codec.payloads.api import decode_payload
+from flowactor.codec.payloads.forms import annotated
 
 # ruff: noqa: UP007, UP045  # the old spellings are the subject
 ROWS = dict[str, int] | dict[str, Union[tuple[int, Optional[str]], int, None]]

@@ -9,11 +9,11 @@ from typing import Any
 import attrs
 import pytest
 
+from flowactor._support.stack_frames import is_user
 from flowactor.codec import record_layouts as reference
 from flowactor.codec import records
 from flowactor.codec.record_code import DECODERS, ENCODERS, MISFITS
 from flowactor.machine.operations import Advance
-from flowactor.stack_frames import is_user
 from tests.codec.test_records import all_layouts
 
 SAMPLES = {

@@ -8,8 +8,8 @@ import cbor2
 import pytest
 
 from flowactor.codec.blob_ids import find_blob_ids
-from flowactor.codec.context_envelope import with_context
-from flowactor.codec.payloads import encode_arguments, encode_payload
+from flowactor.codec.payloads.api import encode_arguments, encode_payload
+from flowactor.codec.payloads.context_envelope import with_context
 from flowactor.codec.records import encode
 from flowactor.codec.sealing import HEAD, Sealer, is_sealed, key_id_of, key_ids_in, plain_size
 from flowactor.errors import KeyMissing, UnsealError

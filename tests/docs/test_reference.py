@@ -19,10 +19,10 @@ from flowactor.cli.output import Output
 from flowactor.client.views import cluster as cluster_views
 from flowactor.client.views import runs as run_views
 from flowactor.client.views.health import node_health
-from flowactor.cluster.protocol.requests import Ended
-from flowactor.cluster.protocol.worker_views import WorkerView, summed_up
 from flowactor.observability import events
 from flowactor.observability.event_log import EVENT_LEVELS
+from flowactor.protocol.requests import Ended
+from flowactor.protocol.worker_views import WorkerView, summed_up
 from flowactor.workflow import encode_failure
 from tests.docs.test_docs import CODE
 

@@ -9,9 +9,9 @@ import pytest
 import trio_websocket
 
 import flowactor as fa
-from flowactor.cluster.protocol import workers
 from flowactor.codec import records
 from flowactor.codec.record_layouts import BY_TAG
+from flowactor.protocol import workers
 from tests.docs.blocks import DOCS, files_of
 
 PAGE = DOCS / "reference/worker_protocol.md"

@@ -9,14 +9,14 @@ from flowactor.cli.output import Output
 from flowactor.client.views import cluster as cluster_views
 from flowactor.cluster.api.replica_reports import merge_groups
 from flowactor.cluster.api.type_rights import TypeRights
-from flowactor.cluster.protocol.findings import Cause, Finding
-from flowactor.cluster.protocol.requests import DescribeCluster, DescribeReplicas, Request
-from flowactor.cluster.protocol.validation import readable_at, readable_by_peer
-from flowactor.cluster.protocol.views import GroupView, ReplicasView
 from flowactor.codec import records
 from flowactor.metrics.catalog import CATALOG
+from flowactor.protocol.findings import Cause, Finding
+from flowactor.protocol.requests import DescribeCluster, DescribeReplicas, Request
+from flowactor.protocol.validation import readable_at, readable_by_peer
+from flowactor.protocol.views import GroupView, ReplicasView
 from flowactor.security import Account, Role
-from flowactor.workflow.steps import STEP_NAMES
+from flowactor.workflow.steps.definition import STEP_NAMES
 from tests.cluster.conftest import _fresh_world, tmp_path
 from tests.cluster.harness import cluster
 from tests.features.messages.conftest import add_group

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowactor as fa
-from flowactor.codec.description_envelope import only_value
+from flowactor.codec.changes.envelope import only_value
 from flowactor.flows import (
     Hold,
     Next,

@@ -525,7 +525,9 @@ def test_the_library_uses_public_names_only():
         for node in ast.walk(ast.parse(path.read_text())):
             if not isinstance(node, ast.ImportFrom) or not node.module.startswith("flowactor"):
                 continue
-            if not node.module.startswith(("flowactor.library", "flowactor.lazy_annotations")):
+            if not node.module.startswith(
+                ("flowactor.library", "flowactor._support.lazy_annotations")
+            ):
                 for name in {name.name for name in node.names} - {*fa.__all__}:
                     private.setdefault(path.stem, set()).add(name)
     assert private == {

@@ -4,12 +4,12 @@ import typing
 
 import pytest
 
+from flowactor._support.lazy_names import import_everything
 from flowactor.codec import records
-from flowactor.codec.payload_marks import Mark
+from flowactor.codec.payloads.marks import Mark
 from flowactor.codec.record_layouts import BY_CLASS
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import UnsealError
-from flowactor.lazy_names import import_everything
 from flowactor.machine.actors.rows import reminder_key
 from flowactor.machine.commands import CompleteRun, EndMessage, MarkUndo, ScheduleStep
 from flowactor.machine.events import Reminder
@@ -29,7 +29,7 @@ def has_unmarked_bytes(hint) -> bool:
 
 
 def test_every_bytes_field_is_marked():
-    """A new field must be a ``Payload`` or a ``NotPayload`` (``codec/payload_marks.py``)."""
+    """A new field must be a ``Payload`` or a ``NotPayload`` (``codec/payloads/marks.py``)."""
     import_everything()
     unmarked = [
         f"{cls.__module__}.{cls.__name__}.{name}"

@@ -4,8 +4,8 @@ message.
 
 import pytest
 
-from flowactor.codec.payload_forms import EXACT_VALUES
-from flowactor.codec.payloads import encode_exact
+from flowactor.codec.payloads.api import encode_exact
+from flowactor.codec.payloads.forms import EXACT_VALUES
 from flowactor.machine import Parking, RunClosed, RunOpened
 from flowactor.machine.commands import CompleteRun
 from flowactor.machine.entries import ClientOperation

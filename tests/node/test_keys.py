@@ -4,8 +4,8 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.key_views import KeysView, NodeKeys
-from flowactor.cluster.protocol.problems import problems_of_keys
+from flowactor.protocol.key_views import KeysView, NodeKeys
+from flowactor.protocol.problems import problems_of_keys
 from flowactor.security.key_file import change_ring
 from flowactor.security.keys import KeyRing
 from tests.processes.outside import moment

@@ -9,8 +9,8 @@ from typing import Any
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.cluster.protocol.views import ClusterView
+from flowactor.protocol.run_views import RunView
+from flowactor.protocol.views import ClusterView
 from tests.processes.addresses import free_addresses
 from tests.processes.nodes import NodeProcess, Starter
 from tests.processes.outside import FOLDER, Outside, moment

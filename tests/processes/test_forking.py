@@ -15,7 +15,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.fork_safety import FORKS
+from flowactor._support.fork_safety import FORKS
 from flowactor.transport.system import TcpNetwork
 
 pytestmark = pytest.mark.processes
@@ -146,7 +146,7 @@ def test_a_child_of_a_program_with_a_node_never_hangs(tmp_path):
 
 CLOSED_PIPE = """
 import os, socket, stat
-from flowactor.fork_safety import hide_from_forks, hide_port_from_forks
+from flowactor._support.fork_safety import hide_from_forks, hide_port_from_forks
 
 listener = hide_port_from_forks(socket.create_server(("127.0.0.1", 0)))
 with hide_from_forks(open(os.pipe()[0], "rb", buffering=0)) as pipe:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from attrs import define, frozen
 
 import flowactor as fa
-from flowactor.codec.payloads import payload_to_json
+from flowactor.codec.payloads.api import payload_to_json
 from tests.processes.cluster import ASK_SECONDS, Cluster, assert_recorded_once
 from tests.processes.errands import COUNTER
 from tests.processes.nodes import NodeProcess, Starter

@@ -34,8 +34,8 @@ from flowactor.raft import (
     WritePersisted,
 )
 from flowactor.raft.log import size_bytes
-from flowactor.simulation.checks.consensus import ConsensusChecker
-from flowactor.simulation.checks.durable_log import DurableLog
+from flowactor.simulation.checks.consensus.durable_log import DurableLog
+from flowactor.simulation.checks.consensus.safety import ConsensusChecker
 from flowactor.simulation.coverage import Coverage
 
 TICKS = {"heartbeat_ticks": 2, "election_ticks_min": 10, "election_ticks_max": 20}

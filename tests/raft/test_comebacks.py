@@ -14,7 +14,7 @@ from flowactor.raft import (
     RefusalReason,
     Role,
 )
-from flowactor.simulation.checks.durable_log import DurableLog
+from flowactor.simulation.checks.consensus.durable_log import DurableLog
 from tests.raft.cluster import Cluster
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from flowactor.raft import changes
 from flowactor.raft.roles import Leader
-from flowactor.simulation.checks.consensus import ConsensusChecker
+from flowactor.simulation.checks.consensus.safety import ConsensusChecker
 from tests.raft.membership_search import FourVoters, Scene, play_random, shrink, violation
 
 FOUND_BY = 906

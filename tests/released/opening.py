@@ -15,8 +15,8 @@ import trio
 from attrs import frozen
 
 import flowactor as fa
-from flowactor.cluster.protocol.views import ClusterView
 from flowactor.codec import records
+from flowactor.protocol.views import ClusterView
 from flowactor.transport import MemoryNetwork, MemoryTransport
 from tests.cluster.harness import InlineDisk, SeededEntropy, TrioClock
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import flowactor.flows
 import flowactor.sync
 import flowactor.testing
-from flowactor.codec.payload_types import find_imported, type_name
+from flowactor.codec.payloads.types import find_imported, type_name
 from tests.released.moved_classes_app import app
 from tests.released.surface import stored
 

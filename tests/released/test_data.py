@@ -10,13 +10,13 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.client.exports import ExportedHistory, read_histories
-from flowactor.cluster.protocol.peer_messages import PeerMessage, RaftMessage
-from flowactor.cluster.protocol.requests import Request, Response
-from flowactor.cluster.protocol.workers import FromNode, FromWorker
 from flowactor.codec import records
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.entries import Batch, decode_batch, encode_batch, encode_kept
 from flowactor.machine.history import Arrived
+from flowactor.protocol.peer_messages import PeerMessage, RaftMessage
+from flowactor.protocol.requests import Request, Response
+from flowactor.protocol.workers import FromNode, FromWorker
 from flowactor.raft.entries import Entry, EntryKind
 from flowactor.raft.messages import Append
 from flowactor.testing.replay import replay_histories

@@ -9,19 +9,19 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.client import typed_calls
-from flowactor.client.forks import fork_request
+from flowactor.client.calls import typed as typed_calls
+from flowactor.client.forks.planning import fork_request
 from flowactor.client.imports import ImportPlan
 from flowactor.cluster.api.access import Access
-from flowactor.cluster.protocol.bulk import StartBulk
-from flowactor.cluster.protocol.requests import Body, DescribeRun, Request
-from flowactor.cluster.protocol.selection import Criteria
-from flowactor.cluster.protocol.statistics import GetStatistics
 from flowactor.identity import slot_of
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.observability import ignore
 from flowactor.observability.audit_file import AuditFile
 from flowactor.observability.events import AccountActed
+from flowactor.protocol.bulk import StartBulk
+from flowactor.protocol.requests import Body, DescribeRun, Request
+from flowactor.protocol.selection import Criteria
+from flowactor.protocol.statistics import GetStatistics
 from flowactor.security import Account, Role
 from flowactor.workflow import HandlerKind
 from tests.cluster.harness import cluster

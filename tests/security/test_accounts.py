@@ -6,7 +6,7 @@ from typing import get_args
 import pytest
 
 import flowactor as fa
-from flowactor.cluster.protocol.requests import Body
+from flowactor.protocol.requests import Body
 from flowactor.security import Account, Role, TokenFile, Tokens, new_token
 
 TOKEN = new_token("ab" * 32)

@@ -7,9 +7,9 @@ import pytest
 
 import flowactor as fa
 from flowactor.cluster.api.access import Access
-from flowactor.cluster.api.built_in_rights import ROLES
 from flowactor.identity import BACKUP_SCHEDULE, BACKUP_TYPE, BUILT_IN_TYPES, SCHEDULE_TYPE
 from flowactor.observability import ignore
+from flowactor.protocol.built_ins import ROLES
 from flowactor.security import Account, Role
 from tests.cluster.harness import cluster
 
@@ -28,7 +28,7 @@ def test_every_built_in_type_has_a_role(tmp_path):
     assert [name for name, role in ROLES.items() if role is not Role.OPERATOR] == [BACKUP_TYPE]
     sources = {path: path.read_text() for path in Path(fa.__file__).parent.rglob("*.py")}
     as_node = {path.stem for path, text in sources.items() if "ENGINE_STEPS." in text}
-    assert as_node == {"bulk_run", "scheduled_backups"}, "give the new workflow a role in ROLES"
+    assert as_node == {"bulk_run", "scheduled"}, "give the new workflow a role in ROLES"
 
 
 async def test_an_operator_cannot_cause_or_prevent_a_backup(tmp_path, autojump_clock):

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.workers import Take
 from flowactor.limits import LEVEL
+from flowactor.protocol.workers import Take
 from flowactor.security import Account, Role, Tokens
 from flowactor.security.authority import Authority
 from flowactor.transport import Hello, WebSocketTransport, dial_and_greet, open_tls, with_facts

@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 
 from flowactor.client.connection.request_sender import DirectChange
-from flowactor.cluster.runs.direct_attempt import DirectAttempt
-from flowactor.cluster.runs.step_reports import StepReports
+from flowactor.cluster.attempts.direct_attempt import DirectAttempt
+from flowactor.cluster.attempts.step_reports import StepReports
 from flowactor.cluster.runs.variable_actors import UpdateTurns
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth, Scenario, Start, Terminate

@@ -8,7 +8,7 @@ from attrs import evolve
 import flowactor as fa
 from flowactor.errors import ConfigurationError
 from flowactor.simulation.as_python import script_of
-from flowactor.simulation.checks.secrecy import marker
+from flowactor.simulation.checks.features.secrecy import marker
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.simulation.sealing import Rotation, Sealing

@@ -2,7 +2,7 @@
 
 from random import Random
 
-from flowactor.unflushed_rows import UnflushedRows
+from flowactor._support.unflushed_rows import UnflushedRows
 
 
 def test_reads_find_what_a_search_of_all_rows_finds():

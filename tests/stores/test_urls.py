@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from flowactor._support.fork_safety import FORKS
 from flowactor.errors import ConfigurationError, Unavailable
-from flowactor.fork_safety import FORKS
 from flowactor.stores import objects, open_store, read_object
 from flowactor.stores.objects import ObjectStore
 from tests.stores.s3 import KEY, SECRET

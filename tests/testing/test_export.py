@@ -4,13 +4,13 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.requests import Answer, ExportHistory, HistoryPart, Request
 from flowactor.cluster.service import queries as inspection
 from flowactor.codec import records
 from flowactor.errors import MalformedDataError
 from flowactor.identity import RunId, SessionId
 from flowactor.limits import OPERATION_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 from flowactor.machine.history import Closed
+from flowactor.protocol.requests import Answer, ExportHistory, HistoryPart, Request
 from flowactor.testing.replay import assert_replays, replay_histories
 from tests.client.conftest import FakeChannel
 from tests.cluster.harness import cluster

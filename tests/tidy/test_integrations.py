@@ -20,7 +20,7 @@ PUBLIC_MODULES = {
 }
 ENTRY_POINTS = {"flowactor.cli.main"}
 """The function behind the ``flowactor`` command, which ``manage.py flowactor`` calls."""
-STANDALONE = ("flowactor.ext.", "flowactor.lazy_annotations.")
+STANDALONE = ("flowactor.ext.", "flowactor._support.lazy_annotations.")
 """The integrations themselves, and a wrapper of the standard library that knows no flowactor."""
 
 
@@ -58,13 +58,13 @@ def test_private_names_are_recognized():
     """The check finds private imports and attributes, and accepts public ones."""
     source = (
         "import flowactor as fa, flowactor.limits\n"
-        "from flowactor.codec import payloads\n"
+        "from flowactor.codec import records\n"
         "from flowactor.ext.extras import require\n"
         "fa.step, fa.sync.connect, fa.machine.level, fa.sync.request_sender"
     )
     assert private_names(source) == {
         "flowactor.limits",
-        "flowactor.codec.payloads",
+        "flowactor.codec.records",
         "flowactor.machine",
         "flowactor.sync.request_sender",
     }

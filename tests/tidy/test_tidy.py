@@ -360,7 +360,7 @@ def test_cited_invariants_and_principles_are_defined():
 
 def test_each_package_has_a_design_page():
     """A reader finds ``docs/internals/packages/<package>.md`` for every public package."""
-    packages = [path.parent.name for path in (ROOT / "flowactor").glob("*/__init__.py")]
+    packages = [path.parent.name for path in (ROOT / "flowactor").glob("[a-z]*/__init__.py")]
     missing = [
         name
         for name in sorted(packages)

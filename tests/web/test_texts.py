@@ -11,7 +11,7 @@ from pydantic import BaseModel
 from flowactor.cli.run_tables import shortened
 from flowactor.client.views.values import brief, without_declared_types
 from flowactor.codec.blob_ids import HIDDEN_KEY
-from flowactor.codec.payloads import encode_payload, payload_to_json
+from flowactor.codec.payloads.api import encode_payload, payload_to_json
 from flowactor.web.http_api.problems import readable_json
 from flowactor.web.texts import ago, duration, pretty, shown
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from flowactor.cluster.protocol.requests import EventView
 from flowactor.identity import GroupId, NodeId, RunId
+from flowactor.protocol.requests import EventView
 from flowactor.web.axis import Axis
 from flowactor.web.graph import draw_graph, without_repetitions
 from flowactor.web.history_rows import HistoryRows

@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from flowactor.codec.payloads import decode_payload, encode_payload
+from flowactor.codec.payloads.api import decode_payload, encode_payload
 from flowactor.identity import NodeId, RunId, StepKey, TimerKey, describe_key
 from flowactor.limits import LEVEL, NANOSECONDS
 from flowactor.machine.commands import (

@@ -11,7 +11,7 @@ import textwrap
 import pytest
 
 import flowactor as fa
-from flowactor.codec.payloads import encode_exact, encode_payload
+from flowactor.codec.payloads.api import encode_exact, encode_payload
 from flowactor.workflow.engine.signatures import Signature
 from tests.workflow.driver import Driver
 

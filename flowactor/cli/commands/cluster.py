@@ -22,7 +22,7 @@ from flowactor.client import Client
 from flowactor.client.connection.options import parse_addresses
 from flowactor.client.views import cluster as cluster_views
 from flowactor.client.views import runs as run_views
-from flowactor.cluster.protocol.requests import EventView
+from flowactor.protocol.requests import EventView
 
 READER_SECONDS: Final = 0.5
 """Interval at which ``events`` checks that somebody still reads its output."""

@@ -13,9 +13,9 @@ from flowactor.cli.options import client_command
 from flowactor.cli.output import Output
 from flowactor.client import Client
 from flowactor.client.views import cluster as cluster_views
-from flowactor.cluster.protocol.views import ClusterView
 from flowactor.identity import slot_of
 from flowactor.limits import SLOTS
+from flowactor.protocol.views import ClusterView
 
 MEANINGS: Final[Mapping[str, str]] = {
     "group_size_target": "nodes that a group should have",

@@ -25,8 +25,8 @@ from flowactor.client.views.health import (
     safety_of_old_node,
     stop_safety,
 )
-from flowactor.cluster.protocol.node_checks import NodeCheck
 from flowactor.errors import Refused, Unavailable
+from flowactor.protocol.node_checks import NodeCheck
 
 TIMEOUT_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 0.25

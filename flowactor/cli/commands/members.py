@@ -12,9 +12,9 @@ from flowactor.cli.options import Seconds, client_command
 from flowactor.cli.output import Output
 from flowactor.client import Client
 from flowactor.client.views import cluster as cluster_views
-from flowactor.cluster.protocol.views import ClusterView
 from flowactor.errors import DeadlineExceeded, InvalidInput
 from flowactor.placement import MANAGEMENT_GROUP, NodeState
+from flowactor.protocol.views import ClusterView
 
 POLL_SECONDS: Final = 0.1
 

@@ -14,17 +14,17 @@ from flowactor.cli.graph_drawing import draw_graph, graph_of
 from flowactor.cli.options import Seconds, arguments, client_command, run_option
 from flowactor.cli.output import Output, to_json
 from flowactor.client import ActorHandle, Client, WorkflowHandle
+from flowactor.client.calls.results import check_readable
+from flowactor.client.calls.start_policy import IfClosed, IfRunning
 from flowactor.client.family import read_tree
-from flowactor.client.results import check_readable
 from flowactor.client.search import parse_span
-from flowactor.client.start_policy import IfClosed, IfRunning
 from flowactor.client.views import runs as run_views
 from flowactor.client.views.json_shapes import payload
-from flowactor.cluster.protocol.requests import Ended, SignalJson
 from flowactor.errors import InvalidInput
 from flowactor.identity import ACTOR_VERSION, actor_of
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import DeleteRun, RunControl
+from flowactor.protocol.requests import Ended, SignalJson
 from flowactor.workflow import Retention
 from flowactor.workflow.names import checked_signal_id
 

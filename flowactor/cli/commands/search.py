@@ -12,11 +12,11 @@ from flowactor.client.connection.system import wall_time
 from flowactor.client.search import parse_terms
 from flowactor.client.views import runs as run_views
 from flowactor.client.views.json_shapes import shape
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.cluster.protocol.selection import ListPlace
 from flowactor.errors import InvalidInput
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import describe_attributes
+from flowactor.protocol.run_views import RunView
+from flowactor.protocol.selection import ListPlace
 
 _VERSION_COLUMNS: Final = ("type", "version", "open", "parked", "oldest", "executed by", "code on")
 

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 from attrs import evolve, fields_dict, frozen
 
 from flowactor.cli.commands.node import load_app, load_attribute
-from flowactor.codec.json_numbers import parse_number
+from flowactor.codec.json.numbers import parse_number
 from flowactor.errors import ConfigurationError
 from flowactor.identity import BACKUP_TYPE
 from flowactor.simulation.as_python import script_of

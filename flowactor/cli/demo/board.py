@@ -11,7 +11,7 @@ from rich.text import Text
 
 from flowactor.cli.demo.app import STEPS
 from flowactor.client.streams import TERMINAL_KINDS
-from flowactor.cluster.protocol.requests import EventView
+from flowactor.protocol.requests import EventView
 
 DONE: Final = "completed"
 NODE_STYLES: Final = ("cyan", "magenta", "yellow", "green", "blue")

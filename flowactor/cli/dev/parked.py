@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 from textwrap import indent
 from typing import Final
 
-from flowactor.cluster.protocol.run_views import RunView
 from flowactor.codec.escaping import escaped, escaped_block
+from flowactor.protocol.run_views import RunView
 
 LISTED_MAX: Final = 10
 ADVICE: Final = (

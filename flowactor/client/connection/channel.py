@@ -2,7 +2,7 @@
 
 from typing import Protocol
 
-from flowactor.cluster.protocol.requests import Answer, Request
+from flowactor.protocol.requests import Answer, Request
 
 
 class Channel(Protocol):

@@ -14,7 +14,6 @@ from flowactor.client.connection.options import ConnectOptions, checked_options
 from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.client.connection.remote import Dial, RemoteChannel
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.concurrency.bridge import (
     Home,
     current_loop,
@@ -24,6 +23,7 @@ from flowactor.concurrency.bridge import (
 from flowactor.errors import CallerError, Unavailable
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, LEVEL, REQUEST_TIMEOUT_SECONDS
 from flowactor.ports import Connection, Entropy, Transport
+from flowactor.protocol.requests import Answer, Request
 from flowactor.transport import (
     Hello,
     WebSocketTransport,

@@ -3,12 +3,12 @@
 from contextlib import suppress
 
 from flowactor.client.connection.request_sender import RequestSender, expect
-from flowactor.cluster.protocol.requests import DescribeCluster
-from flowactor.cluster.protocol.views import ClusterView
 from flowactor.errors import NotFound, Unavailable
 from flowactor.machine.replies import Done
 from flowactor.placement.level_hold import HOLD_NAME
 from flowactor.placement.operations import SetMetadata
+from flowactor.protocol.requests import DescribeCluster
+from flowactor.protocol.views import ClusterView
 
 
 async def set_level_hold(sender: RequestSender, value: str) -> bool:

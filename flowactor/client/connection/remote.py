@@ -20,8 +20,6 @@ import attrs
 import trio
 
 from flowactor.client.connection.channel import Channel
-from flowactor.cluster.protocol.requests import Answer, Read, Request, Response
-from flowactor.cluster.protocol.validation import check_level
 from flowactor.codec import records
 from flowactor.concurrency.promise import Promise
 from flowactor.errors import (
@@ -41,6 +39,8 @@ from flowactor.limits import (
 )
 from flowactor.machine.replies import Rejected
 from flowactor.ports import Connection
+from flowactor.protocol.requests import Answer, Read, Request, Response
+from flowactor.protocol.validation import check_level
 from flowactor.transport import message_batches as frames
 from flowactor.transport.backoff import Backoff
 

@@ -24,17 +24,6 @@ import trio
 from flowactor.client.connection.channel import Channel
 from flowactor.client.connection.session import ClientSession
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.cluster.protocol.requests import (
-    Answer,
-    BeginVariableUpdate,
-    Body,
-    EndVariableUpdate,
-    Mutation,
-    Read,
-    Request,
-    SessionOpened,
-)
-from flowactor.cluster.protocol.sizes import size_of
 from flowactor.codec.escaping import escaped
 from flowactor.concurrency.bridge import Call, Home
 from flowactor.concurrency.window import Window
@@ -64,6 +53,17 @@ from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
 from flowactor.observability.tracing import client_span, is_tracing
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
+from flowactor.protocol.requests import (
+    Answer,
+    BeginVariableUpdate,
+    Body,
+    EndVariableUpdate,
+    Mutation,
+    Read,
+    Request,
+    SessionOpened,
+)
+from flowactor.protocol.sizes import size_of
 
 A = TypeVar("A")
 P = ParamSpec("P")

@@ -3,16 +3,16 @@
 from collections.abc import Collection, Iterable
 
 from flowactor.client.views.json_shapes import Json, shape
-from flowactor.cluster.protocol.group_health import GroupHealth, health_of_groups
-from flowactor.cluster.protocol.key_views import NodeKeys
-from flowactor.cluster.protocol.views import (
+from flowactor.protocol.group_health import GroupHealth, health_of_groups
+from flowactor.protocol.key_views import NodeKeys
+from flowactor.protocol.views import (
     ClusterView,
     GroupView,
     MoveView,
     NodeView,
     PlacementView,
 )
-from flowactor.cluster.protocol.worker_views import WorkersView
+from flowactor.protocol.worker_views import WorkersView
 
 
 def cluster(view: ClusterView) -> Json:

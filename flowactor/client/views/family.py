@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 from attrs import Factory, define
 
 from flowactor.client.views.json_shapes import Json, shape
-from flowactor.cluster.protocol.family import ChildView
-from flowactor.cluster.protocol.run_views import RunView
+from flowactor.protocol.family import ChildView
+from flowactor.protocol.run_views import RunView
 
 
 @define

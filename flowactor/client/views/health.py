@@ -3,9 +3,9 @@
 from typing import Final
 
 from flowactor.client.views.json_shapes import Json
-from flowactor.cluster.protocol.group_health import health_of_groups, is_silent
-from flowactor.cluster.protocol.node_checks import NodeCheck
-from flowactor.cluster.protocol.views import ClusterView
+from flowactor.protocol.group_health import health_of_groups, is_silent
+from flowactor.protocol.node_checks import NodeCheck
+from flowactor.protocol.views import ClusterView
 
 LAG_ENTRIES_MAX: Final = 100
 """How far a voter may be behind if an old node is judged. A healthy voter is far closer."""

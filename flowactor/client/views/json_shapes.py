@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import attrs
 
-from flowactor.codec import payloads
 from flowactor.codec.cbor import may_have_long_integer
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.limits import NANOSECONDS
 

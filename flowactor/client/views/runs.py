@@ -9,12 +9,12 @@ import attrs
 
 from flowactor.client.views.family import Branch, family
 from flowactor.client.views.json_shapes import Json, payload, shape, time
-from flowactor.cluster.protocol.calls import FailedMessage
-from flowactor.cluster.protocol.requests import Ended, EventView
-from flowactor.cluster.protocol.run_views import RunView, StepView
 from flowactor.codec.escaping import escaped, escaped_message
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus, Started
+from flowactor.protocol.calls import FailedMessage
+from flowactor.protocol.requests import Ended, EventView
+from flowactor.protocol.run_views import RunView, StepView
 from flowactor.workflow import failure_lines, members_of, summary
 from flowactor.workflow.engine.tracebacks import frame_lines
 

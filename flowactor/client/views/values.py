@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from flowactor.codec.blob_ids import is_shown_blob
-from flowactor.codec.payload_fields import field_hints
-from flowactor.codec.payload_json import VALUE_KEY
-from flowactor.codec.payload_types import (
+from flowactor.codec.json.untyped import VALUE_KEY
+from flowactor.codec.payloads.fields import field_hints
+from flowactor.codec.payloads.types import (
     bare,
     find_imported,
     is_any,

@@ -13,16 +13,6 @@ import attrs
 
 from flowactor.cluster.api.built_in_rights import check_built_ins
 from flowactor.cluster.api.type_rights import TypeRights
-from flowactor.cluster.protocol import backups
-from flowactor.cluster.protocol.bulk import StartBulk
-from flowactor.cluster.protocol.calls import SettlePromiseJson
-from flowactor.cluster.protocol.requests import (
-    Answer,
-    BeginVariableUpdate,
-    Body,
-    Request,
-)
-from flowactor.cluster.protocol.validation import Serve
 from flowactor.cluster.service.context import rejection_of
 from flowactor.codec.truncation import shortened
 from flowactor.errors import FlowactorError, Forbidden
@@ -31,6 +21,16 @@ from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import DiscardMessages, RedeliverMessages
 from flowactor.observability.events import AccountActed, AccountRefused, Observer
+from flowactor.protocol import backups
+from flowactor.protocol.bulk import StartBulk
+from flowactor.protocol.calls import SettlePromiseJson
+from flowactor.protocol.requests import (
+    Answer,
+    BeginVariableUpdate,
+    Body,
+    Request,
+)
+from flowactor.protocol.validation import Serve
 from flowactor.security import Account, Role
 
 _TYPED: Final = {"StartJson": "StartRun", "SignalJson": "SignalRun"}

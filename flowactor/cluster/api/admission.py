@@ -16,8 +16,6 @@ from typing import Final, get_args
 import trio
 from attrs import evolve
 
-from flowactor.cluster.protocol.requests import Answer, Mutation, Request
-from flowactor.cluster.protocol.sizes import size_of
 from flowactor.cluster.service.context import ADMITTED
 from flowactor.concurrency.window import Window
 from flowactor.errors import Overloaded, Unavailable
@@ -33,6 +31,8 @@ from flowactor.limits import (
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
 from flowactor.observability.events import NodeOverloaded, Observer
+from flowactor.protocol.requests import Answer, Mutation, Request
+from flowactor.protocol.sizes import size_of
 
 CHANGES: Final = frozenset(get_args(Mutation)) - {OpenSession}
 """The requests that need admission. Sessions are small, and a client opens only one."""

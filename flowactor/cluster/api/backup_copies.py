@@ -10,18 +10,6 @@ from typing import Any, Final, TypeVar, assert_never
 import trio
 
 from flowactor.cluster.group.replicas import Replica
-from flowactor.cluster.protocol.backups import (
-    Copied,
-    CopyData,
-    CopyGroup,
-    CopyRequest,
-    DropCopy,
-    Entries,
-    KeepCopy,
-    ReadCopy,
-    ReadEntries,
-)
-from flowactor.cluster.protocol.requests import Answer
 from flowactor.concurrency import Promise
 from flowactor.errors import InvalidInput, NotFound, Overloaded, WorldError
 from flowactor.identity import GroupId, NodeId
@@ -33,6 +21,18 @@ from flowactor.limits import (
     RESEND_SECONDS,
 )
 from flowactor.machine.replies import Done
+from flowactor.protocol.backups import (
+    Copied,
+    CopyData,
+    CopyGroup,
+    CopyRequest,
+    DropCopy,
+    Entries,
+    KeepCopy,
+    ReadCopy,
+    ReadEntries,
+)
+from flowactor.protocol.requests import Answer
 from flowactor.raft import Entry, LoadEntries, Snapshot
 from flowactor.storage import LogWriter
 from flowactor.storage.snapshots import Chunk, SnapshotFile

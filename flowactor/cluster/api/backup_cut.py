@@ -13,10 +13,10 @@ import trio
 from attrs import evolve
 
 from flowactor.cluster.group.actor import GroupActor
-from flowactor.cluster.protocol.backups import Held, HoldWrites, NoCut, ReleaseWrites
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import BACKUP_HOLD_SECONDS, LOOK_SECONDS
 from flowactor.placement import MANAGEMENT_GROUP, ManagementMachine, Topology
+from flowactor.protocol.backups import Held, HoldWrites, NoCut, ReleaseWrites
 
 AskLeader = Callable[[HoldWrites | ReleaseWrites], Awaitable[Held | NoCut]]
 """Sends a request to the node that it names. Any error or timeout becomes ``NoCut``."""

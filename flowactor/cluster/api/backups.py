@@ -11,7 +11,13 @@ from flowactor.cluster.api import backup_cut
 from flowactor.cluster.api.backup_copies import BackupCopies
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.cluster.group.replicas import Replicas
-from flowactor.cluster.protocol.backups import (
+from flowactor.cluster.service.context import explain_timeout
+from flowactor.errors import FlowactorError, InvalidInput, NotFound, Refused, Unavailable
+from flowactor.identity import ClusterId, GroupId, NodeId
+from flowactor.limits import LOOK_SECONDS
+from flowactor.machine.replies import Rejected
+from flowactor.placement import MANAGEMENT_GROUP
+from flowactor.protocol.backups import (
     BackupRequest,
     CopyRequest,
     Cut,
@@ -23,14 +29,8 @@ from flowactor.cluster.protocol.backups import (
     NoCut,
     ReleaseWrites,
 )
-from flowactor.cluster.protocol.peers import Peers
-from flowactor.cluster.protocol.requests import Answer, Request
-from flowactor.cluster.service.context import explain_timeout
-from flowactor.errors import FlowactorError, InvalidInput, NotFound, Refused, Unavailable
-from flowactor.identity import ClusterId, GroupId, NodeId
-from flowactor.limits import LOOK_SECONDS
-from flowactor.machine.replies import Rejected
-from flowactor.placement import MANAGEMENT_GROUP
+from flowactor.protocol.peers import Peers
+from flowactor.protocol.requests import Answer, Request
 
 RelayToGroup = Callable[[Request, GroupId], Awaitable[Answer]]
 

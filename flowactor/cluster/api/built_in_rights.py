@@ -5,24 +5,18 @@ Built-in steps send their requests with all the rights of their node. An operato
 delete backups, which needs the role ``admin``.
 """
 
-from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Iterator
+from typing import Any
 
 from attrs import evolve
 
 from flowactor.cluster.api.type_rights import debounced_type
-from flowactor.cluster.protocol.bulk import BULK_TYPE, StartBulk
-from flowactor.cluster.protocol.requests import Answer, DescribeRun, PayloadAnswer, Query, Request
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.cluster.protocol.validation import Serve, checked_payload
 from flowactor.codec import decode_payload, records
 from flowactor.errors import NotFound, by_code
 from flowactor.identity import (
     ACTOR_VERSION,
     BACKUP_SCHEDULE,
     BACKUP_TYPE,
-    DEBOUNCE_TYPE,
-    QUEUE_TYPE,
     SCHEDULE_TYPE,
     SessionId,
     actor_of,
@@ -31,22 +25,13 @@ from flowactor.machine.commands import Send
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import CONTROLS, ForkRun
+from flowactor.protocol.built_ins import role_for
+from flowactor.protocol.bulk import StartBulk
+from flowactor.protocol.requests import Answer, DescribeRun, PayloadAnswer, Query, Request
+from flowactor.protocol.run_views import RunView
+from flowactor.protocol.validation import Serve, checked_payload
 from flowactor.security import Account, Role
 from flowactor.workflow import App, Schedule, ScheduleView
-
-ROLES: Final[Mapping[str, Role]] = {
-    BACKUP_TYPE: Role.ADMIN,
-    BULK_TYPE: Role.OPERATOR,
-    DEBOUNCE_TYPE: Role.OPERATOR,
-    QUEUE_TYPE: Role.OPERATOR,
-    SCHEDULE_TYPE: Role.OPERATOR,
-}
-"""The role that is needed to start or change each built-in type. A test lists all of them."""
-
-
-def role_for(workflow_type: str) -> Role:
-    """The role that is needed to start or change a run of this type."""
-    return ROLES.get(workflow_type, Role.OPERATOR)
 
 
 async def check_built_ins(account: Account, request: Request, serve: Serve, what: str) -> None:

@@ -13,10 +13,7 @@ from typing import Any, Final
 import trio
 from attrs import evolve
 
-from flowactor.cluster.protocol.requests import Answer, Ended, Request, Response
-from flowactor.cluster.protocol.run_views import RunView, StepView
-from flowactor.cluster.protocol.validation import Serve, respond
-from flowactor.codec.input_shape import excess_in_frame
+from flowactor.codec.payloads.input_shape import excess_in_frame
 from flowactor.codec.records import encode
 from flowactor.errors import FlowactorError, MalformedDataError, Unavailable
 from flowactor.limits import (
@@ -32,6 +29,9 @@ from flowactor.machine.replies import Rejected
 from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import Observer
 from flowactor.ports import Connection
+from flowactor.protocol.requests import Answer, Ended, Request, Response
+from flowactor.protocol.run_views import RunView, StepView
+from flowactor.protocol.validation import Serve, respond
 from flowactor.security import Role
 from flowactor.transport import Outbox, pump
 from flowactor.transport import message_batches as frames

@@ -14,7 +14,12 @@ from flowactor.cluster.api.replica_reports import (
 )
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.cluster.group.findings import findings_of, outboxes_of
-from flowactor.cluster.protocol.views import (
+from flowactor.identity import ClusterId, GroupId, NodeId, describe_version
+from flowactor.machine import Machine
+from flowactor.machine.state import RegisteredNode
+from flowactor.placement import MANAGEMENT_GROUP, GroupRecord, Pin, SlotMove, Topology
+from flowactor.placement.level_hold import is_level_held, supported_level
+from flowactor.protocol.views import (
     ClusterView,
     GroupView,
     MoveView,
@@ -23,11 +28,6 @@ from flowactor.cluster.protocol.views import (
     ReplicasView,
     RestoreView,
 )
-from flowactor.identity import ClusterId, GroupId, NodeId, describe_version
-from flowactor.machine import Machine
-from flowactor.machine.state import RegisteredNode
-from flowactor.placement import MANAGEMENT_GROUP, GroupRecord, Pin, SlotMove, Topology
-from flowactor.placement.level_hold import is_level_held, supported_level
 from flowactor.raft import Configuration, Role
 
 

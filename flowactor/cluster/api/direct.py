@@ -6,9 +6,8 @@ It handles the common case without a task. In every other case the client falls 
 
 from collections.abc import Callable
 
-from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.service.context import RequestContext
-from flowactor.codec.payloads import at_level
+from flowactor.codec.payloads.api import at_level
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine.entries import ClientOperation
@@ -16,6 +15,7 @@ from flowactor.machine.replies import Ending, Moved, Rejected, Reply
 from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
 from flowactor.machine.sealed_records import sealed
 from flowactor.machine.sessions import is_expired
+from flowactor.protocol.requests import Answer, Request
 
 VariableChange = WriteVariable | CompareAndSetVariable
 

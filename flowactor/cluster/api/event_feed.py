@@ -12,19 +12,19 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from flowactor.cluster.protocol.requests import (
-    Answer,
-    EventView,
-    FollowedEvents,
-    FollowEvents,
-    Request,
-)
 from flowactor.cluster.service.context import rejection_of
 from flowactor.cluster.service.event_views import event_bytes
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.identity import GroupId
 from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine.replies import Rejected
+from flowactor.protocol.requests import (
+    Answer,
+    EventView,
+    FollowedEvents,
+    FollowEvents,
+    Request,
+)
 
 _LATE_SECONDS: Final = 0.5
 """How long a group may exceed the requested waiting time, for example if its nodes are frozen."""

@@ -8,7 +8,13 @@ import trio
 from attrs import evolve
 
 from flowactor.cluster.api.node_checks import NodeChecks
-from flowactor.cluster.protocol.inspection import (
+from flowactor.cluster.runs.recent_logs import RecentLogs
+from flowactor.cluster.workers.connected import WorkerPool
+from flowactor.errors import FlowactorError
+from flowactor.identity import NodeId
+from flowactor.limits import LOG_LINES_MAX
+from flowactor.ports import Clock
+from flowactor.protocol.inspection import (
     DescribeHosts,
     Hosts,
     HostView,
@@ -16,17 +22,11 @@ from flowactor.cluster.protocol.inspection import (
     ReadLogs,
     RunLogs,
 )
-from flowactor.cluster.protocol.key_views import DescribeKeys, KeysView, NodeKeys
-from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop
-from flowactor.cluster.protocol.peers import Peers
-from flowactor.cluster.protocol.requests import Answer, Request
-from flowactor.cluster.protocol.worker_views import DescribeWorkers, WorkersView, joined
-from flowactor.cluster.runs.recent_logs import RecentLogs
-from flowactor.cluster.runs.workers import WorkerPool
-from flowactor.errors import FlowactorError
-from flowactor.identity import NodeId
-from flowactor.limits import LOG_LINES_MAX
-from flowactor.ports import Clock
+from flowactor.protocol.key_views import DescribeKeys, KeysView, NodeKeys
+from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop
+from flowactor.protocol.peers import Peers
+from flowactor.protocol.requests import Answer, Request
+from flowactor.protocol.worker_views import DescribeWorkers, WorkersView, joined
 
 _ANSWER_SECONDS: Final = 1.0
 """A frozen node must not delay the answer for long: the caller may be looking for that node."""

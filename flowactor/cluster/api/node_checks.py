@@ -12,13 +12,13 @@ from typing import Any, Final
 import trio
 
 from flowactor.cluster.group.actor import GroupActor
-from flowactor.cluster.protocol.node_checks import CheckReady, NodeCheck
-from flowactor.cluster.protocol.peers import Peers
-from flowactor.cluster.protocol.requests import Answer, Body, DescribeReplicas, Request
-from flowactor.cluster.protocol.views import GroupView, ReplicasView
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.identity import ClusterId, GroupId, NodeId, SessionId
 from flowactor.placement import MANAGEMENT_GROUP, Liveness, NodeState, Topology
+from flowactor.protocol.node_checks import CheckReady, NodeCheck
+from flowactor.protocol.peers import Peers
+from flowactor.protocol.requests import Answer, Body, DescribeReplicas, Request
+from flowactor.protocol.views import GroupView, ReplicasView
 
 CATCH_UP_SECONDS: Final = 2.0
 """A replica has caught up if it can apply all committed entries in this time. It is longer than an

@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from flowactor.cluster.protocol import calls, requests
-from flowactor.cluster.protocol.inspection import ReadLogs
 from flowactor.errors import Forbidden
 from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE, actor_of
+from flowactor.protocol import calls, requests
+from flowactor.protocol.inspection import ReadLogs
 
 _VALUE_READS: Final[dict[type, str]] = {
     requests.Query: "a query",

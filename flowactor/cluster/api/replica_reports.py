@@ -4,8 +4,8 @@ from collections.abc import Collection, Iterable
 
 from attrs import evolve
 
-from flowactor.cluster.protocol.views import GroupView, PlacementView, ReplicasView
 from flowactor.identity import GroupId, NodeId
+from flowactor.protocol.views import GroupView, PlacementView, ReplicasView
 
 
 def merge_groups(own: ReplicasView, reports: Iterable[ReplicasView]) -> tuple[GroupView, ...]:

@@ -23,16 +23,6 @@ from flowactor.cluster.api.readers import check_reader
 from flowactor.cluster.api.run_lists import list_everywhere, select_everywhere
 from flowactor.cluster.api.statistics import statistics_everywhere
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
-from flowactor.cluster.protocol import requests, validation
-from flowactor.cluster.protocol.backups import BackupRequest
-from flowactor.cluster.protocol.inspection import Inspection
-from flowactor.cluster.protocol.peers import Peers
-from flowactor.cluster.protocol.requests import Answer, ClusterRequest, Request, name_of
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.cluster.protocol.selection import SelectRuns
-from flowactor.cluster.protocol.statistics import GetStatistics
-from flowactor.cluster.protocol.variable_names import ListVariables
-from flowactor.cluster.protocol.views import ReplicasView
 from flowactor.cluster.service.context import (
     HOPS_MAX,
     WrongGroup,
@@ -67,6 +57,16 @@ from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import Observer
 from flowactor.placement import MANAGEMENT_GROUP, Topology
 from flowactor.placement.operations import AdmitNode, ManagementBody, ManagementRequest
+from flowactor.protocol import requests, validation
+from flowactor.protocol.backups import BackupRequest
+from flowactor.protocol.inspection import Inspection
+from flowactor.protocol.peers import Peers
+from flowactor.protocol.requests import Answer, ClusterRequest, Request, name_of
+from flowactor.protocol.run_views import RunView
+from flowactor.protocol.selection import SelectRuns
+from flowactor.protocol.statistics import GetStatistics
+from flowactor.protocol.variable_names import ListVariables
+from flowactor.protocol.views import ReplicasView
 
 FIRST_GROUP: Final = GroupId(1)
 """The first execution group of every cluster."""

@@ -6,12 +6,12 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 import trio
 from attrs import evolve
 
-from flowactor.cluster.protocol.requests import Answer, ListRuns, Request
-from flowactor.cluster.protocol.run_views import RunPage, RunView, SelectedRuns
-from flowactor.cluster.protocol.selection import Criteria, SelectRuns
-from flowactor.cluster.protocol.validation import Serve
 from flowactor.identity import GroupId, RunId
 from flowactor.limits import PAGE_ITEMS_MAX, SLOTS, TICK_SECONDS
+from flowactor.protocol.requests import Answer, ListRuns, Request
+from flowactor.protocol.run_views import RunPage, RunView, SelectedRuns
+from flowactor.protocol.selection import Criteria, SelectRuns
+from flowactor.protocol.validation import Serve
 
 Ask = Callable[[Request, GroupId], Awaitable[Answer]]
 

@@ -7,13 +7,13 @@ import trio
 from attrs import evolve
 
 from flowactor.cluster.api.run_lists import Ask, has_each_slot_once
-from flowactor.cluster.protocol.requests import Request
-from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics, joined
 from flowactor.cluster.service.statistics import check_period
 from flowactor.errors import DeadlineExceeded, FlowactorError
 from flowactor.identity import GroupId
 from flowactor.limits import TICK_SECONDS
 from flowactor.machine.replies import Rejected
+from flowactor.protocol.requests import Request
+from flowactor.protocol.statistics import GetStatistics, RunStatistics, joined
 
 _GROUP_SECONDS: Final = 3.0
 """How long a group has to answer. A group without a majority must not hide all the others."""

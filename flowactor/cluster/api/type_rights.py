@@ -12,14 +12,24 @@ from urllib.parse import unquote
 from attrs import evolve
 
 from flowactor.cluster.api.run_lists import join_pages
-from flowactor.cluster.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
-from flowactor.cluster.protocol.call_types import ReadCallType
-from flowactor.cluster.protocol.calls import CheckCall, GetUpdate
-from flowactor.cluster.protocol.findings import Cause, Finding
-from flowactor.cluster.protocol.inspection import DescribeHosts, ReadLogs
-from flowactor.cluster.protocol.key_views import DescribeKeys
-from flowactor.cluster.protocol.node_checks import CheckReady, CheckSafeToStop
-from flowactor.cluster.protocol.requests import (
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
+from flowactor.errors import AlreadyExists, Forbidden, NotFound
+from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE, RunId, SessionId, actor_of
+from flowactor.machine.actors.lifecycle import NO_ACTOR_TYPE
+from flowactor.machine.commands import Send
+from flowactor.machine.messages.kinds import StartChild
+from flowactor.machine.operations import OpenSession
+from flowactor.machine.replies import Rejected
+from flowactor.machine.requests import ForkRun, ImportRun, SignalRun, StartRun, UpdateRun
+from flowactor.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
+from flowactor.protocol.call_types import ReadCallType
+from flowactor.protocol.calls import CheckCall, GetUpdate
+from flowactor.protocol.findings import Cause, Finding
+from flowactor.protocol.inspection import DescribeHosts, ReadLogs
+from flowactor.protocol.key_views import DescribeKeys
+from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop
+from flowactor.protocol.requests import (
     Answer,
     Body,
     DescribeCluster,
@@ -34,22 +44,13 @@ from flowactor.cluster.protocol.requests import (
     StartJson,
     VariableRequest,
 )
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.cluster.protocol.selection import SelectRuns
-from flowactor.cluster.protocol.statistics import GetStatistics
-from flowactor.cluster.protocol.validation import Serve
-from flowactor.cluster.protocol.variable_names import ListVariables
-from flowactor.cluster.protocol.views import ClusterView
-from flowactor.cluster.protocol.worker_views import DescribeWorkers
-from flowactor.codec import payloads, records
-from flowactor.errors import AlreadyExists, Forbidden, NotFound
-from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE, RunId, SessionId, actor_of
-from flowactor.machine.actors.lifecycle import NO_ACTOR_TYPE
-from flowactor.machine.commands import Send
-from flowactor.machine.messages.kinds import StartChild
-from flowactor.machine.operations import OpenSession
-from flowactor.machine.replies import Rejected
-from flowactor.machine.requests import ForkRun, ImportRun, SignalRun, StartRun, UpdateRun
+from flowactor.protocol.run_views import RunView
+from flowactor.protocol.selection import SelectRuns
+from flowactor.protocol.statistics import GetStatistics
+from flowactor.protocol.validation import Serve
+from flowactor.protocol.variable_names import ListVariables
+from flowactor.protocol.views import ClusterView
+from flowactor.protocol.worker_views import DescribeWorkers
 from flowactor.security import Account, Role
 
 _OF_NO_TYPE: Final = (

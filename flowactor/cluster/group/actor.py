@@ -45,14 +45,6 @@ from flowactor.cluster.group.state_machine import (
 )
 from flowactor.cluster.group.storage_ports import AppliedState, AppliedStates, DurableLog
 from flowactor.cluster.group.ticking import Ticking
-from flowactor.cluster.protocol.peer_messages import (
-    Forward,
-    GroupMessage,
-    RaftMessage,
-    ReadAnswer,
-    ReadAsk,
-    SnapshotMessage,
-)
 from flowactor.codec.records import encode
 from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Mailbox, Promise
@@ -71,6 +63,14 @@ from flowactor.machine.sealed_records import has_new_values
 from flowactor.observability.events import LeaderChanged, Observer, SnapshotInstalled
 from flowactor.placement import ManagementMachine
 from flowactor.ports import Clock, RowReader
+from flowactor.protocol.peer_messages import (
+    Forward,
+    GroupMessage,
+    RaftMessage,
+    ReadAnswer,
+    ReadAsk,
+    SnapshotMessage,
+)
 from flowactor.raft import (
     ChangeConfiguration,
     Configuration,

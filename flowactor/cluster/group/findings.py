@@ -9,10 +9,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final
 
-from flowactor.cluster.protocol.findings import Cause, Finding
-from flowactor.cluster.protocol.outboxes import VARIABLE, OutboxView, outboxes_in
 from flowactor.codec import records
-from flowactor.codec.payloads import decode_payload
+from flowactor.codec.payloads.api import decode_payload
 from flowactor.codec.sealing import Sealer
 from flowactor.codec.truncation import shortened
 from flowactor.errors import UnsealError
@@ -23,6 +21,8 @@ from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, PAST_ALL, Acto
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.queues.scheduled_times import time_in_id
 from flowactor.machine.queues.watch import ADMITTED
+from flowactor.protocol.findings import Cause, Finding
+from flowactor.protocol.outboxes import VARIABLE, OutboxView, outboxes_in
 from flowactor.workflow import Schedule, ScheduleEvent
 from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
 from flowactor.workflow.starting.declared import schedule_of

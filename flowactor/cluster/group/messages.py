@@ -4,11 +4,11 @@ from collections.abc import Callable, Iterator, Sequence
 
 from attrs import Factory, define, frozen
 
-from flowactor.cluster.protocol.peer_messages import GroupMessage
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.concurrency import Promise
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import NodeId
 from flowactor.limits import BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX
+from flowactor.protocol.peer_messages import GroupMessage
 from flowactor.raft import RaftEvent
 
 

@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 
 from flowactor.cluster.group.probe import Probe
 from flowactor.cluster.group.storage_ports import DurableLog
-from flowactor.cluster.protocol.peer_messages import GroupMessage, RaftMessage
 from flowactor.errors import StorageError
 from flowactor.identity import GroupId, NodeId
+from flowactor.protocol.peer_messages import GroupMessage, RaftMessage
 from flowactor.raft import (
     Effects,
     EntriesLoaded,

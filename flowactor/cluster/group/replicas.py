@@ -21,7 +21,6 @@ from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.group.probe import Probe, ProbeFactory
 from flowactor.cluster.group.snapshot_sender import TransferRate
 from flowactor.cluster.peers.failure_detector import monitored_nodes
-from flowactor.cluster.protocol.peer_messages import GroupMessage
 from flowactor.codec.record_layouts import record
 from flowactor.codec.records import decode, encode
 from flowactor.concurrency import TURN, Promise
@@ -35,6 +34,7 @@ from flowactor.observability.events import Observer, Recovered
 from flowactor.placement import MANAGEMENT_GROUP, ManagementMachine, OpenReplica
 from flowactor.placement import TABLES as MANAGEMENT_TABLES
 from flowactor.ports import Clock, Disk, Entropy, RowReader, Worker
+from flowactor.protocol.peer_messages import GroupMessage
 from flowactor.raft import Configuration, Raft, RaftConfig, Restored
 from flowactor.storage import LogStore, LogWriter, StateFiles, remove_leftovers
 from flowactor.storage.identity_file import raise_storage_version

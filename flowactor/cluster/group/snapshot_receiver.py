@@ -12,16 +12,16 @@ from functools import partial
 from typing import Final, TypeVar
 
 from flowactor.cluster.group.storage_ports import AppliedStates, Defer, Incoming
-from flowactor.cluster.protocol.peer_messages import (
+from flowactor.errors import MalformedDataError, StorageError, StorageFull, WorldError
+from flowactor.identity import GroupId, NodeId
+from flowactor.observability.events import Observer, SnapshotFailed, SnapshotReceived
+from flowactor.protocol.peer_messages import (
     GroupMessage,
     SnapshotChunk,
     SnapshotHeld,
     SnapshotOffer,
     SnapshotWanted,
 )
-from flowactor.errors import MalformedDataError, StorageError, StorageFull, WorldError
-from flowactor.identity import GroupId, NodeId
-from flowactor.observability.events import Observer, SnapshotFailed, SnapshotReceived
 from flowactor.raft import InstallSnapshot
 from flowactor.storage import Image
 

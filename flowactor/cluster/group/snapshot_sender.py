@@ -16,13 +16,6 @@ from typing import Final
 from attrs import Factory, define, frozen
 
 from flowactor.cluster.group.storage_ports import AppliedStates, Copy, Defer, DurableLog
-from flowactor.cluster.protocol.peer_messages import (
-    GroupMessage,
-    SnapshotChunk,
-    SnapshotHeld,
-    SnapshotOffer,
-    SnapshotWanted,
-)
 from flowactor.errors import StorageError, StorageFull, WorldError
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import (
@@ -39,6 +32,13 @@ from flowactor.limits import (
 )
 from flowactor.observability.events import Observer, SnapshotFailed, SnapshotSent
 from flowactor.ports import Clock
+from flowactor.protocol.peer_messages import (
+    GroupMessage,
+    SnapshotChunk,
+    SnapshotHeld,
+    SnapshotOffer,
+    SnapshotWanted,
+)
 from flowactor.raft import PeerStatus, RaftEvent, Snapshot, SnapshotStaged
 from flowactor.storage import Chunk
 

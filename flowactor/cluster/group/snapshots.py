@@ -7,7 +7,11 @@ from flowactor.cluster.group.compaction import Compaction
 from flowactor.cluster.group.snapshot_receiver import SnapshotReceiver
 from flowactor.cluster.group.snapshot_sender import SnapshotSender, TransferRate
 from flowactor.cluster.group.storage_ports import AppliedState, AppliedStates, Defer, DurableLog
-from flowactor.cluster.protocol.peer_messages import (
+from flowactor.errors import StorageError
+from flowactor.identity import GroupId, NodeId
+from flowactor.observability.events import LogCompacted, Observer
+from flowactor.ports import Clock
+from flowactor.protocol.peer_messages import (
     GroupMessage,
     SnapshotChunk,
     SnapshotHeld,
@@ -15,10 +19,6 @@ from flowactor.cluster.protocol.peer_messages import (
     SnapshotOffer,
     SnapshotWanted,
 )
-from flowactor.errors import StorageError
-from flowactor.identity import GroupId, NodeId
-from flowactor.observability.events import LogCompacted, Observer
-from flowactor.ports import Clock
 from flowactor.raft import Effects, InstallSnapshot, Message, RaftEvent, Role, Status
 
 

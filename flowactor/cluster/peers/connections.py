@@ -19,17 +19,6 @@ from attrs import evolve
 
 from flowactor.cluster.peers.failure_detector import FailureDetector
 from flowactor.cluster.peers.wall_clocks import WallClocks
-from flowactor.cluster.protocol.peer_messages import (
-    MARKS_LEVEL,
-    GroupMessage,
-    Heartbeat,
-    Marked,
-    PeerMessage,
-    Relay,
-    Relayed,
-)
-from flowactor.cluster.protocol.requests import Answer, Request
-from flowactor.cluster.protocol.validation import Serve, check_level, readable_by_peer, respond
 from flowactor.codec.records import encode, join
 from flowactor.concurrency import TURN, Promise
 from flowactor.errors import InvalidInput, Refused, Unavailable, WorldError
@@ -43,6 +32,17 @@ from flowactor.limits import (
 )
 from flowactor.observability.events import ForeignCluster, LinkDown, LinkUp, Observer
 from flowactor.ports import Connection, Transport
+from flowactor.protocol.peer_messages import (
+    MARKS_LEVEL,
+    GroupMessage,
+    Heartbeat,
+    Marked,
+    PeerMessage,
+    Relay,
+    Relayed,
+)
+from flowactor.protocol.requests import Answer, Request
+from flowactor.protocol.validation import Serve, check_level, readable_by_peer, respond
 from flowactor.transport import (
     KNOCK,
     PEER,

@@ -23,10 +23,10 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.cluster.protocol.peer_messages import Marked
 from flowactor.errors import StorageError, StorageFull
 from flowactor.identity import NodeId
 from flowactor.ports import Clock, Disk
+from flowactor.protocol.peer_messages import Marked
 from flowactor.storage import Mark, Marks, MarksFile
 from flowactor.storage.background_jobs import ask
 from flowactor.transport import Hello, facts_of

@@ -12,7 +12,6 @@ import math
 from collections.abc import Callable, Collection
 from typing import Final, NoReturn
 
-from flowactor.cluster.protocol.peer_messages import Heartbeat
 from flowactor.identity import NodeId
 from flowactor.limits import (
     BEAT_SECONDS,
@@ -23,6 +22,7 @@ from flowactor.limits import (
     TICK_SECONDS,
 )
 from flowactor.ports import Clock
+from flowactor.protocol.peer_messages import Heartbeat
 from flowactor.raft import Role, Status
 
 _BEAT_NS: Final = int(BEAT_SECONDS * NANOSECONDS)

@@ -12,7 +12,6 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.cluster.protocol.peer_messages import Heartbeat
 from flowactor.identity import NodeId
 from flowactor.limits import (
     CLOCK_SECONDS,
@@ -22,6 +21,7 @@ from flowactor.limits import (
 )
 from flowactor.observability.events import ClocksDiffer, Observer
 from flowactor.ports import Clock
+from flowactor.protocol.peer_messages import Heartbeat
 from flowactor.raft import Configuration
 from flowactor.raft.quorum import reached
 

@@ -17,9 +17,6 @@ import trio
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
-from flowactor.cluster.protocol.peers import Peers
-from flowactor.cluster.protocol.requests import Answer, Request
-from flowactor.cluster.protocol.validation import Serve
 from flowactor.concurrency import MailboxClosed, Promise
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.identity import GroupId, SessionId, Slot
@@ -28,6 +25,9 @@ from flowactor.machine.messages.deliveries import Route
 from flowactor.machine.messages.operations import Deliver, Delivered, Delivery, Settle
 from flowactor.machine.notices import MessageSent, Notice
 from flowactor.placement import Topology
+from flowactor.protocol.peers import Peers
+from flowactor.protocol.requests import Answer, Request
+from flowactor.protocol.validation import Serve
 
 Watch = Callable[[Promise[Any], Callable[[Promise[Any]], None]], None]
 """Calls a function once the promise is settled."""

@@ -14,11 +14,11 @@ from typing import Final
 
 from attrs import evolve, frozen
 
+from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.cluster.runs.crash_tracking import TrackedCalls
-from flowactor.codec.description_envelope import without_descriptions
-from flowactor.codec.payload_context import DESCRIBED_VALUES
-from flowactor.codec.payload_forms import with_payloads
+from flowactor.codec.changes.envelope import without_descriptions
+from flowactor.codec.payloads.context import DESCRIBED_VALUES
+from flowactor.codec.payloads.forms import with_payloads
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import GroupId, NodeId

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from flowactor.cluster.protocol.inspection import LogLine
 from flowactor.codec.truncation import shortened
 from flowactor.identity import NodeId
 from flowactor.limits import LOG_LINE_BYTES_MAX, LOG_LINES_KEPT, LOG_LINES_MAX
+from flowactor.protocol.inspection import LogLine
 from flowactor.workflow import logger, run_context
 from flowactor.workflow.logs import calling_type
 

@@ -24,16 +24,17 @@ from typing import Final, assert_never
 import trio
 from attrs import evolve
 
+from flowactor._support.fast_frozen import fast_frozen
+from flowactor.cluster.attempts.direct_attempt import DirectAttempt
+from flowactor.cluster.attempts.step_reports import StepReports
+from flowactor.cluster.attempts.steps import DueAttempt, StepRunner
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.runs.code_session import CodeSession, QueryRequest
-from flowactor.cluster.runs.direct_attempt import DirectAttempt
 from flowactor.cluster.runs.large_values import LargeValuesOfRun
 from flowactor.cluster.runs.next_activation import next_activation, why_unrecordable
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.replay_history import replay_of, source_of, with_state
-from flowactor.cluster.runs.step_reports import StepReports
-from flowactor.cluster.runs.steps import DueAttempt, StepRunner
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import (
     Activate,
@@ -46,7 +47,6 @@ from flowactor.cluster.user_code import (
 from flowactor.codec.records import as_string, encode
 from flowactor.concurrency import Mailbox, MailboxClosed
 from flowactor.errors import Overloaded, Unavailable, UnsealError
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, describe_key
 from flowactor.limits import (
     CODE_TRIES_MAX,

@@ -30,11 +30,11 @@ from typing import Final, assert_never
 
 import trio
 
+from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.runs.call_waiters import CallWaiters
 from flowactor.cluster.runs.code_session import QueryRequest
-from flowactor.cluster.runs.crash_tracking import TrackedCalls
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
 from flowactor.cluster.runs.run_actor import Recheck, RunActor, RunActorMessage
 from flowactor.cluster.runs.run_scheduler import Scheduler

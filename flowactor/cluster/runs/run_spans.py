@@ -11,8 +11,7 @@ from typing import Any, Final, TypeVar
 from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.cluster.protocol.requests import Request
-from flowactor.cluster.runs.worker_loans import Loan
+from flowactor.cluster.workers.loans import Loan
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
 from flowactor.machine.commands import ContinueAsNew, MarkPatch
 from flowactor.machine.failure_members import members_of
@@ -34,6 +33,7 @@ from flowactor.observability.spans import (
 )
 from flowactor.observability.tracing import SpanRecorder, below, body_span, is_tracing
 from flowactor.ports import Clock
+from flowactor.protocol.requests import Request
 from flowactor.steps import Outcome, StepExecutor
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo

@@ -20,12 +20,12 @@ from typing import Any, Final, assert_never
 
 import trio
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.group.proposals import PendingOperation
 from flowactor.concurrency import Mailbox, Promise
 from flowactor.errors import FlowactorError, Unavailable
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import Slot, slot_of
 from flowactor.limits import MAILBOX_MESSAGES_MAX, UPDATE_TURN_SECONDS
 from flowactor.machine.entries import ClientOperation

@@ -14,24 +14,6 @@ import trio
 from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.cluster.protocol import validation
-from flowactor.cluster.protocol.calls import (
-    ActorRowsPage,
-    FailedMessage,
-    FailedMessagePage,
-    ReadActorRows,
-    ReadFailedMessages,
-    UpdateRunJson,
-)
-from flowactor.cluster.protocol.requests import (
-    Answer,
-    Body,
-    PayloadAnswer,
-    Query,
-    QueryJson,
-    Request,
-    SignalJson,
-)
 from flowactor.cluster.runs.call_waiters import ADVANCED
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.service.context import RequestContext
@@ -39,8 +21,8 @@ from flowactor.cluster.service.interaction import require_updates_level, submit_
 from flowactor.cluster.service.revealing import placeholder
 from flowactor.cluster.user_code import CodeSource, UserCode, query_rows
 from flowactor.codec import records
-from flowactor.codec.payload_guard import caller_role
-from flowactor.codec.payloads import decode_payload, encode_payload
+from flowactor.codec.payloads.api import decode_payload, encode_payload
+from flowactor.codec.payloads.guard import caller_role
 from flowactor.codec.sealing import plain_size
 from flowactor.errors import InvalidInput, Refused, Unavailable, UnknownWorkflowType
 from flowactor.identity import (
@@ -61,6 +43,24 @@ from flowactor.machine.level import KEYED_ACTORS
 from flowactor.machine.requests import RunControl, SignalRun, SkipMessage, UpdateRun
 from flowactor.machine.runs.inbox import waiting_signals
 from flowactor.machine.sealed_records import plain_bytes
+from flowactor.protocol import validation
+from flowactor.protocol.calls import (
+    ActorRowsPage,
+    FailedMessage,
+    FailedMessagePage,
+    ReadActorRows,
+    ReadFailedMessages,
+    UpdateRunJson,
+)
+from flowactor.protocol.requests import (
+    Answer,
+    Body,
+    PayloadAnswer,
+    Query,
+    QueryJson,
+    Request,
+    SignalJson,
+)
 from flowactor.security import Role
 from flowactor.workflow import (
     Call,

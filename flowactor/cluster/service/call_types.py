@@ -7,13 +7,14 @@ import inspect
 from functools import lru_cache, partial
 from typing import Any, Final
 
-from flowactor.cluster.protocol import validation
-from flowactor.cluster.protocol.call_types import START, CallType, ReadCallType, ReadPromiseType
-from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.service.context import RequestContext
-from flowactor.codec import payloads, records
-from flowactor.codec.typed_input import TypedInput, typed_input
+from flowactor.codec import records
+from flowactor.codec.json.typed_input import TypedInput, typed_input
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput, NotFound
+from flowactor.protocol import validation
+from flowactor.protocol.call_types import START, CallType, ReadCallType, ReadPromiseType
+from flowactor.protocol.requests import Answer, Request
 from flowactor.workflow import HandlerKind, Signature
 from flowactor.workflow.definition import WorkflowDefinition
 from flowactor.workflow.engine.prechecks import PRECHECK, DescribePromise

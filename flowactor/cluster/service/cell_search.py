@@ -13,7 +13,6 @@ import json
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from flowactor.cluster.protocol.selection import Criteria, ListPlace
 from flowactor.cluster.service.range_sql import in_range
 from flowactor.codec import records
 from flowactor.limits import REQUEST_NUMBER_MAX
@@ -23,6 +22,7 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import text_of
 from flowactor.machine.retention.index import BY_NAME, BY_VALUE, phase_of
 from flowactor.machine.rows.tables import BY_END, BY_ID, BY_START, ERRORS_BY_START
+from flowactor.protocol.selection import Criteria, ListPlace
 from flowactor.storage import Select
 
 # ruff: noqa: S608  # strings from clients are passed as parameters

@@ -20,9 +20,6 @@ import trio
 from attrs import evolve, frozen
 
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
-from flowactor.cluster.protocol import requests, validation
-from flowactor.cluster.protocol.peers import Peers
-from flowactor.cluster.protocol.requests import Answer, Request, name_of
 from flowactor.cluster.runs.large_sealing import by_size
 from flowactor.cluster.runs.owner_leases import OwnerLeases
 from flowactor.cluster.runs.run_actors import RunActors
@@ -32,8 +29,8 @@ from flowactor.cluster.service.queries import RunQueries
 from flowactor.cluster.service.queued_starts import wait_until_queued
 from flowactor.cluster.service.revealing import Reveal, reveal_for
 from flowactor.cluster.user_code import UserCode, has_plain_types
-from flowactor.codec.context_envelope import has_context
-from flowactor.codec.payloads import at_level
+from flowactor.codec.payloads.api import at_level
+from flowactor.codec.payloads.context_envelope import has_context
 from flowactor.codec.sealing import KEY_LACKING
 from flowactor.concurrency.window import Window
 from flowactor.errors import (
@@ -77,6 +74,9 @@ from flowactor.machine.requests import (
 from flowactor.machine.sealed_records import plain_bytes, sealed, sealed_copy
 from flowactor.machine.sessions import is_expired
 from flowactor.machine.state import RunSummary
+from flowactor.protocol import requests, validation
+from flowactor.protocol.peers import Peers
+from flowactor.protocol.requests import Answer, Request, name_of
 from flowactor.workflow import App, Signature
 
 T = TypeVar("T")
@@ -411,7 +411,7 @@ def check_complete(table: Iterable[type], expected: Iterable[type], where: str) 
     unknown = sorted(kind.__name__ for kind in handled - wanted)
     assert not unknown, (
         f"{where} handles {', '.join(unknown)}, which is missing from the matching union in"
-        " cluster/protocol/requests.py"
+        " protocol/requests.py"
     )
 
 

@@ -8,7 +8,6 @@ from typing import Final, get_args
 
 import trio
 
-from flowactor.cluster.protocol.requests import Answer, Body, ClusterRequest, Read, Request
 from flowactor.cluster.service import (
     actors,
     call_types,
@@ -28,6 +27,7 @@ from flowactor.cluster.service.context import (
 from flowactor.errors import Unavailable
 from flowactor.machine.level import SEALED_VALUES
 from flowactor.machine.record_values import holds_values
+from flowactor.protocol.requests import Answer, Body, ClusterRequest, Read, Request
 
 HANDLERS: Final = handler_table(
     *runs.HANDLERS,

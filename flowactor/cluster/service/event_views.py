@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from flowactor.cluster.protocol.requests import EventView
 from flowactor.cluster.service.revealing import Reveal
 from flowactor.codec import records
 from flowactor.codec.sealing import HEAD, plain_size
@@ -25,6 +24,7 @@ from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import Rejected, RunStatus
 from flowactor.machine.retention.attributes import describe_attributes
 from flowactor.machine.start_policy import QueuePlace
+from flowactor.protocol.requests import EventView
 from flowactor.workflow import message_of, summary
 
 

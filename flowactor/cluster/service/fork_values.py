@@ -15,22 +15,22 @@ from typing import Any, Final
 import attrs
 from cbor2 import CBORTag
 
-from flowactor.cluster.protocol.requests import ExportHistory, HistoryPart, Request
-from flowactor.cluster.protocol.validation import Serve
 from flowactor.codec import records
 from flowactor.codec.cbor import load_one
-from flowactor.codec.compact_form import expanded, may_have_short_models
-from flowactor.codec.declared_classes import is_declared
-from flowactor.codec.description_envelope import without_description
-from flowactor.codec.payload_decoder import from_wire
-from flowactor.codec.payload_forms import DEPTH_MAX
-from flowactor.codec.payload_guard import check_hashing, from_caller, with_work_limit
-from flowactor.codec.payload_types import TypeMismatch, find_imported
-from flowactor.codec.payloads import check_collections
+from flowactor.codec.changes.envelope import without_description
+from flowactor.codec.payloads.api import check_collections
+from flowactor.codec.payloads.compact_form import expanded, may_have_short_models
+from flowactor.codec.payloads.declared_classes import is_declared
+from flowactor.codec.payloads.decoder import from_wire
+from flowactor.codec.payloads.forms import DEPTH_MAX
+from flowactor.codec.payloads.guard import check_hashing, from_caller, with_work_limit
+from flowactor.codec.payloads.types import TypeMismatch, find_imported
 from flowactor.errors import InvalidInput, MalformedDataError, by_code
 from flowactor.identity import SessionId
 from flowactor.machine.forks.plan import ForkedFrom
 from flowactor.machine.replies import Rejected
+from flowactor.protocol.requests import ExportHistory, HistoryPart, Request
+from flowactor.protocol.validation import Serve
 
 _TAG_BYTE: Final = b"\x1b"
 """Every encoding of the tag that names a class ends with this byte."""

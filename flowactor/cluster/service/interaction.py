@@ -12,19 +12,6 @@ from typing import Any, Final
 import trio
 from attrs import evolve
 
-from flowactor.cluster.protocol import validation
-from flowactor.cluster.protocol.calls import (
-    AnswersPage,
-    CheckCall,
-    GetUpdate,
-    ReadAnswers,
-    ReadStream,
-    SettlePromiseJson,
-    StreamPage,
-    UpdateRunJson,
-    UpdateState,
-)
-from flowactor.cluster.protocol.requests import Answer, PayloadAnswer, Request
 from flowactor.cluster.runs.call_waiters import STREAMS
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.repeated_starts import with_digest
@@ -52,6 +39,19 @@ from flowactor.machine.requests import SettlePromise, SignalRun, UpdateRun
 from flowactor.machine.requests.update import same_update
 from flowactor.machine.sealed_records import plain_bytes
 from flowactor.machine.state import RunSummary
+from flowactor.protocol import validation
+from flowactor.protocol.calls import (
+    AnswersPage,
+    CheckCall,
+    GetUpdate,
+    ReadAnswers,
+    ReadStream,
+    SettlePromiseJson,
+    StreamPage,
+    UpdateRunJson,
+    UpdateState,
+)
+from flowactor.protocol.requests import Answer, PayloadAnswer, Request
 from flowactor.workflow import encode_failure, summary
 from flowactor.workflow.engine.failures import checked_failure
 from flowactor.workflow.engine.prechecks import PRECHECK, CheckPromise, CheckUpdate

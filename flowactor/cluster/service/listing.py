@@ -12,8 +12,6 @@ from typing import Any, Final, NamedTuple
 
 from attrs import evolve
 
-from flowactor.cluster.protocol.run_views import RunView, SelectedRuns
-from flowactor.cluster.protocol.selection import Criteria, SelectRuns, VersionCount
 from flowactor.cluster.service.cell_search import SHORT_MAX, Cell, CellSearch, Key
 from flowactor.cluster.service.range_sql import check_bounds
 from flowactor.cluster.service.views import run_view
@@ -25,6 +23,8 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import check_attributes
 from flowactor.machine.retention.index import QUEUE_ROW
 from flowactor.machine.rows.tables import BY_END, LISTED, RUN_COLUMNS, summary_from_values
+from flowactor.protocol.run_views import RunView, SelectedRuns
+from flowactor.protocol.selection import Criteria, SelectRuns, VersionCount
 from flowactor.storage import Select
 
 # ruff: noqa: S608  # strings from clients are passed as parameters

@@ -6,9 +6,9 @@ only once it has reached the level of the other groups.
 
 from typing import Final
 
-from flowactor.cluster.protocol.requests import Answer, DescribeMove, MoveProgress, Request
 from flowactor.cluster.service.context import RequestContext
 from flowactor.machine.messages.operations import Deliver
+from flowactor.protocol.requests import Answer, DescribeMove, MoveProgress, Request
 
 
 async def deliver(context: RequestContext, request: Request, body: Deliver) -> Answer:

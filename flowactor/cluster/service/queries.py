@@ -13,30 +13,8 @@ import trio
 from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.cluster.protocol.requests import (
-    EventPage,
-    EventPlace,
-    EventView,
-    ExportHistory,
-    FollowedEvents,
-    FollowEvents,
-    GetHistory,
-    HistoryPart,
-    ListRuns,
-    PayloadAnswer,
-)
-from flowactor.cluster.protocol.run_views import (
-    WAITING_FOR_A_WORKER,
-    RunPage,
-    RunView,
-    SelectedRuns,
-    StepView,
-)
-from flowactor.cluster.protocol.selection import Criteria, SelectRuns
-from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics
 from flowactor.cluster.runs.large_sealing import by_size
 from flowactor.cluster.runs.run_actors import RunActors
-from flowactor.cluster.runs.worker_loans import Loan
 from flowactor.cluster.service.event_views import HistoryRow, event_bytes, event_views
 from flowactor.cluster.service.listing import check_selection, select_runs
 from flowactor.cluster.service.revealing import Reveal
@@ -55,6 +33,7 @@ from flowactor.cluster.service.views import (
     with_successor,
 )
 from flowactor.cluster.user_code import UserCode
+from flowactor.cluster.workers.loans import Loan
 from flowactor.codec import records
 from flowactor.codec.sealing import HEAD
 from flowactor.concurrency import Promise
@@ -66,6 +45,27 @@ from flowactor.machine.sealed_failures import names_a_key
 from flowactor.machine.sealed_records import opened, plain_bytes
 from flowactor.machine.shared_values import restored
 from flowactor.machine.state import RunState, RunSummary
+from flowactor.protocol.requests import (
+    EventPage,
+    EventPlace,
+    EventView,
+    ExportHistory,
+    FollowedEvents,
+    FollowEvents,
+    GetHistory,
+    HistoryPart,
+    ListRuns,
+    PayloadAnswer,
+)
+from flowactor.protocol.run_views import (
+    WAITING_FOR_A_WORKER,
+    RunPage,
+    RunView,
+    SelectedRuns,
+    StepView,
+)
+from flowactor.protocol.selection import Criteria, SelectRuns
+from flowactor.protocol.statistics import GetStatistics, RunStatistics
 from flowactor.storage import Select, StateFiles
 
 T = TypeVar("T")

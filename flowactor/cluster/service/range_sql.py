@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
-from flowactor.cluster.protocol.selection import OPERATORS, Bound
 from flowactor.errors import InvalidInput
 from flowactor.limits import ATTRIBUTES_MAX
 from flowactor.machine.retention.attributes import check_attributes, text_of
+from flowactor.protocol.selection import OPERATORS, Bound
 
 Parameter = Callable[[object], str]
 """Stores a value for a query, and returns its placeholder."""

@@ -5,11 +5,6 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.cluster.protocol import validation
-from flowactor.cluster.protocol.bulk import BULK_TYPE, StartBulk
-from flowactor.cluster.protocol.import_checks import check_piece
-from flowactor.cluster.protocol.requests import Answer, Request
-from flowactor.cluster.protocol.selection import SelectRuns
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.fork_values import check_recorded, refusals_in
@@ -25,6 +20,11 @@ from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.requests import ForkRun, ImportRun, StartRun
 from flowactor.machine.retention.attributes import Filing, Keep
 from flowactor.machine.start_policy import StartPolicy
+from flowactor.protocol import validation
+from flowactor.protocol.bulk import BULK_TYPE, StartBulk
+from flowactor.protocol.import_checks import check_piece
+from flowactor.protocol.requests import Answer, Request
+from flowactor.protocol.selection import SelectRuns
 from flowactor.workflow import Activated, Call, RunInfo, WorkflowDefinition, replay
 
 

@@ -5,9 +5,6 @@ from typing import Final, TypeVar
 
 from attrs import evolve
 
-from flowactor.cluster.protocol.calls import ActorRowsPage, AnswersPage, StreamPage, UpdateState
-from flowactor.cluster.protocol.requests import Answer, Ended, PayloadAnswer, VariableView
-from flowactor.cluster.protocol.run_views import RunView
 from flowactor.codec.records import encode_plain
 from flowactor.codec.sealing import Sealer, key_id_of
 from flowactor.errors import FlowactorError, Forbidden, UnsealError
@@ -16,6 +13,9 @@ from flowactor.machine.record_values import Conversion, converted
 from flowactor.machine.replies import Rejected
 from flowactor.machine.sealed_failures import is_sealed_failure, open_failure
 from flowactor.machine.sealed_records import opened
+from flowactor.protocol.calls import ActorRowsPage, AnswersPage, StreamPage, UpdateState
+from flowactor.protocol.requests import Answer, Ended, PayloadAnswer, VariableView
+from flowactor.protocol.run_views import RunView
 
 T = TypeVar("T")
 

@@ -8,7 +8,15 @@ from typing import Final
 
 import trio
 
-from flowactor.cluster.protocol.requests import (
+from flowactor.cluster.service.context import RequestContext
+from flowactor.errors import (
+    Unavailable,
+)
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES
+from flowactor.limits import LONG_HISTORY_EVENTS
+from flowactor.machine.level import WORKERS
+from flowactor.machine.state import RunSummary, StepState
+from flowactor.protocol.requests import (
     Answer,
     DescribeRun,
     ExportHistory,
@@ -18,18 +26,10 @@ from flowactor.cluster.protocol.requests import (
     ReadRunVariable,
     Request,
 )
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.cluster.protocol.selection import SelectRuns
-from flowactor.cluster.protocol.statistics import GetStatistics
-from flowactor.cluster.service.context import RequestContext
-from flowactor.errors import (
-    Unavailable,
-)
-from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES
-from flowactor.limits import LONG_HISTORY_EVENTS
-from flowactor.machine.level import WORKERS
-from flowactor.machine.state import RunSummary, StepState
-from flowactor.workflow.steps import STEPS_WITH_LABELS
+from flowactor.protocol.run_views import RunView
+from flowactor.protocol.selection import SelectRuns
+from flowactor.protocol.statistics import GetStatistics
+from flowactor.workflow.steps.definition import STEPS_WITH_LABELS
 
 _OWNER_SECONDS: Final = 0.5
 """How long the owner of a run has to describe it. After that, this node describes it."""

@@ -5,26 +5,13 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.cluster.protocol import validation
-from flowactor.cluster.protocol.requests import (
-    Answer,
-    Ended,
-    GetResult,
-    PayloadAnswer,
-    Query,
-    QueryJson,
-    Request,
-    SessionOpened,
-    SignalJson,
-    StartJson,
-)
 from flowactor.cluster.runs.replay_history import HistoryPages, source_of
 from flowactor.cluster.service.actors import check_control
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.interaction import with_start
 from flowactor.cluster.service.repeated_starts import run_with_same_input, with_digest
 from flowactor.cluster.user_code import has_plain_types, query_history
-from flowactor.codec.context_envelope import split_json
+from flowactor.codec.payloads.context_envelope import split_json
 from flowactor.errors import (
     AlreadyClosed,
     DeterminismViolation,
@@ -40,6 +27,19 @@ from flowactor.machine.fingerprints import FINGERPRINTS, fingerprint_of
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Ending, Moved, Rejected, RunStatus
 from flowactor.machine.requests import RunControl, SignalRun, StartRun
+from flowactor.protocol import validation
+from flowactor.protocol.requests import (
+    Answer,
+    Ended,
+    GetResult,
+    PayloadAnswer,
+    Query,
+    QueryJson,
+    Request,
+    SessionOpened,
+    SignalJson,
+    StartJson,
+)
 from flowactor.workflow import WorkflowDefinition
 
 

@@ -12,8 +12,13 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.cluster.protocol.selection import Criteria, SelectRuns
-from flowactor.cluster.protocol.statistics import (
+from flowactor.cluster.service.listing import select_runs
+from flowactor.codec import records
+from flowactor.errors import InvalidInput
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.rows.tables import BY_END, BY_START, ERRORS_BY_END, INTEGER_MAX, LISTED
+from flowactor.protocol.selection import Criteria, SelectRuns
+from flowactor.protocol.statistics import (
     BUCKETS_MAX,
     RECENT_RUNS_MAX,
     ErrorCount,
@@ -23,11 +28,6 @@ from flowactor.cluster.protocol.statistics import (
     added,
     joined,
 )
-from flowactor.cluster.service.listing import select_runs
-from flowactor.codec import records
-from flowactor.errors import InvalidInput
-from flowactor.machine.replies import RunStatus
-from flowactor.machine.rows.tables import BY_END, BY_START, ERRORS_BY_END, INTEGER_MAX, LISTED
 from flowactor.storage import Select
 
 # ruff: noqa: S608  # strings from clients are passed as parameters

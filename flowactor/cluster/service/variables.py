@@ -4,17 +4,6 @@ from typing import Final, get_args
 
 import trio
 
-from flowactor.cluster.protocol.requests import (
-    Answer,
-    BeginVariableUpdate,
-    EndVariableUpdate,
-    ReadVariable,
-    Request,
-    VariableRequest,
-    VariableView,
-    WatchVariable,
-)
-from flowactor.cluster.protocol.variable_names import ListVariables, VariableNames
 from flowactor.cluster.service.context import RequestContext, check_complete, handler_table
 from flowactor.errors import Unavailable
 from flowactor.identity import Slot
@@ -27,6 +16,17 @@ from flowactor.machine.requests import (
     WriteVariable,
 )
 from flowactor.machine.state import VariableState
+from flowactor.protocol.requests import (
+    Answer,
+    BeginVariableUpdate,
+    EndVariableUpdate,
+    ReadVariable,
+    Request,
+    VariableRequest,
+    VariableView,
+    WatchVariable,
+)
+from flowactor.protocol.variable_names import ListVariables, VariableNames
 
 OWN_TIMEOUT: Final = frozenset({WriteVariable, CompareAndSetVariable})
 """These requests only wait for the log, which enforces their timeout. They need no cancel scope."""

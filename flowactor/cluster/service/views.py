@@ -8,16 +8,6 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.cluster.protocol.calls import (
-    CallsView,
-    HeartbeatView,
-    PromiseView,
-    StreamView,
-    UpdateView,
-)
-from flowactor.cluster.protocol.family import ChildView, FamilyView, MessageView
-from flowactor.cluster.protocol.repair_views import RepairView
-from flowactor.cluster.protocol.run_views import FORK_STATUSES, RunView, StepView
 from flowactor.codec import records
 from flowactor.codec.sealing import plain_size
 from flowactor.codec.truncation import shortened
@@ -45,6 +35,16 @@ from flowactor.machine.level import IMPORTS
 from flowactor.machine.messages.kinds import describe_message
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep
+from flowactor.protocol.calls import (
+    CallsView,
+    HeartbeatView,
+    PromiseView,
+    StreamView,
+    UpdateView,
+)
+from flowactor.protocol.family import ChildView, FamilyView, MessageView
+from flowactor.protocol.repair_views import RepairView
+from flowactor.protocol.run_views import FORK_STATUSES, RunView, StepView
 from flowactor.workflow import (
     message_of,
 )

@@ -3,7 +3,6 @@
 from collections.abc import Generator, Iterable, Iterator
 from typing import Final, assert_never
 
-from flowactor.cluster.protocol.validation import query_error
 from flowactor.cluster.user_code.interface import (
     Activate,
     Activated,
@@ -42,6 +41,7 @@ from flowactor.machine.history import HistoryRecord
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.record_values import Conversion, converted
 from flowactor.machine.sealed_records import opened, sealed
+from flowactor.protocol.validation import query_error
 from flowactor.workflow import (
     Activated as ReplayedActivation,
 )

@@ -10,9 +10,9 @@ from typing import NamedTuple, Protocol, TypeVar, TypeVarTuple
 
 from attrs import Factory, frozen
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import FlowactorError, UnsealError
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.actors.rows import StatePage
 from flowactor.machine.events import RunEvent

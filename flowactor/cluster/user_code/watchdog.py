@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol
 import trio
 from attrs import define, frozen
 
+from flowactor._support.stack_frames import user_line
 from flowactor.cluster.user_code.system_clock import cpu_ns_of
 from flowactor.identity import RunId
 from flowactor.limits import (
@@ -32,7 +33,6 @@ from flowactor.limits import (
 )
 from flowactor.observability.events import Observer, WorkflowBlocked
 from flowactor.ports import Clock
-from flowactor.stack_frames import user_line
 
 _LOOKS_AT_REST: Final = 4
 """Looks without any code at work, after which the watch rests."""

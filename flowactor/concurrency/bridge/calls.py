@@ -8,10 +8,10 @@ from typing import Any, Final, Generic, TypeVar, TypeVarTuple
 
 import trio
 
+from flowactor._support.fork_safety import FORKS
 from flowactor.concurrency.bridge.event_loops import EventLoop, Reply, checkpoint, current_loop
 from flowactor.concurrency.bridge.own_thread import end_of_thread
 from flowactor.errors import CallerError
-from flowactor.fork_safety import FORKS
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

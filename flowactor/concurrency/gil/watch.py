@@ -25,6 +25,7 @@ from typing import Final, NamedTuple, Self
 
 from attrs import define
 
+from flowactor._support.stack_frames import user_line
 from flowactor.concurrency.gil.starvation import Starvation, starved_seconds
 from flowactor.concurrency.gil.system import LineHook, monotonic, process_time, sleep, usage
 from flowactor.limits import (
@@ -33,7 +34,6 @@ from flowactor.limits import (
     GIL_PAUSE_SECONDS_MAX,
     GIL_PAUSE_SHARE,
 )
-from flowactor.stack_frames import user_line
 
 _CHECK_SECONDS: Final = 0.08
 """Not 0.1: in step with the period of a CPU limit, each check would fall between two pauses."""

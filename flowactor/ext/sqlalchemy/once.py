@@ -12,12 +12,12 @@ from sqlalchemy.dialects import postgresql
 from sqlalchemy.orm import Session
 
 import flowactor as fa
+from flowactor._support.lazy_annotations import read_annotations, read_signature, set_annotations
 from flowactor.ext import system
 from flowactor.ext.once import Once, OnceCall
 from flowactor.ext.sqlalchemy import engines
 from flowactor.ext.sqlalchemy.joining import JoinedSession, prepare
 from flowactor.ext.sqlalchemy.loan import Loan
-from flowactor.lazy_annotations import read_annotations, read_signature, set_annotations
 
 if TYPE_CHECKING:  # importing this needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
-from flowactor.codec.payload_marks import NotPayload
+from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.errors import Unavailable
 from flowactor.identity import RunId

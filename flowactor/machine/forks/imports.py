@@ -10,7 +10,7 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.payload_marks import NotPayload
+from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
 from flowactor.limits import IMPORT_PATIENCE_SECONDS, NANOSECONDS

@@ -9,7 +9,7 @@ from typing import Final
 
 from attrs import frozen
 
-from flowactor.codec.payload_marks import Payload
+from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.interaction.streams import Streams

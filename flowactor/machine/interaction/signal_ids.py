@@ -14,7 +14,7 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.payload_marks import NotPayload
+from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, Slot, slot_of
 from flowactor.limits import NANOSECONDS, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT

@@ -5,7 +5,7 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from flowactor.codec.payload_marks import NotPayload
+from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
 from flowactor.machine.commands import AnswerUpdate

@@ -9,7 +9,7 @@ from hashlib import blake2b
 
 from attrs import frozen
 
-from flowactor.codec.payload_marks import InputDigest, NotPayload, Payload, StartInput
+from flowactor.codec.payloads.marks import InputDigest, NotPayload, Payload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId, StepKey

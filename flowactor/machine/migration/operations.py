@@ -10,7 +10,7 @@ from hashlib import blake2b
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.payload_marks import NotPayload
+from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import GroupId, Slot
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from flowactor.codec.payloads import decode_payload
+from flowactor.codec.payloads.api import decode_payload
 from flowactor.identity import RunId
 from flowactor.machine.actors.rows import ATTRIBUTE, HEAD, ActorRows
 

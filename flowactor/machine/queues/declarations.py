@@ -14,7 +14,8 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
-from flowactor.codec import payloads, records
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
 from flowactor.codec.record_layouts import record
 from flowactor.identity import QUEUE_TYPE, NodeId, RunId, actor_of, shard_id
 from flowactor.limits import QUEUE_KEY_BYTES_MAX, QUEUE_NEWS_MAX, QUEUE_PRIORITY_MAX

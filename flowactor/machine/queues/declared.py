@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from flowactor.codec.payload_marks import Payload
+from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 
 

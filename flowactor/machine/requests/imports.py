@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from flowactor.codec.payload_marks import NotPayload, Payload
+from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId

@@ -5,7 +5,7 @@ A client creates requests but never applies them, so these modules are imported 
 
 from typing import TYPE_CHECKING
 
-from flowactor.lazy_names import import_on_first_use
+from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
     from flowactor.machine import advance, holds, notices, steps

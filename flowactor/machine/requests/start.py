@@ -4,9 +4,9 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
 
-from flowactor.codec.payload_marks import InputDigest, NotPayload, StartInput
+from flowactor._support.fast_frozen import fast_frozen
+from flowactor.codec.payloads.marks import InputDigest, NotPayload, StartInput
 from flowactor.codec.record_layouts import record, since
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import (
     ACTOR_VERSION,
     BUILT_IN_TYPES,

@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from flowactor.codec.payload_marks import NotPayload, Payload
+from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.limits import INBOX_ITEMS_MAX, UPDATES_PENDING_MAX
 from flowactor.machine.commands import AnswerUpdate

@@ -2,9 +2,9 @@
 
 from attrs import frozen
 
-from flowactor.codec.payload_marks import Payload
+from flowactor._support.fast_frozen import fast_frozen
+from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record
-from flowactor.fast_frozen import fast_frozen
 from flowactor.machine.replies import Done, Rejected, Reply, Written
 from flowactor.machine.requests.state import MachineState
 from flowactor.security import Role

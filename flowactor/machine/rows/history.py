@@ -11,7 +11,7 @@ from typing import Any, Final
 from attrs import evolve, frozen
 
 from flowactor.codec import records
-from flowactor.codec.payload_marks import StartInput
+from flowactor.codec.payloads.marks import StartInput
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.machine.events import RunStarted

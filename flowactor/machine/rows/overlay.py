@@ -4,9 +4,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from flowactor._support.unflushed_rows import UnflushedRows
 from flowactor.machine.rows.schema import all_tables
 from flowactor.ports import RowReader, RowWrite, merged_page
-from flowactor.unflushed_rows import UnflushedRows
 
 
 class RowOverlay:

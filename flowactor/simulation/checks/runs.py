@@ -37,17 +37,17 @@ from flowactor.machine.retention.attributes import Filing, Keep
 from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.raft import Configuration, Entry, EntryKind
-from flowactor.simulation.checks.actors import (
+from flowactor.simulation.checks.clients import RepliedOnce
+from flowactor.simulation.checks.features.actors import (
     ActorBook,
     check_activation,
     check_removal,
     check_state,
 )
-from flowactor.simulation.checks.admissions import AdmissionsChecker
-from flowactor.simulation.checks.clients import RepliedOnce
-from flowactor.simulation.checks.messages import MessagesChecker
-from flowactor.simulation.checks.repairs import RepairsChecker, check_succession
-from flowactor.simulation.checks.schedules import SchedulesChecker
+from flowactor.simulation.checks.features.admissions import AdmissionsChecker
+from flowactor.simulation.checks.features.messages import MessagesChecker
+from flowactor.simulation.checks.features.repairs import RepairsChecker, check_succession
+from flowactor.simulation.checks.features.schedules import SchedulesChecker
 from flowactor.simulation.checks.steps import StepsChecker
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed

@@ -13,7 +13,7 @@ from flowactor.machine.history import Checkpoint
 from flowactor.machine.interaction.checkpoints import digest_of_arguments
 from flowactor.machine.notices import ProgressRecorded
 from flowactor.machine.state import RunState, StepState
-from flowactor.simulation.checks.workers import WorkersChecker
+from flowactor.simulation.checks.features.workers import WorkersChecker
 from flowactor.simulation.failure import CheckFailed
 
 FAILED: Final = ("failed", "timed out")

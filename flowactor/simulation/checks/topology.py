@@ -18,7 +18,7 @@ from flowactor.placement import (
     Topology,
 )
 from flowactor.raft import Configuration, Entry
-from flowactor.simulation.checks.group_members import is_quorum
+from flowactor.simulation.checks.consensus.group_members import is_quorum
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed
 

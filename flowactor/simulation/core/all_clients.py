@@ -8,9 +8,9 @@ from typing import Final
 from flowactor.identity import RunId, SessionId
 from flowactor.limits import NANOSECONDS
 from flowactor.simulation import scenario
-from flowactor.simulation.checks.answers import Observed
 from flowactor.simulation.checks.clients import ObservedCall
 from flowactor.simulation.checks.deliveries import Accepted
+from flowactor.simulation.checks.features.answers import Observed
 from flowactor.simulation.core.clients import CoreClient
 from flowactor.simulation.core.cluster import CoreCluster
 from flowactor.simulation.core.heap import Heap

@@ -12,8 +12,8 @@ from flowactor.cluster.service.actors import actor_query
 from flowactor.cluster.service.views import calls_view
 from flowactor.cluster.user_code import InlineCode
 from flowactor.codec import records
-from flowactor.codec.json_numbers import exact_json
-from flowactor.codec.payloads import payload_to_json
+from flowactor.codec.json.numbers import exact_json
+from flowactor.codec.payloads.api import payload_to_json
 from flowactor.concurrency import Promise
 from flowactor.errors import AlreadyClosed, FlowactorError, Unavailable
 from flowactor.machine.fingerprints import FINGERPRINTS, stored_form
@@ -21,8 +21,8 @@ from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Done, Rejected, Reply
 from flowactor.machine.requests import ClientRequest, SettlePromise, SignalRun, StartRun, UpdateRun
-from flowactor.simulation.checks.answers import Heard, heard_of
-from flowactor.simulation.checks.idempotency import Keyed, fingerprint_of_act
+from flowactor.simulation.checks.features.answers import Heard, heard_of
+from flowactor.simulation.checks.features.idempotency import Keyed, fingerprint_of_act
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.core.node_process import NodeProcess
 from flowactor.simulation.scenario import AskQuery, Resolve, Update

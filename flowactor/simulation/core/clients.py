@@ -9,7 +9,7 @@ from typing import Any, Final, assert_never
 from attrs import define, evolve
 
 from flowactor.cluster.runs.replay_history import query_by_replay
-from flowactor.codec.payloads import at_level, decode_payload, encode_payload
+from flowactor.codec.payloads.api import at_level, decode_payload, encode_payload
 from flowactor.concurrency import Promise
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.identity import ACTOR_VERSION, RunId, SessionId, actor_of
@@ -32,16 +32,16 @@ from flowactor.machine.requests import (
 )
 from flowactor.machine.sealed_records import sealed
 from flowactor.simulation import scenario
-from flowactor.simulation.checks.answers import (
+from flowactor.simulation.checks.clients import Deleted, Held, Mismatched, ObservedCall, Wrote
+from flowactor.simulation.checks.deliveries import Accepted
+from flowactor.simulation.checks.features.answers import (
     Heard,
     Observed,
     ObservedQuery,
     ObservedResolve,
     ObservedUpdate,
 )
-from flowactor.simulation.checks.clients import Deleted, Held, Mismatched, ObservedCall, Wrote
-from flowactor.simulation.checks.deliveries import Accepted
-from flowactor.simulation.checks.idempotency import Keyed, ObservedKey
+from flowactor.simulation.checks.features.idempotency import Keyed, ObservedKey
 from flowactor.simulation.core import calls, repairs
 from flowactor.simulation.core.cluster import CoreCluster
 from flowactor.simulation.core.heap import Heap

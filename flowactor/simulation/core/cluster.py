@@ -7,13 +7,13 @@ from typing import Final
 from attrs import asdict
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.cluster.protocol.peer_messages import GroupMessage, Heartbeat
 from flowactor.identity import NodeId
 from flowactor.limits import NANOSECONDS
+from flowactor.protocol.peer_messages import GroupMessage, Heartbeat
 from flowactor.raft import Configuration
 from flowactor.simulation.changes import Change, Reshape
 from flowactor.simulation.checks.checkers import Checkers
-from flowactor.simulation.checks.flow_control import Windows
+from flowactor.simulation.checks.consensus.flow_control import Windows
 from flowactor.simulation.core.cluster_context import ClusterContext
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.core.host import MEMORY_BYTES, CoreHost

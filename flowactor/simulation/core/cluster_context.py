@@ -6,8 +6,8 @@ from attrs import frozen
 
 from flowactor.cluster.group.compaction import Compaction
 from flowactor.cluster.group.snapshot_sender import TransferRate
-from flowactor.cluster.protocol.peer_messages import GroupMessage, Heartbeat
 from flowactor.identity import NodeId
+from flowactor.protocol.peer_messages import GroupMessage, Heartbeat
 from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.core.step_tasks import StepTasks

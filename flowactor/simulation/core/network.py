@@ -9,7 +9,8 @@ from typing import Final
 
 from attrs import define
 
-from flowactor.cluster.protocol.peer_messages import (
+from flowactor.limits import NANOSECONDS
+from flowactor.protocol.peer_messages import (
     Forward,
     GroupMessage,
     Heartbeat,
@@ -21,7 +22,6 @@ from flowactor.cluster.protocol.peer_messages import (
     SnapshotOffer,
     SnapshotWanted,
 )
-from flowactor.limits import NANOSECONDS
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.faults import (
     Block,

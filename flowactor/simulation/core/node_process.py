@@ -8,20 +8,19 @@ from typing import Any, Final
 
 import trio
 
+from flowactor.cluster.attempts.crash_tracking import TrackedCalls
+from flowactor.cluster.attempts.flight_recorder import FlightRecorder
+from flowactor.cluster.attempts.steps import StepRunner
 from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
 from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.peers.failure_detector import FailureDetector, monitored_nodes, quiet_ticks
 from flowactor.cluster.peers.wall_clocks import WallClocks
-from flowactor.cluster.protocol.peer_messages import GroupMessage, Heartbeat
-from flowactor.cluster.runs.crash_tracking import TrackedCalls
-from flowactor.cluster.runs.flight_recorder import FlightRecorder
 from flowactor.cluster.runs.message_delivery import Courier
 from flowactor.cluster.runs.owner_leases import CommonLevel, OwnerLeases
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
 from flowactor.cluster.runs.run_actor import Recheck, RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_scheduler import OnEnd
-from flowactor.cluster.runs.steps import StepRunner
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.user_code import InlineCode, UserCode
 from flowactor.codec.sealing import Sealer
@@ -33,6 +32,7 @@ from flowactor.machine import Machine as StateMachine
 from flowactor.machine import Notice
 from flowactor.observability.events import ObservedEvent
 from flowactor.ports import RowWrite
+from flowactor.protocol.peer_messages import GroupMessage, Heartbeat
 from flowactor.raft import (
     Configuration,
     Entry,
@@ -57,7 +57,7 @@ from flowactor.simulation.runtime import SeededEntropy
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.steps import InlineSteps
 from flowactor.storage import LogSize
-from flowactor.workflow.step_calls import current_step
+from flowactor.workflow.steps.calls import current_step
 
 GROUP: Final = GroupId(1)
 _BEAT_NS: Final = round(BEAT_SECONDS * NANOSECONDS)

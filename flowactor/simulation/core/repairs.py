@@ -1,9 +1,8 @@
 """Pauses, forks and the policies of starts at core depth: what client and node do for them."""
 
+from flowactor.client.calls.start_policy import start_policy
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks import era_of, fork_request
-from flowactor.client.start_policy import start_policy
-from flowactor.cluster.protocol.validation import check_level
+from flowactor.client.forks.planning import era_of, fork_request
 from flowactor.codec import records
 from flowactor.errors import NotFound, Refused
 from flowactor.identity import RunId
@@ -18,6 +17,7 @@ from flowactor.machine.requests import (
 )
 from flowactor.machine.rows.history import kept_rows
 from flowactor.machine.start_policy import StartPolicy
+from flowactor.protocol.validation import check_level
 from flowactor.simulation.core.node_process import NodeProcess
 from flowactor.simulation.scenario import Bulk, Fork, Pause, Redeliver, Reimport, Resume, Start
 from flowactor.workflow.starting.queues import place_of

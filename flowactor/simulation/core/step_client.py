@@ -14,14 +14,14 @@ import trio
 
 from flowactor.client import Client
 from flowactor.client.in_steps import inline_client
-from flowactor.cluster.protocol import validation
-from flowactor.cluster.protocol.requests import Answer, Request
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.service.context import RequestContext, rejection_of
 from flowactor.cluster.service.dispatch import HANDLERS, GroupService
 from flowactor.cluster.service.queries import RunQueries
 from flowactor.errors import DeadlineExceeded, FlowactorError, Unavailable, WorkflowMisuse
 from flowactor.identity import NodeId
+from flowactor.protocol import validation
+from flowactor.protocol.requests import Answer, Request
 from flowactor.simulation.core.cluster_context import ClusterContext
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.runtime import SeededEntropy

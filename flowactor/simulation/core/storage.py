@@ -17,7 +17,7 @@ from flowactor.raft import (
     Snapshot,
 )
 from flowactor.raft.log import size_bytes
-from flowactor.simulation.checks.durable_log import DurableLog
+from flowactor.simulation.checks.consensus.durable_log import DurableLog
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.disk import DiskSpeed
 from flowactor.simulation.machines import ALWAYS

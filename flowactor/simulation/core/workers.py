@@ -11,8 +11,8 @@ from typing import Final, NoReturn
 
 import trio
 
-from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.user_code import UserCode
+from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.errors import ConfigurationError, DeadlineExceeded, Unavailable
 from flowactor.identity import NodeId
 from flowactor.observability import ignore

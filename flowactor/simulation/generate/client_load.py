@@ -17,8 +17,8 @@ from uuid import UUID
 
 from attrs import evolve
 
-from flowactor.codec.payload_fields import field_hints, layout_of
-from flowactor.codec.payload_types import is_fielded, is_model, is_typed_dict, origin_of
+from flowactor.codec.payloads.fields import field_hints, layout_of
+from flowactor.codec.payloads.types import is_fielded, is_model, is_typed_dict, origin_of
 from flowactor.errors import InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.simulation.scenario import (

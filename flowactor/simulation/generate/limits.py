@@ -6,7 +6,7 @@ from typing import Final
 from flowactor.cluster.group.compaction import Compaction
 from flowactor.cluster.group.snapshot_sender import TransferRate
 from flowactor.limits import WARM_SECONDS
-from flowactor.simulation.checks.flow_control import Windows
+from flowactor.simulation.checks.consensus.flow_control import Windows
 
 CHUNK_BYTES: Final = 500
 

@@ -4,13 +4,13 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from flowactor.client import Client
-from flowactor.client.encoded_calls import EncodedCalls
-from flowactor.codec.json_numbers import exact_json
+from flowactor.client.calls.encoded import EncodedCalls
+from flowactor.codec.json.numbers import exact_json
 from flowactor.errors import AlreadyClosed, NotFound, UpdateFailed, WorldError
 from flowactor.identity import ACTOR_VERSION, actor_of
 from flowactor.machine.interaction.promises import parse_token
-from flowactor.simulation.checks.answers import Heard, ObservedResolve, ObservedUpdate
-from flowactor.simulation.checks.idempotency import Keyed, ObservedKey, fingerprint_of_act
+from flowactor.simulation.checks.features.answers import Heard, ObservedResolve, ObservedUpdate
+from flowactor.simulation.checks.features.idempotency import Keyed, ObservedKey, fingerprint_of_act
 from flowactor.simulation.scenario import Resolve, Signal, Start, Update
 from flowactor.workflow import App, Call
 

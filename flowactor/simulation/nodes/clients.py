@@ -14,17 +14,17 @@ from typing import Final
 import trio
 
 from flowactor.client import Client, connect
-from flowactor.codec.json_numbers import exact_json
+from flowactor.codec.json.numbers import exact_json
 from flowactor.concurrency import Promise
 from flowactor.errors import AlreadyExists, FlowactorError, NotFound, Unavailable
 from flowactor.identity import NodeId, RunId, SessionId, actor_of
 from flowactor.node import Node
 from flowactor.placement.operations import ManagementBody, RemoveNode
-from flowactor.simulation.checks.answers import Observed, ObservedQuery
 from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.checks.clients import Held, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
-from flowactor.simulation.checks.idempotency import Keyed
+from flowactor.simulation.checks.features.answers import Observed, ObservedQuery
+from flowactor.simulation.checks.features.idempotency import Keyed
 from flowactor.simulation.network import Network
 from flowactor.simulation.nodes import calls, imports
 from flowactor.simulation.nodes.cluster import transport_of

@@ -15,8 +15,8 @@ import trio
 from attrs import asdict, evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.cluster.runs.workers import WorkerPool
 from flowactor.cluster.user_code import OpenCode, open_code
+from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.errors import StorageCorrupt, StorageError, StoragePoisoned, WorldError
 from flowactor.identity import GroupId, NodeId, RunId
 from flowactor.limits import (
@@ -35,7 +35,7 @@ from flowactor.ports import Transport
 from flowactor.raft import RaftConfig
 from flowactor.simulation.changes import Change, Join, Remove, Replace, Reshape, Restart
 from flowactor.simulation.checks.checkers import FIRST_GROUP, Checkers, Copied
-from flowactor.simulation.checks.flow_control import USUAL, Windows
+from flowactor.simulation.checks.consensus.flow_control import USUAL, Windows
 from flowactor.simulation.disk import Device, SimulatedDisk
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.generate.limits import draw_compaction, draw_pace

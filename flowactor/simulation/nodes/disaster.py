@@ -23,7 +23,7 @@ from flowactor.node import Node
 from flowactor.node_config import NodeConfig
 from flowactor.node_config import World as Surroundings
 from flowactor.raft import Effects, Entry, Raft, RaftEvent, Restored, Snapshot
-from flowactor.simulation.checks.backups import Continuation, History, check_keys
+from flowactor.simulation.checks.features.backups import Continuation, History, check_keys
 from flowactor.simulation.disk import Device, SimulatedDisk
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import Disaster, end_of

@@ -32,7 +32,7 @@ from flowactor.simulation.world import Place, at_place
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.workflow import Cancelled, StepCall, StepInfo, step_context
-from flowactor.workflow.lifespans import provided
+from flowactor.workflow.steps.lifespans import provided
 
 if TYPE_CHECKING:
     from flowactor.simulation.real_steps.outside import Outside

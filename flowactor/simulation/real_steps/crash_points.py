@@ -3,7 +3,7 @@
 import math
 from datetime import timedelta
 
-from flowactor.conversions import to_seconds
+from flowactor._support.conversions import to_seconds
 from flowactor.errors import InvalidInput
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 

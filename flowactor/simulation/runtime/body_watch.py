@@ -24,6 +24,7 @@ from typing import Any, Final
 
 import trio
 
+from flowactor._support.stack_frames import top_package
 from flowactor.simulation.failure import SimulationEscape
 from flowactor.simulation.runtime.audit_hook import EARS
 from flowactor.simulation.runtime.lifespans import opened_if_possible, outside_lifespans
@@ -40,7 +41,6 @@ from flowactor.simulation.runtime.sandbox import (
     escape,
 )
 from flowactor.simulation.runtime.stack_frames import is_harmless, user_behind
-from flowactor.stack_frames import top_package
 from flowactor.steps import InlineSteps
 from flowactor.workflow import Interpreter, Lifespan, StepCall, WorkflowDefinition
 from flowactor.workflow.guards.nondeterminism import C_EVENTS, may_raise

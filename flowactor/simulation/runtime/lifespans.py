@@ -15,7 +15,7 @@ from flowactor.simulation.failure import SimulationEscape
 from flowactor.simulation.runtime.sandbox import REAL_STEPS_ADVICE
 from flowactor.simulation.runtime.stack_frames import place_of
 from flowactor.workflow import Lifespan
-from flowactor.workflow.lifespans import Unopened
+from flowactor.workflow.steps.lifespans import Unopened
 
 OnEscape = Callable[[SimulationEscape], None]
 

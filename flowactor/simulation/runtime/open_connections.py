@@ -10,8 +10,8 @@ import sqlite3
 from types import FrameType
 from typing import Any, Final
 
+from flowactor._support.stack_frames import top_package
 from flowactor.simulation.runtime.sandbox import DATABASE, NETWORK, THREAD, Cure
-from flowactor.stack_frames import top_package
 
 PYTHON_ENTRIES: Final[dict[str, tuple[frozenset[str], Cure]]] = {
     module: (frozenset(names.split()), cure)

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import trio
 
-from flowactor.cluster.runs import crash_tracking
-from flowactor.stack_frames import is_user, top_package
+from flowactor._support.stack_frames import is_user, top_package
+from flowactor.cluster.attempts import crash_tracking
 
 HARMLESS: Final = frozenset(
     {

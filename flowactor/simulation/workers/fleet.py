@@ -9,15 +9,20 @@ from typing import Final, Self
 import trio
 from attrs import Factory, define, frozen
 
-from flowactor.cluster.protocol.workers import Begin
-from flowactor.cluster.runs.workers import WorkerPool
+from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.errors import ConfigurationError
 from flowactor.identity import RunId
 from flowactor.limits import NANOSECONDS
 from flowactor.observability.events import ObservedEvent, StepFinished, StepStarted
 from flowactor.ports import Transport
+from flowactor.protocol.workers import Begin
 from flowactor.simulation.checks.checkers import Checkers
-from flowactor.simulation.checks.workers import LOOK_SECONDS, NodeView, WatchedWorker, waiting_in
+from flowactor.simulation.checks.features.workers import (
+    LOOK_SECONDS,
+    NodeView,
+    WatchedWorker,
+    waiting_in,
+)
 from flowactor.simulation.faults import (
     Block,
     WorkerCrash,

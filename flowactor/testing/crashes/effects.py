@@ -222,6 +222,6 @@ def user_line() -> str:
         name = frame.f_code.co_filename
         if not name.startswith(_LIBRARIES) and "-packages/" not in name:
             lines.append(f"{name}:{frame.f_lineno}")
-        if frame.f_globals.get("__name__") == "flowactor.workflow.step_calls":
+        if frame.f_globals.get("__name__") == "flowactor.workflow.steps.calls":
             break  # further out is the test, if it shares the step's event loop
     return ", called from ".join(dict.fromkeys(lines[:1] + lines[-1:]))

@@ -11,7 +11,7 @@ import pytest
 from _pytest.runner import runtestprotocol  # the usual way in which plugins repeat a test
 from attrs import define, field, fields_dict, frozen
 
-from flowactor.cluster.runs.step_probe import PROBES
+from flowactor.cluster.attempts.step_probe import PROBES
 from flowactor.testing.crashes import verdicts
 from flowactor.testing.crashes.hosts import HOSTS
 from flowactor.testing.crashes.observers import unobservable_libraries

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, NamedTuple
 import trio
 from attrs import evolve, frozen
 
-from flowactor.cluster.runs.step_probe import CRASHED, ProbedStep, RunBody
+from flowactor.cluster.attempts.step_probe import CRASHED, ProbedStep, RunBody
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.errors import FlowactorError
 from flowactor.machine.failures import Failure

@@ -8,19 +8,19 @@ from typing import Any
 import attrs
 from starlette.responses import Response
 
-from flowactor.client.encoded_calls import Run
-from flowactor.client.results import check_readable
+from flowactor.client.calls.encoded import Run
+from flowactor.client.calls.results import check_readable
 from flowactor.client.streams import POLL_SECONDS
 from flowactor.client.views import runs as views
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.cluster.protocol.selection import ListPlace
-from flowactor.codec import payloads
-from flowactor.codec.api_json import result_to_api_json
+from flowactor.codec.json.api import result_to_api_json
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput, NotFound, Refused, UnencodableValue
 from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import RunControl
+from flowactor.protocol.run_views import RunView
+from flowactor.protocol.selection import ListPlace
 from flowactor.web.http_api import parameters
 from flowactor.web.http_api.exchange import Exchange
 from flowactor.web.http_api.problems import ParameterConflict, json_response, readable_json

@@ -13,8 +13,8 @@ from starlette.routing import Mount
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from flowactor.client import Client
-from flowactor.codec.payload_context import blob_advice
-from flowactor.codec.payloads import parse_json
+from flowactor.codec.payloads.api import parse_json
+from flowactor.codec.payloads.context import blob_advice
 from flowactor.errors import (
     AlreadyClosed,
     FlowactorError,

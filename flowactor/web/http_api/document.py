@@ -6,7 +6,7 @@ from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import quote
 
-from flowactor.codec.payload_schema import Schemas
+from flowactor.codec.json.schema import Schemas
 from flowactor.web.http_api.operations import PROMISE_PATH, Operation
 from flowactor.web.http_api.parameters import Parameter
 from flowactor.web.http_api.problems import JSON_TYPE, PROBLEM_TYPE

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from flowactor.cluster.protocol.calls import StreamPage
 from flowactor.errors import FlowactorError
 from flowactor.limits import API_KEEPALIVE_SECONDS
+from flowactor.protocol.calls import StreamPage
 from flowactor.web.http_api import parameters
 from flowactor.web.http_api.exchange import Exchange
 from flowactor.web.http_api.problems import json_text, problem_of, readable_json

@@ -8,9 +8,9 @@ import anyio.to_thread
 from attrs import frozen
 
 from flowactor.client import Client
-from flowactor.client.encoded_calls import EncodedCalls
-from flowactor.codec import payloads
-from flowactor.codec.api_json import from_api_json
+from flowactor.client.calls.encoded import EncodedCalls
+from flowactor.codec.json.api import from_api_json
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.limits import API_INLINE_BYTES_MAX
 from flowactor.machine.fingerprints import fingerprint_of

@@ -10,10 +10,10 @@ from typing import Final
 from attrs import evolve, frozen
 from starlette.types import ASGIApp
 
-from flowactor.cluster.api.built_in_rights import role_for
-from flowactor.codec.payload_schema import Schema, Schemas
+from flowactor.codec.json.schema import Schema, Schemas
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.requests import CONTROLS, RunControl
+from flowactor.protocol.built_ins import role_for
 from flowactor.security import Role
 from flowactor.web.http_api import answers, events
 from flowactor.web.http_api import parameters as p

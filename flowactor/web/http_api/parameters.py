@@ -7,7 +7,7 @@ from typing import Any, Final, Literal, get_args
 from attrs import frozen
 from starlette.requests import Request
 
-from flowactor.client.start_policy import IfClosed, IfRunning
+from flowactor.client.calls.start_policy import IfClosed, IfRunning
 from flowactor.errors import InvalidInput
 from flowactor.limits import API_WAIT_SECONDS_MAX, PAGE_ITEMS_MAX
 

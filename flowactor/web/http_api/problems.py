@@ -8,8 +8,8 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from flowactor import errors
-from flowactor.codec.api_json import to_api_json, with_finite_numbers
 from flowactor.codec.cbor import may_have_long_integer
+from flowactor.codec.json.api import to_api_json, with_finite_numbers
 from flowactor.machine.fingerprints import KEY_REUSED
 
 PROBLEM_TYPE: Final = "application/problem+json"

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from flowactor.codec.payload_schema import Schema
+from flowactor.codec.json.schema import Schema
 from flowactor.machine.replies import RunStatus
 
 PREFIX: Final = "#/components/schemas/"

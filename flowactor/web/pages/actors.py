@@ -6,9 +6,9 @@ from typing import Final
 from attrs import evolve
 from starlette.responses import Response
 
-from flowactor.cluster.protocol.run_views import SelectedRuns
-from flowactor.cluster.protocol.selection import ListPlace
 from flowactor.errors import InvalidInput
+from flowactor.protocol.run_views import SelectedRuns
+from flowactor.protocol.selection import ListPlace
 from flowactor.web.actions import ACTIONS
 from flowactor.web.pages.run_list import ROWS, place_of, status_numbers
 from flowactor.web.run_filter import FAILING, RunFilter

@@ -7,12 +7,12 @@ from typing import Final
 import anyio
 from starlette.responses import Response
 
-from flowactor.client.encoded_calls import EncodedCalls, Run
-from flowactor.cluster.protocol.call_types import ReadCallType
-from flowactor.cluster.protocol.run_views import RunView
-from flowactor.codec.payload_schema import Schema
+from flowactor.client.calls.encoded import EncodedCalls, Run
+from flowactor.codec.json.schema import Schema
 from flowactor.errors import FlowactorError, Forbidden, InvalidInput, NotFound, PromiseRejected
 from flowactor.identity import ACTOR_VERSION, BACKUP_TYPE, BUILT_IN_TYPES
+from flowactor.protocol.call_types import ReadCallType
+from flowactor.protocol.run_views import RunView
 from flowactor.security import Role
 from flowactor.web.actions import SIGNAL, UPDATE
 from flowactor.web.call_form import is_type_unknown, open_form

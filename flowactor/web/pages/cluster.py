@@ -4,13 +4,13 @@ from itertools import chain
 
 from starlette.responses import Response
 
-from flowactor.cluster.protocol.group_health import (
+from flowactor.limits import DELIVER_SECONDS
+from flowactor.protocol.group_health import (
     health_of_groups,
     is_silent,
     undelivered,
     warnings,
 )
-from flowactor.limits import DELIVER_SECONDS
 from flowactor.web.visit import Visit
 
 

@@ -11,13 +11,13 @@ from attrs import evolve, frozen
 from starlette.responses import Response
 
 from flowactor.client import Client
-from flowactor.cluster.protocol.group_health import is_silent, node_state, undelivered, warnings
-from flowactor.cluster.protocol.problems import Problem
-from flowactor.cluster.protocol.statistics import ErrorCount, RunStatistics, TypeStatistics
-from flowactor.cluster.protocol.views import ClusterView
 from flowactor.errors import FlowactorError, InvalidInput
 from flowactor.identity import ACTOR_VERSION, describe_version
 from flowactor.limits import DELIVER_SECONDS
+from flowactor.protocol.group_health import is_silent, node_state, undelivered, warnings
+from flowactor.protocol.problems import Problem
+from flowactor.protocol.statistics import ErrorCount, RunStatistics, TypeStatistics
+from flowactor.protocol.views import ClusterView
 from flowactor.security import Role
 from flowactor.web.charts import PERIODS, Period, bucket_labels, chart_of
 from flowactor.web.visit import Visit

@@ -5,10 +5,10 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from flowactor.client import WorkflowHandle
-from flowactor.cluster.protocol.requests import EventView
-from flowactor.cluster.protocol.run_views import RunView
 from flowactor.errors import NotFound, PromiseRejected
 from flowactor.machine.requests import DeleteRun
+from flowactor.protocol.requests import EventView
+from flowactor.protocol.run_views import RunView
 from flowactor.security import Role
 from flowactor.web.actions import ACTIONS, FORK, SIGNAL, UPDATE, action_named
 from flowactor.web.fork_wording import fork_action

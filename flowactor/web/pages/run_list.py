@@ -8,12 +8,12 @@ from typing import Final
 from attrs import evolve
 from starlette.responses import Response
 
-from flowactor.cluster.protocol.group_health import warnings
-from flowactor.cluster.protocol.run_views import RunView, SelectedRuns
-from flowactor.cluster.protocol.selection import ListPlace
 from flowactor.errors import NotFound
 from flowactor.identity import actor_of
 from flowactor.machine.replies import RunStatus
+from flowactor.protocol.group_health import warnings
+from flowactor.protocol.run_views import RunView, SelectedRuns
+from flowactor.protocol.selection import ListPlace
 from flowactor.web.actions import ACTIONS
 from flowactor.web.run_filter import FAILING, PERIODS, STATUSES, RunFilter
 from flowactor.web.run_kinds import ACTORS, WORKFLOWS, Kinds

@@ -2,7 +2,7 @@
 
 from starlette.responses import Response
 
-from flowactor.cluster.protocol.problems import problems_of_workers
+from flowactor.protocol.problems import problems_of_workers
 from flowactor.web.visit import Visit
 
 

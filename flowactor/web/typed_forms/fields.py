@@ -15,8 +15,8 @@ from urllib.parse import quote
 
 from attrs import Factory, define
 
-from flowactor.codec.payload_schema import Schema
-from flowactor.codec.typed_input import NAMES_KEYWORD
+from flowactor.codec.json.schema import Schema
+from flowactor.codec.json.typed_input import NAMES_KEYWORD
 from flowactor.errors import InvalidInput
 from flowactor.web.typed_forms import scalars
 from flowactor.web.typed_forms.shapes import MISSING, Shape, name_of, shape_of, shown, title_of

@@ -10,8 +10,8 @@ from zoneinfo import ZoneInfo
 
 from attrs import frozen
 
-from flowactor.codec.payload_schema import Schema
-from flowactor.codec.payloads import parse_json
+from flowactor.codec.json.schema import Schema
+from flowactor.codec.payloads.api import parse_json
 from flowactor.errors import InvalidInput
 
 QUIET: Final = "x-quiet"

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from flowactor.codec.payload_schema import Schema
-from flowactor.codec.typed_input import CLASS_KEYWORD
+from flowactor.codec.json.schema import Schema
+from flowactor.codec.json.typed_input import CLASS_KEYWORD
 
 MISSING: Final[Any] = object()
 """No value at all, as opposed to None."""

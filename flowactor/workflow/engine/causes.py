@@ -4,7 +4,7 @@ import random
 from functools import cached_property
 from typing import Final
 
-from flowactor.codec.context_envelope import without_context
+from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.machine.call_identities import digest_of
 from flowactor.machine.events import Reminder, ReplyReceived, SignalReceived, UpdateReceived
 

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
-from flowactor.codec import payloads
-from flowactor.codec.compact_form import comparable
-from flowactor.codec.context_envelope import without_context
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.compact_form import comparable
+from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.errors import (
     DeterminismViolation,
     EndlessLoop,

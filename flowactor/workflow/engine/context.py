@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, TypeVarTuple
 
-from flowactor.codec import payload_context
+from flowactor.codec.payloads import context as payload_context
 from flowactor.errors import WorkflowMisuse
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import Any
 from attrs import frozen
 
 from flowactor.codec import records
-from flowactor.codec.payload_types import TypeMismatch, bare, expected, is_tuple, is_union
+from flowactor.codec.payloads.types import TypeMismatch, bare, expected, is_tuple, is_union
 from flowactor.machine.failures import Failure
 from flowactor.workflow.engine.failures import checked_failure, decode_failure, encode_failure
 

@@ -4,7 +4,8 @@ import math
 from contextlib import suppress
 from typing import Any, Final
 
-from flowactor.codec import payload_types, payloads
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads import types as payload_types
 from flowactor.errors import InvalidInput
 
 _ARGS: Final = "args"

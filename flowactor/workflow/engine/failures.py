@@ -13,12 +13,16 @@ from typing import Any, Final
 
 import attrs
 
-from flowactor.codec import payload_guard, payload_types, payloads, records
-from flowactor.codec.declared_classes import note_sent
-from flowactor.codec.payload_context import CALL, FAITHFUL_VALUES, level_in_effect
-from flowactor.codec.payload_fields import rebuild
-from flowactor.codec.payload_forms import EXACT_VALUES
-from flowactor.codec.payload_kinds import set_attributes, slots_of
+from flowactor.codec import records
+from flowactor.codec.moved_classes import STORED_NAMES
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads import guard as payload_guard
+from flowactor.codec.payloads import types as payload_types
+from flowactor.codec.payloads.context import CALL, FAITHFUL_VALUES, level_in_effect
+from flowactor.codec.payloads.declared_classes import note_sent
+from flowactor.codec.payloads.fields import rebuild
+from flowactor.codec.payloads.forms import EXACT_VALUES
+from flowactor.codec.payloads.kinds import set_attributes, slots_of
 from flowactor.codec.truncation import shortened
 from flowactor.errors import CallerError, NonRetryableError, StepFailed
 from flowactor.limits import (
@@ -388,7 +392,8 @@ def _frame_bytes(frame: Frame) -> int:
 
 
 def _qualified(cls: type) -> str:
-    return f"{cls.__module__}.{cls.__qualname__}"
+    name = f"{cls.__module__}.{cls.__qualname__}"
+    return STORED_NAMES.get(name, name)
 
 
 def _message(error: BaseException) -> str:

@@ -14,11 +14,11 @@ from typing import Any, Final, TypeVar, assert_never
 
 from attrs import define, evolve
 
-from flowactor.codec import payloads
-from flowactor.codec.class_changes import ADVICE
-from flowactor.codec.context_envelope import context_of
+from flowactor._support.fast_frozen import fast_frozen
+from flowactor.codec.changes.classes import ADVICE
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context_envelope import context_of
 from flowactor.errors import DeterminismViolation, InvalidInput, NotFound, QueryFailed
-from flowactor.fast_frozen import fast_frozen
 from flowactor.identity import StepKey, describe_key
 from flowactor.machine.call_identities import STABLE_KEYS
 from flowactor.machine.commands import (
@@ -64,11 +64,11 @@ from flowactor.workflow.engine.scheduler import RunInfo, Scheduler, StopReason
 from flowactor.workflow.guards import awaits, nondeterminism
 from flowactor.workflow.guards.endless_loops import turns_allowed
 from flowactor.workflow.guards.nondeterminism import warn_of_calls
-from flowactor.workflow.hooks import Invocation, await_in_hooks
 from flowactor.workflow.logs import logger
-from flowactor.workflow.promises import settle_promise
-from flowactor.workflow.step_calls import StepCall
-from flowactor.workflow.steps import AwaitedStep
+from flowactor.workflow.messaging.promises import settle_promise
+from flowactor.workflow.steps.calls import StepCall
+from flowactor.workflow.steps.definition import AwaitedStep
+from flowactor.workflow.steps.hooks import Invocation, await_in_hooks
 
 T = TypeVar("T")
 

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from attrs import evolve
 
-from flowactor.codec.context_envelope import without_context
+from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.identity import StepKey
 from flowactor.limits import MESSAGES_UNANSWERED_MAX
 from flowactor.machine.commands import Send

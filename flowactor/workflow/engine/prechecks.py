@@ -8,10 +8,11 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from flowactor.codec import payloads, records
-from flowactor.codec.payload_marks import Payload
+from flowactor.codec import records
+from flowactor.codec.json.typed_input import typed_input
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record
-from flowactor.codec.typed_input import typed_input
 from flowactor.errors import NotFound
 from flowactor.workflow.definition import WorkflowDefinition
 from flowactor.workflow.engine.run_updates import refusal_of

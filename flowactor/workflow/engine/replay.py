@@ -7,8 +7,8 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor._support.fast_frozen import fast_frozen
 from flowactor.errors import MalformedDataError
-from flowactor.fast_frozen import fast_frozen
 from flowactor.machine.commands import Command
 from flowactor.machine.events import RunEvent, RunStarted
 from flowactor.machine.history import Arrived, HistoryRecord

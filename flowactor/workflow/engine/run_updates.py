@@ -4,7 +4,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from typing import Any, Final
 
-from flowactor.codec import payloads, records
+from flowactor._support.lazy_annotations import read_signature
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import (
     AlreadyClosed,
     InvalidInput,
@@ -12,7 +14,6 @@ from flowactor.errors import (
     WorkflowCancelled,
     WorkflowMisuse,
 )
-from flowactor.lazy_annotations import read_signature
 from flowactor.machine.commands import AnswerUpdate, Command
 from flowactor.machine.events import UpdateReceived
 from flowactor.machine.failures import Failure

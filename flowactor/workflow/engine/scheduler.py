@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from flowactor.codec.context_envelope import NO_CONTEXT, Context
+from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
 from flowactor.errors import ReadOnlyViolation, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, TimerKey
 from flowactor.limits import (
@@ -51,7 +51,7 @@ from flowactor.workflow.engine.tasks import Parent, Task, Wait, Yielded, suspend
 from flowactor.workflow.guards import awaits
 from flowactor.workflow.guards.awaits import ForgottenAwaits
 from flowactor.workflow.guards.skipped_cleanup import inherit_cleanup, warn_if_cleanup
-from flowactor.workflow.hooks import Hook
+from flowactor.workflow.steps.hooks import Hook
 
 _COMMAND_BYTES: Final = 64
 """Estimated size of a command without its payload. The exact value does not matter, but all nodes

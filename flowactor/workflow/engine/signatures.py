@@ -6,11 +6,11 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final, Optional
 from weakref import WeakKeyDictionary
 
-from flowactor.codec import payloads
-from flowactor.codec.declared_classes import declare_hints_of
-from flowactor.codec.payload_types import TypeMismatch
+from flowactor._support.lazy_annotations import read_signature
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.declared_classes import declare_hints_of
+from flowactor.codec.payloads.types import TypeMismatch
 from flowactor.errors import ConfigurationError, InvalidInput
-from flowactor.lazy_annotations import read_signature
 from flowactor.limits import LEVEL
 from flowactor.workflow.engine.error_arguments import ErrorArgument, error_argument
 

@@ -6,7 +6,7 @@ from random import Random
 from types import coroutine
 from typing import Any, Protocol
 
-from flowactor.codec.context_envelope import NO_CONTEXT, Context
+from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
 from flowactor.identity import StepKey
 from flowactor.workflow.cancellation import CancelStatus
 from flowactor.workflow.engine.causes import Cause

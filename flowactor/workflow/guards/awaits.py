@@ -30,11 +30,11 @@ from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CORO_CREATED, getcoroutine
 from types import CoroutineType, FrameType
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar, cast
 
-from flowactor.codec.context_envelope import Context
+from flowactor._support.stack_frames import is_installed, is_library, is_user, top_package
+from flowactor.codec.payloads.context_envelope import Context
 from flowactor.errors import ForeignAwait, ReadOnlyViolation, WorkflowMisuse
 from flowactor.limits import LEVEL
 from flowactor.machine.level import EVERY_AWAIT_IS_CHECKED, INSTALLED_LINES, MISUSE_IS_EXPLAINED
-from flowactor.stack_frames import is_installed, is_library, is_user, top_package
 from flowactor.workflow.contexts import resuming_context
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.tracebacks import place_of

@@ -76,6 +76,6 @@ def _callee(steps: Sequence[dis.Instruction], names: Mapping[str, Any]) -> objec
 def _ignores_calls(function: Any) -> bool:
     """True for a step or a function of flowactor that does not await its arguments."""
     if type(function) is not FunctionType:
-        return type(function).__module__ == "flowactor.workflow.steps"
+        return type(function).__module__ == "flowactor.workflow.steps.definition"
     is_ours = str(function.__module__).startswith("flowactor.")
     return is_ours and function.__name__ not in ("gather", "race")

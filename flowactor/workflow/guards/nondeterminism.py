@@ -17,9 +17,9 @@ from dis import opmap
 from types import FrameType
 from typing import Any, Final
 
+from flowactor._support.stack_frames import is_library, is_user
 from flowactor.errors import DeterminismViolation
 from flowactor.limits import NOTICED_ACTIVATIONS, NOTICED_CALLS
-from flowactor.stack_frames import is_library, is_user
 from flowactor.workflow.engine.tracebacks import place_of
 from flowactor.workflow.logs import logger
 

@@ -21,11 +21,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from flowactor.codec import payloads
-from flowactor.codec.value_classes import watch_classes
+from flowactor._support.stack_frames import add_to_program
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.value_classes import watch_classes
 from flowactor.errors import InvalidInput
 from flowactor.machine.level import SETS_IN_ORDER, SETS_IN_WHOLE_PROGRAM
-from flowactor.stack_frames import add_to_program
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.guards.program_code import Program, functions_before_level_6, names_in
 

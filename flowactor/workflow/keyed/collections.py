@@ -7,7 +7,7 @@ from typing import Any, Final, Generic, TypeVar, overload
 
 from attrs import frozen
 
-from flowactor.codec import payloads
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.machine.level import TYPED_MAP_KEYS
 from flowactor.workflow.engine.context import ACTIVE

@@ -7,9 +7,9 @@ from typing import Any, ClassVar, Final, TypeVar, overload
 
 from attrs import field, frozen
 
+from flowactor._support.lazy_annotations import read_signature
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import ACTOR_VERSION
-from flowactor.lazy_annotations import read_signature
 from flowactor.limits import ACTOR_IDLE_SECONDS
 from flowactor.workflow.definition import (
     DEFINITION,
@@ -21,9 +21,9 @@ from flowactor.workflow.definition import (
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.keyed.collections import Log, Map
 from flowactor.workflow.keyed.key_types import annotations_in_init
+from flowactor.workflow.messaging.updates import update
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.scopes import Span, span_ns
-from flowactor.workflow.updates import update
 
 C = TypeVar("C", bound=type)
 

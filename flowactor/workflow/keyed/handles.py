@@ -9,8 +9,8 @@ from flowactor.machine.level import SELF_DELETION
 from flowactor.workflow.definition import HandlerKind
 from flowactor.workflow.engine.context import current, inside
 from flowactor.workflow.guards.awaits import must_await, refuse_await
-from flowactor.workflow.handles import call_handler, get_handle
 from flowactor.workflow.keyed.definition import actor_id, delete
+from flowactor.workflow.messaging.handles import call_handler, get_handle
 from flowactor.workflow.reminders import HANDLING, delete_actor
 
 A = TypeVar("A")

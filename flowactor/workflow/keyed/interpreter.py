@@ -26,7 +26,7 @@ from flowactor.workflow.keyed.collections import UnreadableState
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.message import MessageInterpreter
 from flowactor.workflow.keyed.rows import StateRows
-from flowactor.workflow.step_calls import StepCall
+from flowactor.workflow.steps.calls import StepCall
 
 
 class ActorInterpreter:

@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from flowactor.codec import payloads
-from flowactor.codec.class_changes import Names, doubt, match_names, names_of
-from flowactor.codec.descriptions import description_of
-from flowactor.codec.key_changes import changed_keys
+from flowactor.codec.changes.classes import Names, doubt, match_names, names_of
+from flowactor.codec.changes.descriptions import description_of
+from flowactor.codec.changes.keys import changed_keys
+from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, LAYOUT
 from flowactor.workflow.keyed.rows import StateRows

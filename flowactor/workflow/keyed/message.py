@@ -3,8 +3,9 @@
 from collections.abc import Mapping
 from typing import Any, get_args
 
-from flowactor.codec import payloads, records
-from flowactor.codec.context_envelope import context_of
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context_envelope import context_of
 from flowactor.errors import InvalidInput, ReadOnlyViolation
 from flowactor.identity import BUILT_IN_TYPES, actor_of
 from flowactor.limits import LEVEL
@@ -32,11 +33,11 @@ from flowactor.workflow.engine.interpreter import ActiveRun, Interpreter
 from flowactor.workflow.engine.outgoing import Sent
 from flowactor.workflow.engine.run_updates import refusal_of
 from flowactor.workflow.engine.scheduler import RunInfo, Scheduler
-from flowactor.workflow.handles import RunHandle
 from flowactor.workflow.keyed.definition import DELETE, ActorDefinition
 from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.keyed.state import ActorObject
 from flowactor.workflow.logs import logger
+from flowactor.workflow.messaging.handles import RunHandle
 from flowactor.workflow.reminders import HANDLING, Handling
 
 

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
-from flowactor.codec import payloads
-from flowactor.codec.payload_context import DESCRIBED_VALUES, blob_advice
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context import DESCRIBED_VALUES, blob_advice
 from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES
 from flowactor.limits import PAYLOAD_BYTES_MAX

@@ -6,9 +6,9 @@ from typing import Any, TypedDict
 from attrs import evolve, field, frozen
 
 from flowactor.codec import records
-from flowactor.codec.context_envelope import context_of, with_context, without_context
-from flowactor.codec.description_envelope import HEAD, split_description, without_descriptions
-from flowactor.codec.payload_context import DESCRIBED_VALUES
+from flowactor.codec.changes.envelope import HEAD, split_description, without_descriptions
+from flowactor.codec.payloads.context import DESCRIBED_VALUES
+from flowactor.codec.payloads.context_envelope import context_of, with_context, without_context
 from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES
 from flowactor.limits import REQUEST_NUMBER_MAX

@@ -4,7 +4,7 @@ from flowactor.errors import AlreadyClosed, NotFound
 from flowactor.machine.input_digests import digest_in_advance
 from flowactor.machine.messages.kinds import Admit, Postpone, Wanted
 from flowactor.workflow.engine.context import current
-from flowactor.workflow.messages import answer_to, send, sender
+from flowactor.workflow.messaging.messages import answer_to, send, sender
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.starting.calls import Call
 

@@ -19,11 +19,11 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
-from flowactor.codec import payloads
-from flowactor.codec.compact_form import comparable
-from flowactor.codec.context_envelope import without_context
-from flowactor.codec.new_fields import with_new_fields_unset
-from flowactor.codec.payload_types import is_fielded, is_model
+from flowactor.codec.changes.new_fields import with_new_fields_unset
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.compact_form import comparable
+from flowactor.codec.payloads.context_envelope import without_context
+from flowactor.codec.payloads.types import is_fielded, is_model
 from flowactor.errors import InvalidInput
 from flowactor.workflow.engine.signatures import Signature
 

@@ -8,7 +8,7 @@ from typing import Final, Literal, get_args
 
 from attrs import field, frozen
 
-from flowactor.codec.description_envelope import without_descriptions
+from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.errors import InvalidInput
 from flowactor.machine.level import ONE_CRON
 from flowactor.machine.retention.attributes import decode_attributes

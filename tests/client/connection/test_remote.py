@@ -9,13 +9,6 @@ import trio
 from flowactor.client.connection.connect import connect, dial_one_cluster
 from flowactor.client.connection.options import parse_addresses
 from flowactor.client.connection.remote import RemoteChannel
-from flowactor.cluster.protocol.requests import (
-    Answer,
-    ReadVariable,
-    Request,
-    SessionOpened,
-    VariableView,
-)
 from flowactor.errors import (
     CallerError,
     ConfigurationError,
@@ -28,6 +21,13 @@ from flowactor.limits import OPERATION_BYTES_MAX
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Done, Rejected
 from flowactor.machine.requests import RetryRun
+from flowactor.protocol.requests import (
+    Answer,
+    ReadVariable,
+    Request,
+    SessionOpened,
+    VariableView,
+)
 from flowactor.transport import Hello, MemoryTransport, dial_and_greet, greet
 
 

@@ -12,7 +12,6 @@ from flowactor.client.connection.request_sender import (
 )
 from flowactor.client.connection.session import ClientSession
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.cluster.protocol.requests import ReadVariable, VariableView
 from flowactor.errors import (
     AlreadyExists,
     DeadlineExceeded,
@@ -24,6 +23,7 @@ from flowactor.errors import (
 from flowactor.machine.replies import Done, Rejected, Written
 from flowactor.machine.requests import CancelRun
 from flowactor.placement.operations import RemoveNode
+from flowactor.protocol.requests import ReadVariable, VariableView
 
 CHANGE = CancelRun("w", "", "")
 READ = ReadVariable("v")

@@ -10,13 +10,13 @@ from flowactor.client.connection import request_sender
 from flowactor.cluster.api import admission
 from flowactor.cluster.api.client_connection import ClientConnection
 from flowactor.cluster.group.actor import GroupActor
-from flowactor.cluster.protocol.requests import Request
 from flowactor.codec.records import decode
 from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import CancelRun
 from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import NodeOverloaded
+from flowactor.protocol.requests import Request
 from tests.cluster.harness import cluster
 
 LARGE = bytes(LARGE_BYTES_MIN)

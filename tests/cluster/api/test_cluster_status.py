@@ -3,9 +3,9 @@
 import pytest
 
 import flowactor as fa
-from flowactor.cluster.protocol.requests import ListRuns, Request
 from flowactor.identity import SessionId
 from flowactor.placement.operations import AddMember, CreateGroup
+from flowactor.protocol.requests import ListRuns, Request
 from tests.cluster.harness import cluster
 
 

@@ -8,7 +8,6 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.group.actor import GroupActor
-from flowactor.cluster.protocol.peer_messages import Heartbeat
 from flowactor.codec.records import decode
 from flowactor.identity import GroupId
 from flowactor.limits import (
@@ -21,6 +20,7 @@ from flowactor.limits import (
 )
 from flowactor.placement import Topology
 from flowactor.placement.operations import AddMember, CreateGroup, MoveMember, RemoveNode
+from flowactor.protocol.peer_messages import Heartbeat
 from flowactor.transport import Outbox
 from tests.cluster.harness import OUTSIDE, Cluster, cluster
 

@@ -3,9 +3,9 @@
 import pytest
 from attrs import evolve
 
-from flowactor.cluster.protocol.peer_messages import SnapshotChunk, SnapshotOffer
 from flowactor.limits import RESEND_SECONDS, SNAPSHOT_PATIENCE_SECONDS, SNAPSHOT_PAUSE_SECONDS
 from flowactor.observability.events import SnapshotFailed, SnapshotReceived, SnapshotSent
+from flowactor.protocol.peer_messages import SnapshotChunk, SnapshotOffer
 from flowactor.raft import InstallSnapshot, SnapshotStaged
 from tests.cluster.transfers import INDEX, PACE, Follower, Leader, exchange
 

@@ -3,7 +3,6 @@
 import pytest
 
 from flowactor.cluster.peers.failure_detector import FailureDetector, monitored_nodes, quiet_ticks
-from flowactor.cluster.protocol.peer_messages import Heartbeat
 from flowactor.identity import NodeId
 from flowactor.limits import (
     BEAT_SECONDS,
@@ -14,6 +13,7 @@ from flowactor.limits import (
     SILENCE_SECONDS,
     TICK_SECONDS,
 )
+from flowactor.protocol.peer_messages import Heartbeat
 from flowactor.raft import Configuration, Role, Status
 
 OTHER = NodeId(2)

@@ -7,12 +7,12 @@ from hypothesis import strategies as st
 
 from flowactor.cluster.group.log_clock import LogClock
 from flowactor.cluster.peers.wall_clocks import WallClocks
-from flowactor.cluster.protocol.peer_messages import Heartbeat
 from flowactor.codec.records import encode
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import CLOCK_SECONDS, CLOCK_VALID_SECONDS, NANOSECONDS
 from flowactor.observability.events import ClocksDiffer, LogTimeLeapt, describe
 from flowactor.ports import Clock
+from flowactor.protocol.peer_messages import Heartbeat
 from flowactor.raft import Configuration
 
 NOON = 1_700_000_000 * NANOSECONDS

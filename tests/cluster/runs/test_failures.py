@@ -8,14 +8,14 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.api.client_connection import ClientConnection
-from flowactor.cluster.protocol.requests import Answer, Ended, Request, Response
-from flowactor.cluster.protocol.run_views import RunView, StepView
 from flowactor.codec import records
 from flowactor.identity import RunId
 from flowactor.limits import LEVEL
 from flowactor.machine import history
 from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import AttemptFailed, RunFailed
+from flowactor.protocol.requests import Answer, Ended, Request, Response
+from flowactor.protocol.run_views import RunView, StepView
 from flowactor.workflow import encode_failure, without_traceback
 from tests.cluster.harness import OUTSIDE, cluster
 

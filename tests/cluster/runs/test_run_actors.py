@@ -7,12 +7,12 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.cluster.attempts.steps import StepRunner
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.cluster.runs import run_actor as instance
 from flowactor.cluster.runs.code_session import QueryRequest
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_scheduler import RunScheduler
-from flowactor.cluster.runs.steps import StepRunner
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import slot_of

@@ -6,11 +6,11 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.requests import Request
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.limits import UPDATE_TURN_SECONDS
 from flowactor.machine.replies import Written
 from flowactor.machine.requests import WriteVariable
+from flowactor.protocol.requests import Request
 from tests.cluster.harness import Cluster, cluster
 
 APP = fa.App([])

@@ -10,7 +10,6 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.client.ranges import encode_conditions
-from flowactor.cluster.protocol.selection import Bound, Criteria, SelectRuns
 from flowactor.cluster.service.listing import check_selection
 from flowactor.codec import records
 from flowactor.machine import TABLES
@@ -20,6 +19,7 @@ from flowactor.machine.retention.attributes import encode_attributes
 from flowactor.machine.retention.index import phase_of
 from flowactor.machine.state import RunState
 from flowactor.ports import RowWrite
+from flowactor.protocol.selection import Bound, Criteria, SelectRuns
 from tests.cluster.service.test_listing import OLDER_TABLES, ask, opened, row_of, shorten, write
 
 SLOTS = RowWrite("slots", (0,), (1023, "served", 0, 0))

@@ -6,13 +6,13 @@ import pytest
 from attrs import frozen
 
 from flowactor.cluster.api.type_rights import check_has_rule
-from flowactor.cluster.protocol.requests import Body, ClusterRequest, GetResult
-from flowactor.cluster.protocol.validation import check_request_class
 from flowactor.cluster.service import runs
 from flowactor.cluster.service.context import check_complete, handler_table
 from flowactor.cluster.service.dispatch import HANDLERS
 from flowactor.limits import LEVEL
 from flowactor.machine.requests import CONTROLS
+from flowactor.protocol.requests import Body, ClusterRequest, GetResult
+from flowactor.protocol.validation import check_request_class
 from flowactor.security import Role
 
 
@@ -42,7 +42,7 @@ def test_a_request_needs_a_handler_and_a_handler_needs_a_request():
     """The error names the request and the place where something is missing."""
     with pytest.raises(AssertionError, match="no handler for AddNote: add one to here"):
         check_complete(HANDLERS, GROUP_REQUESTS | {AddNote}, "here")
-    with pytest.raises(AssertionError, match=r"handles AddNote, .* cluster/protocol/requests\.py"):
+    with pytest.raises(AssertionError, match=r"handles AddNote, .* protocol/requests\.py"):
         check_complete(HANDLERS | handler_table(add_note), GROUP_REQUESTS, "here")
 
 

@@ -13,9 +13,6 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.cluster.api.run_lists import select_everywhere
-from flowactor.cluster.protocol.requests import Request
-from flowactor.cluster.protocol.run_views import SelectedRuns
-from flowactor.cluster.protocol.selection import Criteria, ListPlace, SelectRuns
 from flowactor.cluster.service import cell_search, listing, queries
 from flowactor.cluster.service.listing import select_runs
 from flowactor.machine import TABLES
@@ -23,6 +20,9 @@ from flowactor.machine.retention.index import phase_of
 from flowactor.machine.rows.tables import run_values
 from flowactor.machine.state import RunState
 from flowactor.ports import RowWrite
+from flowactor.protocol.requests import Request
+from flowactor.protocol.run_views import SelectedRuns
+from flowactor.protocol.selection import Criteria, ListPlace, SelectRuns
 from flowactor.storage import DirectoryDisk, InlineWorker, StateStore
 from tests.cluster.harness import cluster
 

@@ -9,14 +9,14 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.api.statistics import statistics_everywhere
-from flowactor.cluster.protocol.requests import Request
-from flowactor.cluster.protocol.statistics import GetStatistics, RunStatistics, joined
 from flowactor.cluster.service import statistics
 from flowactor.cluster.service.statistics import check_period, compute_statistics
 from flowactor.machine import TABLES
 from flowactor.machine.failures import Failure
 from flowactor.machine.state import RunState
 from flowactor.ports import RowWrite
+from flowactor.protocol.requests import Request
+from flowactor.protocol.statistics import GetStatistics, RunStatistics, joined
 from tests.cluster.service.test_listing import opened, row_of, write
 
 ERRORS = ["builtins.ValueError", "a" * 23, "b" * 24, "é" * 100, "c" * 255, "d" * 256, "e" * 700]

@@ -18,8 +18,8 @@ from pydantic import BaseModel, ConfigDict, Field, JsonValue
 from pydantic.alias_generators import to_camel
 
 import flowactor as fa
-from flowactor.codec.api_json import from_api_json, to_api_json
-from flowactor.codec.payloads import encode_payload
+from flowactor.codec.json.api import from_api_json, to_api_json
+from flowactor.codec.payloads.api import encode_payload
 from flowactor.errors import UnencodableValue
 
 

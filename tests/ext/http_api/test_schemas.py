@@ -17,10 +17,10 @@ import pytest
 from hypothesis import Phase, assume, given, settings
 from pydantic import BaseModel, ConfigDict, Field
 
-from flowactor.codec.api_json import from_api_json, to_api_json
-from flowactor.codec.declared_classes import declare
-from flowactor.codec.payload_schema import Schemas
-from flowactor.codec.payloads import encode_exact, encode_payload
+from flowactor.codec.json.api import from_api_json, to_api_json
+from flowactor.codec.json.schema import Schemas
+from flowactor.codec.payloads.api import encode_exact, encode_payload
+from flowactor.codec.payloads.declared_classes import declare
 from flowactor.errors import InvalidInput, UnencodableValue
 from tests.codec import random_classes
 from tests.codec.money import Money

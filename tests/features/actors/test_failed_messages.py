@@ -8,7 +8,6 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.api.access import Access
-from flowactor.cluster.protocol.validation import readable_at
 from flowactor.identity import slot_of
 from flowactor.limits import LEVEL, PAGE_BYTES_MAX
 from flowactor.machine.commands import EndMessage
@@ -17,6 +16,7 @@ from flowactor.machine.level import RaiseLevel
 from flowactor.machine.replies import Done
 from flowactor.machine.requests import DiscardMessages, RedeliverMessages, SignalRun
 from flowactor.observability import ignore
+from flowactor.protocol.validation import readable_at
 from flowactor.security import Account, Role
 from tests.cluster.harness import cluster
 from tests.features.actors.test_code_changes import deploy

@@ -8,11 +8,10 @@ import trio
 
 import flowactor as fa
 from flowactor.backups.catalog import find_backup
-from flowactor.client.backups import make_backup
+from flowactor.client.backups.taking import make_backup
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.cluster.api.access import Access
 from flowactor.cluster.group.compaction import Compaction
-from flowactor.cluster.protocol import backups as protocol
 from flowactor.errors import StorageFull
 from flowactor.limits import (
     BACKUP_COPIES_MAX,
@@ -21,6 +20,7 @@ from flowactor.limits import (
     BACKUP_IDLE_SECONDS,
 )
 from flowactor.machine.level import BACKUPS
+from flowactor.protocol import backups as protocol
 from flowactor.security import Account, Role
 from flowactor.stores import MemoryStore
 from tests.cluster.harness import InlineDisk, SeededEntropy, cluster

@@ -4,15 +4,15 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.client import forks
-from flowactor.cluster.protocol.old_clients import serve_old_client
-from flowactor.cluster.protocol.requests import ExportHistory, Request
+from flowactor.client.forks import planning as forks
 from flowactor.identity import SessionId
 from flowactor.limits import LEVEL
+from flowactor.protocol.old_clients import serve_old_client
+from flowactor.protocol.requests import ExportHistory, Request
 from flowactor.stores import MemoryStore
 from flowactor.testing.replay import assert_replays
 from flowactor.transport import MemoryNetwork
-from flowactor.workflow import checkpoints
+from flowactor.workflow.steps import checkpoints
 from tests.backups.test_restore import new_node, restore
 from tests.cli.conftest import Commands
 from tests.cluster.harness import InlineDisk, cluster

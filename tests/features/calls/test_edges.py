@@ -6,11 +6,11 @@ import pytest
 
 import flowactor as fa
 from flowactor.cluster.api.access import Access
-from flowactor.cluster.protocol.calls import CallsView
-from flowactor.cluster.protocol.validation import readable_at
 from flowactor.limits import LEVEL
 from flowactor.machine.requests import UpdateRun
 from flowactor.observability import ignore
+from flowactor.protocol.calls import CallsView
+from flowactor.protocol.validation import readable_at
 from flowactor.security import Account as User
 from flowactor.security import Role
 from tests.cluster.harness import cluster

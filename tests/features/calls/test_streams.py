@@ -3,7 +3,7 @@
 import pytest
 
 import flowactor as fa
-from flowactor.codec.payloads import payload_to_json
+from flowactor.codec.payloads.api import payload_to_json
 from flowactor.machine.interaction import streams
 from flowactor.steps import reports
 from flowactor.testing.replay import assert_replays

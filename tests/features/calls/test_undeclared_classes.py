@@ -7,9 +7,10 @@ import cbor2
 import pytest
 
 import flowactor as fa
-from flowactor.client import typed_calls
+from flowactor.client.calls import typed as typed_calls
 from flowactor.cluster.api.access import Access
-from flowactor.codec import declared_classes, payloads
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads import declared_classes
 from flowactor.identity import DEBOUNCE_TYPE
 from flowactor.machine.failures import Failure
 from flowactor.security import Account, Role
@@ -50,7 +51,7 @@ def flowactor_app():
 def clients_in_another_process(monkeypatch):
     """The node does not learn which classes its clients send."""
     declared_classes._SENT.clear()
-    monkeypatch.setattr("flowactor.codec.payload_encoder.note_sent", lambda _: None)
+    monkeypatch.setattr("flowactor.codec.payloads.encoder.note_sent", lambda _: None)
 
 
 @pytest.mark.simulated(nodes=1)

@@ -9,11 +9,11 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.validation import checked_payload
-from flowactor.codec import context_envelope as envelope
-from flowactor.codec.payload_forms import first_form
+from flowactor.codec.payloads import context_envelope as envelope
+from flowactor.codec.payloads.forms import first_form
 from flowactor.limits import PAYLOAD_BYTES_MAX
 from flowactor.machine.level import CONTEXTS
+from flowactor.protocol.validation import checked_payload
 from flowactor.testing import assert_replays
 from flowactor.workflow import definition_of
 from tests.features.repair.test_levels import upgrade

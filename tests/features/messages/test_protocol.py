@@ -29,7 +29,7 @@ from flowactor.machine.messages.kinds import (
 from flowactor.machine.messages.operations import Deliver, Settle
 from flowactor.machine.migration.operations import ForgetSlots
 from flowactor.machine.requests import SignalRun
-from flowactor.simulation.checks.messages import MessagesChecker
+from flowactor.simulation.checks.features.messages import MessagesChecker
 from tests.machine.conftest import SECOND, Group
 from tests.machine.migration.migrating import ALL, Migration
 

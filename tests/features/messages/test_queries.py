@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.codec.payloads import decode_payload
+from flowactor.codec.payloads.api import decode_payload
 from flowactor.identity import slot_of
 from flowactor.machine.level import RUN_QUERIES
 from tests.features.messages.conftest import add_group

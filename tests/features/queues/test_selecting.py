@@ -4,8 +4,8 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.requests import Request
-from flowactor.cluster.protocol.selection import Criteria, SelectRuns
+from flowactor.protocol.requests import Request
+from flowactor.protocol.selection import Criteria, SelectRuns
 from tests.cluster.harness import cluster
 
 

@@ -4,10 +4,10 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.client.bulk_forks import BulkForks
+from flowactor.client.forks.bulk import BulkForks
 from flowactor.cluster.api.access import Access
-from flowactor.cluster.protocol.bulk import StartBulk
-from flowactor.cluster.protocol.selection import Criteria
+from flowactor.protocol.bulk import StartBulk
+from flowactor.protocol.selection import Criteria
 from flowactor.security import Account, Role
 from tests.features.repair.workflows import BROKEN, Fan, Line, Parent, Queue, counts
 

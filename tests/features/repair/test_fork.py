@@ -5,7 +5,7 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.client.forks import fork_request
+from flowactor.client.forks.planning import fork_request
 from tests.features.repair.workflows import (
     BROKEN,
     Careful,

@@ -7,7 +7,7 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.client.forks import fork_request
+from flowactor.client.forks.planning import fork_request
 from flowactor.limits import ATTRIBUTES_MAX
 from flowactor.machine import events
 from flowactor.machine.failures import Failure

@@ -7,15 +7,15 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.client import forks
 from flowactor.client.connection.request_sender import RequestSender
-from flowactor.cluster.protocol import old_clients
-from flowactor.cluster.protocol.requests import ExportHistory, Request
-from flowactor.cluster.protocol.validation import readable_at
+from flowactor.client.forks import planning as forks
 from flowactor.cluster.service import interaction, queries
 from flowactor.codec import records
 from flowactor.machine.level import FAITHFUL_FORKS
 from flowactor.machine.retention.old_answers import ANSWER_NS
+from flowactor.protocol import old_clients
+from flowactor.protocol.requests import ExportHistory, Request
+from flowactor.protocol.validation import readable_at
 from tests.cluster.harness import cluster
 from tests.features.messages.conftest import add_group
 from tests.features.repair.test_levels import upgrade

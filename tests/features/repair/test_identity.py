@@ -4,7 +4,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.client.start_policy import start_policy
+from flowactor.client.calls.start_policy import start_policy
 from flowactor.machine.requests import StartRun
 from tests.features.messages.conftest import add_group
 from tests.features.repair.workflows import BROKEN, Fan, Line, counts

@@ -11,12 +11,12 @@ import flowactor as fa
 from flowactor.client.exports import read_histories
 from flowactor.client.imports import ImportPlan
 from flowactor.cluster.api.access import Access
-from flowactor.cluster.protocol.validation import readable_at
 from flowactor.codec.records import encode
 from flowactor.errors import MalformedDataError
 from flowactor.identity import BUILT_IN_TYPES, slot_of
 from flowactor.limits import IMPORT_PATIENCE_SECONDS, LEVEL, OPERATION_BYTES_MAX
 from flowactor.machine.retention.attributes import Filing, Keep
+from flowactor.protocol.validation import readable_at
 from flowactor.security import Account, Role
 from tests.cluster.harness import cluster
 from tests.features.repair.workflows import (

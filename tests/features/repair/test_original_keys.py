@@ -6,11 +6,11 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.old_clients import _row
-from flowactor.cluster.protocol.validation import readable_at
 from flowactor.machine.events import Forked
 from flowactor.machine.history import Arrived
 from flowactor.machine.level import RESUMED_STEPS
+from flowactor.protocol.old_clients import _row
+from flowactor.protocol.validation import readable_at
 from tests.cluster.harness import cluster
 
 FAILING: set[str] = set()

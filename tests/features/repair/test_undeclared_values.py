@@ -9,9 +9,11 @@ import pytest
 from cbor2 import CBORTag
 
 import flowactor as fa
-from flowactor.client.forks import fork_request
+from flowactor.client.forks.planning import fork_request
 from flowactor.cluster.service.fork_values import refusals_in
-from flowactor.codec import declared_classes, payloads, records
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads import declared_classes
 from flowactor.machine.events import RunStarted
 from flowactor.machine.failures import Failure
 from flowactor.machine.history import Arrived

@@ -6,10 +6,10 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.requests import GetHistory
 from flowactor.cluster.user_code import inline
 from flowactor.codec.sealing import Sealer
 from flowactor.limits import PAGE_BYTES_MAX
+from flowactor.protocol.requests import GetHistory
 from flowactor.security import Role
 from flowactor.security.keys import Keys
 from tests.cluster.harness import cluster

@@ -10,10 +10,10 @@ import trio
 
 import flowactor as fa
 from flowactor.client.search import parse_terms
-from flowactor.cluster.protocol.bulk import StartBulk
-from flowactor.cluster.protocol.selection import SelectRuns
-from flowactor.cluster.protocol.validation import check_level
 from flowactor.identity import slot_of
+from flowactor.protocol.bulk import StartBulk
+from flowactor.protocol.selection import SelectRuns
+from flowactor.protocol.validation import check_level
 from flowactor.web.pages import actors, run_list
 from tests.cluster.harness import cluster
 from tests.features.search.workflows import Parcel, Shelf

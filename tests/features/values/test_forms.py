@@ -9,13 +9,22 @@ import pydantic
 import pytest
 
 import flowactor as fa
-from flowactor.cluster.protocol.validation import readable_at
-from flowactor.codec.compact_form import comparable, may_have_short_models, without_short_models
-from flowactor.codec.payload_context import COMPACT_VALUES, FAITHFUL_VALUES
-from flowactor.codec.payloads import decode_payload, encode_exact, encode_payload, payload_to_json
+from flowactor.codec.payloads.api import (
+    decode_payload,
+    encode_exact,
+    encode_payload,
+    payload_to_json,
+)
+from flowactor.codec.payloads.compact_form import (
+    comparable,
+    may_have_short_models,
+    without_short_models,
+)
+from flowactor.codec.payloads.context import COMPACT_VALUES, FAITHFUL_VALUES
 from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine import input_digests
 from flowactor.machine.machine import Machine
+from flowactor.protocol.validation import readable_at
 from flowactor.testing.replay import replay_histories
 from tests.cluster.harness import cluster
 

@@ -9,9 +9,9 @@ from datetime import date
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.workers import Beat, FromNode, Join, Nodes, Offer, Take
 from flowactor.codec import records
 from flowactor.limits import LEVEL
+from flowactor.protocol.workers import Beat, FromNode, Join, Nodes, Offer, Take
 from flowactor.transport import Hello, dial_and_greet, with_facts
 from flowactor.transport import message_batches as frames
 from tests.cluster.harness import OUTSIDE, Cluster, SeededEntropy, TrioClock, cluster

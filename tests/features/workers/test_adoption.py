@@ -5,8 +5,8 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.cluster.protocol.workers import Beat, Ended, Nodes, Offer, Raised
 from flowactor.identity import slot_of
+from flowactor.protocol.workers import Beat, Ended, Nodes, Offer, Raised
 from flowactor.worker import bodies
 from tests.cluster.harness import OUTSIDE
 from tests.features.messages.conftest import add_group
@@ -91,7 +91,7 @@ async def test_a_retry_does_not_wait_for_a_holder(sites, autojump_clock):
 
 async def test_a_reused_run_id_does_not_get_a_held_result(sites, autojump_clock, monkeypatch):
     """After a restore, the key of a held result may belong to a step with other arguments."""
-    monkeypatch.setattr("flowactor.cluster.runs.steps.idempotency_key", lambda *_: "reused")
+    monkeypatch.setattr("flowactor.cluster.attempts.steps.idempotency_key", lambda *_: "reused")
     async with sites() as site:
         await site.start("w")
         OUTSIDE.open("a")

@@ -8,10 +8,10 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.protocol.requests import DescribeRun, Request
-from flowactor.cluster.protocol.validation import readable_at
 from flowactor.identity import SessionId
 from flowactor.observability.events import WorkerJoined, WorkerLeft
+from flowactor.protocol.requests import DescribeRun, Request
+from flowactor.protocol.validation import readable_at
 from tests.cluster.harness import OUTSIDE
 from tests.features.workers import remote
 from tests.features.workers.remote import ENDED, app_of, job, nap, steps_of

@@ -8,9 +8,9 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.cluster.protocol.problems import problems_of_workers
-from flowactor.cluster.protocol.worker_views import LabelView, WorkerView, joined, summed_up
-from flowactor.cluster.runs.workers import WorkerPool
+from flowactor.cluster.workers.connected import WorkerPool
+from flowactor.protocol.problems import problems_of_workers
+from flowactor.protocol.worker_views import LabelView, WorkerView, joined, summed_up
 from tests.cli.conftest import Commands
 from tests.features.workers.remote import job
 from tests.web.conftest import Visitor

@@ -9,7 +9,9 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.cluster.protocol.workers import (
+from flowactor.limits import LEVEL
+from flowactor.machine.failures import Failure, Frame
+from flowactor.protocol.workers import (
     Beat,
     Ended,
     Join,
@@ -24,10 +26,8 @@ from flowactor.cluster.protocol.workers import (
     Take,
     Unknown,
 )
-from flowactor.limits import LEVEL
-from flowactor.machine.failures import Failure, Frame
 from flowactor.transport import Hello, dial_and_greet, with_facts
-from tests.codec.test_costly_input import MAP
+from tests.codec.payloads.test_costly_input import MAP
 from tests.features.workers.remote import JOIN_JSON, Parcel, numbers, ship
 
 PARCEL = Parcel(1.5, date(2030, 1, 2))

@@ -149,7 +149,7 @@ SPOKEN_TO = frozenset(
 
 RESULTS = (
     "flowactor.client",
-    "flowactor.cluster.protocol",
+    "flowactor.protocol",
     "flowactor.library",
     "flowactor.machine.events",
     "flowactor.machine.retention.attributes",

@@ -6,9 +6,9 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
-from flowactor.cluster.protocol import workers
-from flowactor.codec.payload_types import find_imported, type_name
+from flowactor.codec.payloads.types import find_imported, type_name
 from flowactor.codec.record_layouts import BY_CLASS, BY_TAG
+from flowactor.protocol import workers
 from flowactor.transport import Hello
 from tests.released.surface import describe
 

@@ -18,7 +18,7 @@ from flowactor.raft import (
     Status,
     WritePersisted,
 )
-from flowactor.simulation.checks.consensus import ConsensusChecker
+from flowactor.simulation.checks.consensus.safety import ConsensusChecker
 from flowactor.simulation.coverage import Coverage
 
 

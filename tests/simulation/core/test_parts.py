@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from flowactor.cluster.protocol.peer_messages import ReadAsk
 from flowactor.identity import GroupId
 from flowactor.ports import RowWrite
+from flowactor.protocol.peer_messages import ReadAsk
 from flowactor.raft import Entry, EntryKind, HardState, LoadEntries, LogWrite
 from flowactor.simulation.core.heap import SLOTS_NS, Heap
 from flowactor.simulation.core.network import CoreNetwork

@@ -9,7 +9,7 @@ from hypothesis import Phase, find, settings
 
 import flowactor as fa
 from flowactor.cli.commands.simulate_plan import SimulationPlan
-from flowactor.simulation.checks.workers import WorkersChecker
+from flowactor.simulation.checks.features.workers import WorkersChecker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import Crash, WorkerCrash, WorkerPartition, WorkerPause
 from flowactor.simulation.run import simulate

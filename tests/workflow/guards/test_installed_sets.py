@@ -75,7 +75,7 @@ FILES = {
     "shop/careless.py": """
         import asyncio, sys, time
         import flowactor as fa
-        from flowactor.stack_frames import is_user
+        from flowactor._support.stack_frames import is_user
 
         @fa.workflow
         class Careless:

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from flowactor.cluster.protocol.requests import Mutation
 from flowactor.machine.requests import SignalRun, StartRun, UpdateRun
+from flowactor.protocol.requests import Mutation
 from flowactor.testing.crashes.effects import Attempt, Effect
 from flowactor.testing.crashes.patching import Surround, observe, surround
 

@@ -66,7 +66,7 @@ def _effect(verb: str, given: Any) -> Effect | None:
 def _is_own_business() -> bool:
     for frame in callers():
         module = f"{frame.f_globals.get('__name__')}."
-        if module == "flowactor.workflow.step_calls.":
+        if module == "flowactor.workflow.steps.calls.":
             break
         if module.startswith(_OWN_BUSINESS) or frame.f_code.co_name == "_get_default_tempdir":
             return True

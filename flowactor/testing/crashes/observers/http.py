@@ -10,7 +10,7 @@ from typing import Any, Final
 from urllib.parse import unquote_plus, urlsplit
 
 from flowactor.testing.crashes.effects import Effect
-from flowactor.workflow.step_calls import current_step
+from flowactor.workflow.steps.calls import current_step
 
 _KEY_HEADER: Final = re.compile(r"idempoten|^(paypal|repeatability)-request-id$", re.IGNORECASE)
 _ID: Final = re.compile(r"(?!v\d+$)[\w.:%-]*\d[\w.:%-]*")

@@ -1,0 +1,1 @@
+"""Small helpers that know nothing about workflows, such as lazy imports and fork safety."""

@@ -1,0 +1,1 @@
+"""Takes backups, on request or on a schedule."""

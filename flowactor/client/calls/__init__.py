@@ -1,0 +1,1 @@
+"""Encodes the calls of a client, and waits for their results."""

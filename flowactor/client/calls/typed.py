@@ -1,0 +1,178 @@
+"""Converts ``ProcessOrder.run`` and its arguments to a name and an encoded payload.
+
+Arguments are encoded with the type hints of the function. A wrong argument is therefore rejected
+before anything is sent, with the path of the field.
+"""
+
+from collections.abc import Callable
+from typing import Any, TypeVarTuple, Unpack, overload
+
+from flowactor.codec.payloads import api as payloads
+from flowactor.errors import InvalidInput
+from flowactor.identity import NodeId, RunId, repeatable_run_id
+from flowactor.limits import LEVEL
+from flowactor.machine.failures import Failure
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.requests import StartRun
+from flowactor.machine.start_policy import StartPolicy
+from flowactor.ports import Entropy
+from flowactor.workflow import (
+    HandlerKind,
+    Stream,
+    attach_context,
+    definition_of,
+    encode_failure,
+    handler_of,
+)
+from flowactor.workflow.functions import Startable
+from flowactor.workflow.starting.calls import Call, RunOptions, check_options
+
+Ts = TypeVarTuple("Ts")
+
+
+@overload
+def call(
+    workflow: Startable[*Ts, Any],
+    /,
+    *args: *Ts,
+    **options: Unpack[RunOptions],
+) -> Call: ...
+@overload
+def call(
+    workflow: type[object] | str,
+    /,
+    *args: object,
+    **options: Unpack[RunOptions],
+) -> Call: ...
+def call(  # type: ignore[misc]  # mypy compares *Ts with *Any
+    workflow: Any,
+    /,
+    *args: Any,
+    **options: Unpack[RunOptions],
+) -> Call:
+    """Bundle a workflow with its arguments, to be started later:
+    ``fa.call(ProcessOrder.run, order)``.
+
+    Raises:
+        InvalidInput: it is not a workflow, or does not accept the arguments.
+    """
+    check_options("call", options, RunOptions.__annotations__)
+    return workflow_call(workflow, args).with_options(options)
+
+
+def new_run_id(given: Call, workflow_id: str, entropy: Entropy) -> RunId:
+    """The id of the run that a start of this call creates."""
+    if given.start_key:
+        return repeatable_run_id(workflow_id, given.start_key)
+    return RunId(entropy.token_hex(16))
+
+
+def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | None:
+    """The request for the option ``start``.
+
+    Raises:
+        InvalidInput: it was not made by ``call``.
+    """
+    if given is None:
+        return None
+    if not isinstance(given, Call):
+        raise InvalidInput(f"start is {given!r:.80}: write start=fa.call(Workflow.run, arguments)")
+    return StartRun(
+        workflow_id,
+        new_run_id(given, workflow_id, entropy),
+        given.name,
+        given.version,
+        attach_context(given.arguments),
+        NodeId(0),
+        given.timeout_ns,
+        filing=given.filing,
+        policy=StartPolicy(place=given.place) if given.place else None,
+    )
+
+
+def call_to_start(workflow: Any, args: tuple[Any, ...]) -> Call:
+    """Like ``workflow_call``, but also accepts the result of ``call``."""
+    if not isinstance(workflow, Call):
+        return workflow_call(workflow, args)
+    if args:
+        raise InvalidInput(
+            f"the call of {workflow.name} already has its arguments: pass all of them to fa.call"
+        )
+    return workflow.in_current_context()
+
+
+def workflow_call(workflow: Callable[..., Any] | type | str, args: tuple[Any, ...]) -> Call:
+    """Encode the start of a workflow, given as a class, its ``run``, or the name of its type.
+
+    Raises:
+        InvalidInput: it is not a workflow, or does not accept the arguments.
+    """
+    if isinstance(workflow, str):
+        return _untyped(workflow, args, f"arguments of {workflow}")
+    definition = definition_of(workflow)
+    signature = definition.run
+    arguments = attach_context(payloads.for_request(signature.encode, args, {}))
+    return Call(definition.name, arguments, signature.returns, definition.version)
+
+
+def handler_call(
+    kind: HandlerKind, handler: Callable[..., Any] | str, args: tuple[Any, ...]
+) -> Call:
+    """Encode the call of a signal handler or query, given as a method or by name.
+
+    Raises:
+        InvalidInput: it is not a handler of this kind, or does not accept the arguments.
+    """
+    if isinstance(handler, str):
+        return _untyped(handler, args, f"arguments of {kind.value} {handler}")
+    found = handler_of(handler, kind)
+    arguments = attach_context(payloads.for_request(found.signature.encode, args, {}))
+    return Call(found.name, arguments, found.signature.returns)
+
+
+def rejection(error: object) -> Failure:
+    """Encode the error with which a promise is rejected.
+
+    Raises:
+        InvalidInput: it is not an exception.
+    """
+    if not isinstance(error, Exception):
+        raise InvalidInput(
+            f"reject takes an exception, such as ValueError('no'), not {error!r:.80}"
+        )
+    return payloads.for_request(encode_failure, error, (), LEVEL)
+
+
+def decoder_of(stream: object) -> Callable[[bytes], Any]:
+    """The function that reads the values of a stream.
+
+    Raises:
+        InvalidInput: it is not a stream.
+    """
+    if not isinstance(stream, Stream):
+        raise InvalidInput(f"{stream!r:.80} is not a stream: pass fa.Stream(name, type)")
+    hint, where = stream.type, f"value of stream {stream.name}"
+    return lambda data: payloads.decode_payload(data, hint, where)
+
+
+def status_name(status: object) -> str:
+    """The stored name of a status.
+
+    Raises:
+        InvalidInput: it is something else, such as its text.
+    """
+    if not isinstance(status, RunStatus):
+        known = ", ".join(f"fa.RunStatus.{each.name}" for each in RunStatus)
+        raise InvalidInput(f"status is {status!r}, it must be one of {known}")
+    return status.value
+
+
+def workflow_name(workflow: Callable[..., Any] | type | str) -> str:
+    """The name of a workflow type."""
+    return workflow if isinstance(workflow, str) else definition_of(workflow).name
+
+
+def _untyped(name: str, args: tuple[Any, ...], where: str) -> Call:
+    """Encode a call by name. The types are unknown here, so the node checks the arguments."""
+    arguments = payloads.for_request(payloads.encode_exact, list(args), Any, where)
+    return Call(name, attach_context(arguments), Any)

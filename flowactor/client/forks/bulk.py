@@ -1,0 +1,161 @@
+"""The forks of a bulk operation. A selected child is forked before its parent.
+
+The fork of a parent starts a child again from the beginning unless the child's workflow id has a
+run that is open or has completed. The order of the selection cannot ensure that: runs are handled
+50 at a time, and groups have clocks of their own.
+
+A child that lies after the fork point of a selected parent is not forked. The parent's fork starts
+it again, for example after it has repeated a payment that a saga refunded.
+"""
+
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+from attrs import evolve
+
+from flowactor.client.connection.request_sender import RequestSender, expect
+from flowactor.client.forks.planning import check_forkable, children_after, fork_request
+from flowactor.client.handle import WorkflowHandle, read_origin
+from flowactor.errors import (
+    DeadlineExceeded,
+    FlowactorError,
+    InvalidInput,
+    NotFound,
+    Refused,
+    Unavailable,
+)
+from flowactor.identity import ACTOR_VERSION, RunId, SessionId
+from flowactor.limits import PAGE_ITEMS_MAX
+from flowactor.machine.commands import Send
+from flowactor.machine.messages.kinds import StartChild, id_of_message
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.requests import ForkRun
+from flowactor.protocol.bulk import BULK_SESSION, StartBulk
+from flowactor.protocol.requests import Request
+from flowactor.protocol.run_views import RunView, SelectedRuns
+from flowactor.protocol.selection import SelectRuns
+
+
+class BulkForks:
+    """Plans the forks of one operation. The fork of a run always has the same run id, so it starts
+    once, however often it is sent. ``now_ns`` is the log time at which its step was called.
+    """
+
+    def __init__(self, bulk: StartBulk, sender: RequestSender, now_ns: int) -> None:
+        self._bulk: Final = bulk
+        self._sender: Final = sender
+        self._now_ns: Final = now_ns
+        self._restarts: Final[dict[RunId, set[str]]] = {}
+        self._reading: Final = trio.Lock()
+
+    async def prepare(
+        self, workflow_id: str, run_id: str, above: tuple[str, ...] = ()
+    ) -> ForkRun | None:
+        """Fork the selected children that the run's fork needs, and return the request for the run
+        itself. None if something else has replaced the run, or will start it again. ``above`` has
+        the workflow ids of its ancestors: a run may have failed because it gave a child such an
+        id, or its own.
+
+        Raises:
+            FlowactorError: the run cannot be forked, or such a child would begin again.
+        """
+        run: WorkflowHandle[Any] = WorkflowHandle(self._sender, workflow_id, run_id, Any)
+        view, new_id = await run.describe(), self._id_of_fork(run_id)
+        if view.repair.replaced_by not in ("", new_id):
+            return None
+        check_forkable(view)
+        if not (above or view.repair.replaced_by) and await self._is_restarted(view):
+            return None
+        bulk, (origin, answers) = self._bulk, await read_origin(self._sender, workflow_id, run_id)
+        ids = (workflow_id, new_id)
+        fork = fork_request(origin, bulk.name, *ids, bulk.version, view.filing, answers)
+        if view.repair.replaced_by:
+            return fork  # an earlier attempt has sent it
+        above = (*above, workflow_id)
+        for child_id in _awaited_children(fork):
+            try:
+                if child_id not in above:
+                    await self._fork_child(child_id, above)
+            except (Unavailable, DeadlineExceeded):
+                raise
+            except FlowactorError as error:
+                raise Refused(f"its child {child_id} would begin again: {error}") from None
+        return fork
+
+    def _id_of_fork(self, run_id: str) -> RunId:
+        return id_of_message(self._bulk.run_id, ((), run_id, 0))
+
+    async def _is_restarted(self, run: RunView) -> bool:
+        """True if the fork of a selected ancestor does the work of this run again."""
+        seen = {run.workflow_id}
+        while run.family.parent and run.family.parent not in seen:
+            seen.add(run.family.parent)
+            try:
+                parent = await self._before_fork(run.family.parent)
+                if parent.version == ACTOR_VERSION:
+                    return False
+                if run.workflow_id in await self._restarted_by(parent):
+                    return True
+            except NotFound:
+                return False  # it was deleted
+            except InvalidInput as error:
+                raise Refused(f"it belongs to {run.family.parent}: {error}") from None
+            run = parent
+        return False
+
+    async def _before_fork(self, workflow_id: str) -> RunView:
+        """The current run of an id, or its origin if this operation has just forked it."""
+        run = await WorkflowHandle[Any](self._sender, workflow_id, "", Any).describe()
+        origin = run.repair.forked_from
+        if origin is None or run.run_id != self._id_of_fork(origin.run_id):
+            return run
+        return await WorkflowHandle[Any](self._sender, workflow_id, origin.run_id, Any).describe()
+
+    async def _restarted_by(self, parent: RunView) -> set[str]:
+        """The children after its fork point, if it is selected. Siblings share one export."""
+        if parent.status.is_open or (parent.status is RunStatus.COMPLETED and not self._bulk.name):
+            return set()
+        async with self._reading:
+            if parent.run_id not in self._restarts:
+                found: set[str] = set()
+                run = WorkflowHandle[Any](self._sender, parent.workflow_id, parent.run_id, Any)
+                if await self._is_selected(parent):
+                    with suppress(NotFound):  # it has not called that step
+                        found = children_after(await run.export(), self._bulk.name)
+                self._restarts[parent.run_id] = found
+            return self._restarts[parent.run_id]
+
+    async def _fork_child(self, workflow_id: str, above: tuple[str, ...]) -> None:
+        try:
+            child = await WorkflowHandle[Any](self._sender, workflow_id, "", Any).describe()
+        except NotFound:
+            return
+        if child.status.is_open or child.status is RunStatus.COMPLETED:
+            return
+        origin = child.repair.forked_from
+        if origin is not None and child.run_id == self._id_of_fork(origin.run_id):
+            raise Refused(f"the fork of that child has ended as {child.status.value}")
+        is_selected = await self._is_selected(child)
+        if is_selected and (fork := await self.prepare(workflow_id, child.run_id, above)):
+            # Its sequence in the session of the operation is not known here.
+            session = SessionId(BULK_SESSION + fork.run_id)
+            await self._sender.send_as_it_is(
+                Request(0, 0, session, 1, 0, fork, opened_ns=self._now_ns)
+            )
+
+    async def _is_selected(self, run: RunView) -> bool:
+        criteria = self._bulk.criteria
+        if not run.workflow_id.startswith(criteria.id_prefix):
+            return False
+        # In the order of ids, the runs of this one come before all that only begin with it.
+        body = SelectRuns(evolve(criteria, id_prefix=run.workflow_id), PAGE_ITEMS_MAX, 0)
+        page = expect(await self._sender.send_read(body, 0), SelectedRuns)
+        return any(found.run_id == run.run_id for found in page.runs)
+
+
+def _awaited_children(fork: ForkRun) -> list[str]:
+    """The workflow ids of the children whose start the fork repeats."""
+    again = dict(fork.plan.again)
+    sends = (command for command in fork.plan.commands if isinstance(command, Send))
+    return [s.target for s in sends if s.key in again and isinstance(s.message, StartChild)]

@@ -1,0 +1,84 @@
+"""What a fork inherits for the steps that it resumes, so that they do not repeat their effects:
+their checkpoints, and their original keys.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from attrs import evolve
+
+from flowactor.client.forks.compensations import Compensations
+from flowactor.client.forks.effects import ForkPoint
+from flowactor.identity import StepKey
+from flowactor.machine.call_identities import key_prefix_of
+from flowactor.machine.commands import CancelStep, ScheduleStep
+from flowactor.machine.events import Forked, RunStarted, StepCompleted, StepEnded
+from flowactor.machine.forks.plan import ForkPlan
+from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
+from flowactor.machine.interaction.checkpoints import digest_of_arguments
+from flowactor.machine.level import RESUMED_STEPS
+from flowactor.workflow import Activated
+
+
+def inherited_checkpoints(
+    origin: Sequence[HistoryRecord], history: Sequence[Activated], point: ForkPoint, plan: ForkPlan
+) -> tuple[Checkpoint, ...]:
+    """The checkpoints of the steps that the origin did not complete and the fork resumes.
+
+    A step starts from scratch if it has completed, if a saga has compensated it, or if it was
+    called after the fork point. Checkpoints that the origin inherited for a step that it has not
+    called yet are passed on.
+    """
+    recorded = [row for row in origin if isinstance(row, Checkpoint)]
+    if not recorded:
+        return ()
+    steps = {row.step for row in recorded} - _not_resumed(origin, history, point, plan)
+    digests = {
+        each.step: digest_of_arguments(each) for each in _calls(history) if each.step in steps
+    }
+    inherited = []
+    for row in recorded:
+        digest = digests.get(row.step, row.arguments)
+        if row.step in steps and row.arguments in (b"", digest):
+            inherited.append(evolve(row, attempt=0, previous=0, arguments=digest))
+    return tuple(inherited)
+
+
+def with_resumed_steps(
+    origin: Sequence[HistoryRecord], history: Sequence[Activated], point: ForkPoint, plan: ForkPlan
+) -> ForkPlan:
+    """Fill in ``Forked.resumed``. If the origin is itself a fork, its own entries are passed on."""
+    first, origin_id = plan.events[0], plan.origin.run_id
+    if not isinstance(first, RunStarted) or first.level < RESUMED_STEPS:
+        return plan
+    first_runs = {
+        call.step: key_prefix_of(origin_id, first.level, call) for call in _calls(history)
+    }
+    for row in origin:
+        match row:
+            case Arrived(event=Forked() as earlier) if earlier.run_id == origin_id:
+                first_runs.update(earlier.resumed)
+            case _:
+                pass
+    dropped = _not_resumed(origin, history, point, plan)
+    resumed = tuple((step, run_id) for step, run_id in first_runs.items() if step not in dropped)
+    inbox = (evolve(e, resumed=resumed) if isinstance(e, Forked) else e for e in plan.inbox)
+    return evolve(plan, inbox=tuple(inbox))
+
+
+def _not_resumed(
+    origin: Sequence[HistoryRecord], history: Sequence[Activated], point: ForkPoint, plan: ForkPlan
+) -> set[StepKey]:
+    """The steps that the fork does not run, or runs from scratch."""
+    arrived = (row.event for row in origin if isinstance(row, Arrived))
+    events = [*arrived, *(event for activated in history for event in activated.events)]
+    dropped = Compensations(history).undone()
+    dropped.update(event.step for event in events if isinstance(event, StepCompleted))
+    dropped.update(event.step for event in plan.events if isinstance(event, StepEnded))
+    dropped.update(each.step for each in plan.commands if isinstance(each, CancelStep))
+    dropped.update(call.step for call in _calls(history[point.position + point.repeats :]))
+    return dropped
+
+
+def _calls(history: Iterable[Activated]) -> list[ScheduleStep]:
+    commands = (command for activated in history for command in activated.commands)
+    return [command for command in commands if isinstance(command, ScheduleStep)]

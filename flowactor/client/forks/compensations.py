@@ -1,0 +1,294 @@
+"""Finds the steps that a run's sagas have compensated, so that a fork can execute them again.
+
+From level 6 on, a history records when a saga starts and finishes compensating, and
+``Compensations`` reads these undo marks. Older histories have no such marks, so
+``OldCompensations`` infers from the source line of each call what may have been compensated.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Final, NamedTuple
+
+from flowactor.client.forks.effects import Effect, ForkPoint, effects_in, issued_in
+from flowactor.errors import InvalidInput
+from flowactor.identity import StepKey, describe_key
+from flowactor.machine.commands import (
+    ArmTimer,
+    CancelStep,
+    CancelTimer,
+    Command,
+    MarkUndo,
+    ScheduleStep,
+    Send,
+)
+from flowactor.machine.events import ReplyReceived, RunEvent, StepCompleted, StepEnded
+from flowactor.machine.messages.kinds import Wanted
+from flowactor.workflow import Activated
+
+_NAMES_MAX: Final = 5
+
+
+class _Saga(NamedTuple):
+    """A saga that has compensated. The numbers are positions of activations.
+
+    Attributes:
+        first: the activation that issued the first command that may have been compensated.
+        failed, finished: the activations in which compensation began and ended.
+    """
+
+    mark: MarkUndo
+    first: int
+    failed: int
+    finished: int
+
+    def contains(self, key: StepKey) -> bool:
+        """True if the key belongs to the saga's task, or to a branch that began in its block."""
+        path, depth = key[0], len(self.mark.scope)
+        is_older = len(path) > depth and path[depth] < self.mark.spawned
+        return path[:depth] == self.mark.scope and not is_older
+
+
+class Compensations:
+    """The sagas of one history that have compensated, in the order they started to do so."""
+
+    def __init__(self, history: Sequence[Activated]) -> None:
+        self._sagas: Final[list[_Saga]] = []
+        self._completed: Final = {
+            event.step for one in history for event in one.events if type(event) is StepCompleted
+        }
+        issued = issued_in(history)
+        self._effects: Final = effects_in(issued)
+        marks = [
+            (position, command)
+            for position, activated in enumerate(history)
+            for command in activated.commands
+            if isinstance(command, MarkUndo)
+        ]
+        unfinished: dict[tuple[int, ...], list[int]] = {}
+        for position, mark in marks:
+            indexes = unfinished.setdefault(mark.scope, [])
+            if not mark.is_finished:
+                first = issued[mark.first][0] if 0 <= mark.first < len(issued) else position
+                indexes.append(len(self._sagas))
+                self._sagas.append(_Saga(mark, min(first, position), position, len(history)))
+            elif indexes:
+                index = indexes.pop()
+                self._sagas[index] = self._sagas[index]._replace(finished=position)
+
+    def passed_through(self, errors: Collection[tuple[str, str]]) -> int | None:
+        """The last activation in which one of these errors made a saga compensate."""
+        return max((saga.failed for saga in self._sagas if saga.mark.error in errors), default=None)
+
+    def restart(self, kept: int, failed: int) -> tuple[int, tuple[StepKey, ...]] | None:
+        """Where a fork must start instead of keeping ``kept`` activations.
+
+        A saga is relevant if it had not finished compensating when the run's failure arrived in
+        activation ``failed``. A saga whose error the code had already handled is left alone.
+
+        Returns:
+            None if no saga is relevant. Otherwise the activation that called the first compensated
+            step, and a tuple of step keys. If other branches also had side effects in that
+            activation, it must be kept, and the keys name the steps in it that must run again.
+
+        Raises:
+            InvalidInput: that point is unknown, or uncompensated work would be repeated.
+        """
+        undone = [saga for saga in self._sagas if saga.first <= failed <= saga.finished]
+        if not undone:
+            return None
+        first = min(kept, *(saga.first for saga in undone))
+        for saga in reversed(self._sagas):  # compensations after the fork point are not kept
+            if saga.failed >= first:
+                first = min(first, saga.first)
+                undone.append(saga)
+        for saga in undone:
+            self._check_explained(saga)
+        last = max(failed, *(saga.finished for saga in undone))
+        own: list[Effect] = []
+        others: list[Effect] = []
+        for effect in self._effects:
+            if first <= effect.position <= last:
+                if self._is_own(effect, undone):
+                    own.append(effect)
+                elif not effect.is_step or effect.key in self._completed:
+                    others.append(effect)
+        if not others:
+            return first, ()
+        called = [effect for effect in own if effect.position == first]
+        can_keep = bool(called) and all(effect.is_step for effect in called)
+        if repeated := [effect for effect in others if effect.position > first or not can_keep]:
+            raise InvalidInput(
+                "a saga has compensated its steps, but a fork from before them would also repeat"
+                f" {describe_key(repeated[0].key)} in another branch, which was not compensated."
+                " Choose the fork point yourself with before="
+            )
+        return first, tuple(effect.key for effect in called)
+
+    def kept_at(self, point: ForkPoint) -> StepKey | None:
+        """The first call that a fork at ``point`` keeps while dropping its saga's compensations."""
+        forgotten = [saga for saga in self._sagas if not point.reaches(saga.failed)]
+        kept = (
+            effect.key
+            for effect in self._effects
+            for saga in forgotten
+            if point.keeps(effect)
+            and saga.contains(effect.key)
+            and effect.number >= saga.mark.first
+        )
+        return next(kept, None)
+
+    def undone(self) -> set[StepKey]:
+        """The calls that a saga may have compensated."""
+        return {
+            effect.key
+            for effect in self._effects
+            for saga in self._sagas
+            if saga.contains(effect.key)
+            and effect.number >= saga.mark.first
+            and effect.position < saga.failed
+        }
+
+    @staticmethod
+    def _is_own(effect: Effect, sagas: Sequence[_Saga]) -> bool:
+        """True if the effect is inside or after a saga, False if it is in a parallel branch."""
+        path = effect.key[0]
+        return effect.is_in_handler or any(
+            (saga.contains(effect.key) and effect.number >= saga.mark.first)
+            or (path == saga.mark.scope[: len(path)] and effect.position >= saga.finished)
+            for saga in sagas
+        )
+
+    def _check_explained(self, saga: _Saga) -> None:
+        """Raise if an ``on_failure`` may have compensated a step from before the saga's block."""
+        mark = saga.mark
+        if mark.unexplained is None:
+            return
+        earlier = [effect for effect in self._effects if effect.number < mark.first]
+        inside = (e for e in self._effects if mark.first <= e.number < mark.unexplained)
+        related = [e for e in earlier if _are_nested(e.key[0], mark.scope)]
+        if related and not any(saga.contains(effect.key) for effect in inside):
+            raise InvalidInput(
+                "a saga has compensated, and on_failure came before any step of its block. So it"
+                f" is not known whether {describe_key(related[-1].key)} was compensated. Pass the"
+                " first compensated step as before="
+            )
+
+
+def _are_nested(one: tuple[int, ...], other: tuple[int, ...]) -> bool:
+    """True if two tasks are the same, or one is a branch of the other."""
+    return one[: len(other)] == other[: len(one)]
+
+
+class _CallSite(NamedTuple):
+    """The task, the function and the line of a call."""
+
+    path: tuple[int, ...]
+    function: str
+    line: int
+
+    def is_above(self, other: "_CallSite") -> bool:
+        return self.function == other.function and self.line < other.line
+
+
+class OldCompensations:
+    """The calls that may have been compensations, in a history from before level 6.
+
+    Such a history has no undo marks, but it has the source line of each call. A compensation is
+    called from the ``async with`` line of its saga or from another function. A call can therefore
+    only be ruled out if it is further down in the function that received the error, which places
+    it in an ``except`` or ``finally`` block.
+
+    Args:
+        failed: the activation that received the run's error or its cancellation.
+        cause: the event with that error, if there is one.
+    """
+
+    def __init__(self, history: Sequence[Activated], failed: int, cause: RunEvent | None) -> None:
+        given = (event for activated in history for event in activated.events)
+        completed = {event.step for event in given if isinstance(event, StepCompleted)}
+        issued = issued_in(history)
+        calls = [each for each in effects_in(issued) if not each.is_in_handler]
+        waits = list(_interrupted(issued, failed, cause))
+        self._failed: Final = failed
+        self._earlier: Final = [each for each in calls if each.position < failed]
+        self._suspects: Final = [
+            each
+            for each in calls
+            if each.position >= failed
+            and (each.key in completed if each.is_step else not _is_automatic(each.command))
+            and not any(at.path == each.key[0] and at.is_above(_site_of(each)) for at in waits)
+        ]
+
+    def check(self, point: ForkPoint) -> None:
+        """Raise ``InvalidInput`` if a fork at ``point`` keeps a possibly compensated call."""
+        kept = [each for each in self._earlier if point.keeps(each)]
+        if not (kept and self._suspects):
+            return
+        likely = self._in_blocks(kept) or kept
+        raise InvalidInput(
+            f"the run called {_names(self._suspects)} after its error or cancellation, which may"
+            f" have compensated {_names(likely)}"
+            f"{'' if likely[0] is kept[0] else ' or an earlier call'}. Its history is from before"
+            " level 6 and does not record that. Pass the first compensated step as before=, or"
+            " before='@failure' if nothing was compensated"
+        )
+
+    def kept_at(self, point: ForkPoint) -> StepKey | None:
+        """The first call that a fork at ``point`` keeps although it may have been compensated."""
+        if not self._suspects or point.reaches(self._failed):
+            return None
+        likely = self._in_blocks(self._earlier) or self._earlier
+        return next((each.key for each in likely if point.keeps(each)), None)
+
+    def _in_blocks(self, calls: Iterable[Effect]) -> list[Effect]:
+        """The calls below a suspect's line. For a compensation, that is the ``async with`` line."""
+        starts = {_parse_site((), each.command.site) for each in self._suspects}
+        return [each for each in calls if any(at.is_above(_site_of(each)) for at in starts)]
+
+
+def _interrupted(
+    issued: Sequence[tuple[int, Command]], failed: int, cause: RunEvent | None
+) -> Iterator[_CallSite]:
+    """The lines at which tasks are known to have waited when the error reached them."""
+    ended = [command for position, command in issued if position == failed]
+    steps = {command.step for command in ended if isinstance(command, CancelStep)}
+    timers = {command.timer for command in ended if isinstance(command, CancelTimer)}
+    if isinstance(cause, StepEnded):
+        steps.add(cause.step)
+    reply = cause.key if isinstance(cause, ReplyReceived) else None
+    for position, command in issued:
+        match command:
+            case ScheduleStep(step=key) if key in steps:
+                yield _parse_site(key[0], command.site)
+            case ArmTimer(timer=key) if key in timers and key[1] != "deadline":
+                yield _parse_site(key[0], command.site)
+            # The result of ``start_child`` may be awaited elsewhere, for example in a saga.
+            case Send(key=key, wanted=Wanted.REFUSAL) if key == reply:
+                yield _parse_site(key[0], command.site)
+            case Send(key=key) if position == failed and _is_automatic(command):
+                yield _parse_site(key[0], command.site)
+            case _:
+                pass
+
+
+def _is_automatic(command: Command) -> bool:
+    """True for the cancellation of a child that the code has stopped waiting for."""
+    return isinstance(command, Send) and command.wanted is Wanted.NONE
+
+
+def _parse_site(path: tuple[int, ...], site: str) -> _CallSite:
+    function, _, line = site.rpartition(":")
+    return _CallSite(path, function, int(line) if line.isdecimal() else 0)
+
+
+def _site_of(effect: Effect) -> _CallSite:
+    return _parse_site(effect.key[0], effect.command.site)
+
+
+def _names(calls: Sequence[Effect]) -> str:
+    """List the first few calls as ``before=`` accepts them. A bare name means the last call."""
+    names = (
+        describe_key(each.key) + ("#0" if each.is_step and not each.key[2] else "")
+        for each in calls
+    )
+    return ", ".join(islice(names, _NAMES_MAX)) + (" and more" if len(calls) > _NAMES_MAX else "")

@@ -1,0 +1,516 @@
+"""Plans a fork from the history of the original run, its origin.
+
+``fork_point`` chooses where the fork leaves that history, and ``fork_request`` builds the request.
+The fork keeps the activations before that point. Anything the code is waiting for at that point
+keeps its later outcome if it succeeded, and is started again otherwise.
+"""
+
+import logging
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+from attrs import evolve
+
+from flowactor.client.exports import ExportedHistory
+from flowactor.client.forks.checkpoints import inherited_checkpoints, with_resumed_steps
+from flowactor.client.forks.compensations import Compensations, OldCompensations
+from flowactor.client.forks.effects import ForkPoint, check_repeats
+from flowactor.codec.records import encode
+from flowactor.errors import AlreadyExists, InvalidInput, NotFound
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, TimerKey, describe_key
+from flowactor.limits import FORK_BYTES_MAX
+from flowactor.machine import commands, events
+from flowactor.machine.commands import CreatePromise, FailRun, ScheduleStep, Send
+from flowactor.machine.events import RunEvent
+from flowactor.machine.failures import Failure
+from flowactor.machine.forks.plan import ForkedFrom, ForkPlan, KeptActivation
+from flowactor.machine.history import Arrived, Held, Opened, Released
+from flowactor.machine.level import FAITHFUL_FORKS
+from flowactor.machine.messages.kinds import (
+    AwaitEnd,
+    SendCancel,
+    SendTerminate,
+    SendUpdate,
+    StartChild,
+    Wanted,
+    id_of_message,
+)
+from flowactor.machine.operations import Advance, InboxRef
+from flowactor.machine.replies import Done, RunStatus
+from flowactor.machine.requests import ForkRun, StartRun
+from flowactor.machine.retention.attributes import Filing
+from flowactor.machine.start_policy import StartPolicy
+from flowactor.protocol.run_views import RunView
+from flowactor.workflow import Activated, Step, members_of
+from flowactor.workflow.engine.replay import activations
+from flowactor.workflow.engine.run_updates import refusals_in
+
+_FAILURE: Final = "@failure"
+"""A value of ``before``: fork at the error or cancellation, even if steps were compensated."""
+Before = Step[..., Any] | StepKey | str | None
+"""A step, its name, or the key of one call."""
+
+_HAS_REPLY: Final = (StartChild, SendUpdate, AwaitEnd)
+_RESULT_NOT_KEPT: Final = Failure(
+    "flowactor.errors.NotFound",
+    "the update was applied before the run was forked, but its result was too large to keep",
+    retryable=False,
+)
+
+
+class _Ending(NamedTuple):
+    """The error or cancellation that ended a run.
+
+    Attributes:
+        point: the fork point just before it.
+        position: the activation that received it.
+        cause: the event that carried the error; None if the workflow code raised the error itself.
+    """
+
+    point: ForkPoint
+    position: int
+    cause: RunEvent | None = None
+
+
+def step_name(before: object) -> str:
+    """Convert the ``before`` option to a string, which is empty for None.
+
+    Raises:
+        InvalidInput: the value is not a step, a step's name or the key of a call.
+    """
+    match before:
+        case None:
+            return ""
+        case str() if before:
+            return before
+        case Step():
+            return before.name
+        case (tuple() as scope, str() as name, int() as occurrence):
+            return f"{describe_key((scope, name, 0))}#{occurrence}"
+        case _:
+            raise InvalidInput(f"before is {before!r:.80}, it must be a step, or the name of one")
+
+
+def check_forkable(run: RunView) -> None:
+    """Raise ``InvalidInput`` for a keyed actor."""
+    if run.version == ACTOR_VERSION:
+        raise InvalidInput(f"{run.workflow_id!r} is a keyed actor, which cannot be forked")
+
+
+def fork_request(
+    origin: ExportedHistory,
+    before: str,
+    workflow_id: str,
+    run_id: RunId,
+    version: int,
+    filing: Filing | None = None,
+    answers: Sequence[commands.AnswerUpdate] = (),
+) -> ForkRun:
+    """The request for a fork with these ids. ``version`` 0 is the origin's version. ``answers``
+    are the stored answers of the origin's updates.
+
+    Raises:
+        InvalidInput, NotFound: the run cannot be forked, or not at that point.
+        AlreadyExists: the run is open, so the fork cannot take over its id.
+    """
+    info = origin.info
+    forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
+    plan = _with_answers(_plan(origin, before, forked), origin, answers)
+    check_repeats(origin.rows, plan, before)
+    if (size := len(encode(plan))) > FORK_BYTES_MAX:
+        problem = f"the fork would keep {size} bytes of history, {FORK_BYTES_MAX} are allowed"
+        if recorded := sum(len(each.value) for each in plan.checkpoints):
+            raise InvalidInput(
+                f"{problem}. The results of fa.compute in unfinished steps take {recorded} bytes."
+                " Fork before an earlier step or start a new run, which both repeat those calls"
+            )
+        raise InvalidInput(f"{problem}: fork before an earlier step")
+    if workflow_id == info.workflow_id and origin.status == "open":
+        # The cluster would accept this plan if the run has ended by then. But the plan lacks all
+        # that the run did meanwhile, such as compensations.
+        raise AlreadyExists(
+            f"workflow id {workflow_id!r} has an open run: terminate it first, or give the fork"
+            " another id"
+        )
+    first = plan.events[0]
+    assert isinstance(first, events.RunStarted), "every history begins with this record"
+    code = (info.workflow_type, version or info.version)
+    start = StartRun(workflow_id, run_id, *code, first.arguments, NodeId(0), _timeout_ns(origin))
+    for row in origin.rows:
+        if isinstance(row, Held):  # the fork waits in the same queue as its origin
+            policy = StartPolicy(place=row.place) if row.place else start.policy
+            start = evolve(start, policy=policy, timeout_ns=row.timeout_ns or start.timeout_ns)
+    return ForkRun(evolve(start, filing=filing and evolve(filing, expires_ns=0)), plan)
+
+
+def era_of(origin: ExportedHistory) -> int:
+    """The position at which the history begins: 0, unless the run has continued as new."""
+    given = (row.event for row in origin.rows if isinstance(row, Arrived))
+    return next((event.position for event in given if isinstance(event, events.RunStarted)), 0)
+
+
+def children_after(origin: ExportedHistory, before: str) -> set[str]:
+    """The workflow ids of the children that were started after the fork point. Raises like
+    ``fork_request``.
+    """
+    history = origin.activations()
+    later = history[fork_point(history, origin.status, before).position :]
+    sends = (each for one in later for each in one.commands if isinstance(each, commands.Send))
+    return {send.target for send in sends if isinstance(send.message, StartChild)}
+
+
+# -- choosing the fork point -----------------------------------------------------------------------
+
+
+def fork_point(history: Sequence[Activated], status: str, before: str) -> ForkPoint:
+    """Choose the fork point: just before the last call of the step named by ``before``.
+
+    If ``before`` is empty, the point is before the error or cancellation that ended the run, and
+    before any steps that sagas compensated as a result.
+
+    Raises:
+        NotFound: the run has not called that step.
+        InvalidInput: the run has completed, and no step is given; or a saga may have compensated,
+            and no point is known to be safe.
+    """
+    if before and before != _FAILURE:
+        calls = _calls_in(history)
+        step = _last_call([command for _, command in calls.values()], before)
+        position = calls[step][0]
+        return _before_step(history, step, position, min(position + 1, len(history) - 1))
+    if status == RunStatus.COMPLETED.value:
+        raise InvalidInput("the run has completed: name the step before which to fork it")
+    ending = _ending(history, status)
+    if ending is None:
+        return ForkPoint(len(history))
+    if before:
+        return ending.point
+    if not _records_compensations(history):
+        OldCompensations(history, ending.position, ending.cause).check(ending.point)
+        return ending.point
+    return _before_sagas(history, ending)
+
+
+def kept_but_compensated(
+    history: Sequence[Activated], status: str, point: ForkPoint
+) -> StepKey | None:
+    """The first call that a fork at this point keeps although a saga may have compensated it."""
+    if _records_compensations(history):
+        return Compensations(history).kept_at(point)
+    ending = _ending(history, status)
+    if ending is None:
+        return None
+    return OldCompensations(history, ending.position, ending.cause).kept_at(point)
+
+
+def _records_compensations(history: Sequence[Activated]) -> bool:
+    """True if the run records when its sagas compensate."""
+    first = history[0].events[0] if history else None
+    return isinstance(first, events.RunStarted) and first.level >= FAITHFUL_FORKS
+
+
+def _calls_in(history: Sequence[Activated]) -> dict[StepKey, tuple[int, ScheduleStep]]:
+    return {
+        command.step: (position, command)
+        for position, activated in enumerate(history)
+        for command in activated.commands
+        if isinstance(command, ScheduleStep)
+    }
+
+
+def _ending(history: Sequence[Activated], status: str) -> _Ending | None:
+    """None unless the run has failed or was cancelled."""
+    if status == RunStatus.CANCELLED.value:
+        for position, activated in enumerate(history):
+            if any(isinstance(event, events.CancelRequested) for event in activated.events):
+                return _Ending(ForkPoint(position), position)
+    end = history[-1].commands[-1] if history and history[-1].commands else None
+    if not isinstance(end, FailRun):
+        return None
+    position, cause = _cause(history, end.failure)
+    point = ForkPoint(position)
+    if isinstance(cause, events.StepEnded):
+        point = _before_step(history, cause.step, _calls_in(history)[cause.step][0], position)
+    elif cause is None:
+        position = Compensations(history).passed_through(set(_errors_in(end.failure))) or position
+    return _Ending(point, position, cause)
+
+
+def _before_sagas(history: Sequence[Activated], ending: _Ending) -> ForkPoint:
+    """Move the point back until the fork does not keep any step that was later compensated."""
+    found = Compensations(history).restart(ending.point.position, ending.position)
+    if found is None:
+        return ending.point
+    position, redo = found
+    return ForkPoint(position + 1, redo=redo) if redo else ForkPoint(position, repeats=True)
+
+
+def _last_call(calls: Sequence[ScheduleStep], name: str) -> StepKey:
+    """Find a call by its step's name or by its key, such as ``charge#0`` for the first call."""
+    for call in reversed(calls):
+        key = describe_key(call.step)
+        if name in (call.name, call.step[1], key, f"{key}#0"):
+            return call.step
+    known = ", ".join(dict.fromkeys(call.name for call in calls)) or "none"
+    raise NotFound(f"the run has not called step {name!r}; it has called: {known:.500}")
+
+
+def _before_step(history: Sequence[Activated], step: StepKey, called: int, last: int) -> ForkPoint:
+    """The point just before a call, which allows fixed code to call something else instead.
+
+    If other branches had side effects between the call and activation ``last``, those must not be
+    repeated. The point is then ``last``, and the call is kept and executed again.
+    """
+    commands = (command for activated in history[called:last] for command in activated.commands)
+    effects = sum(isinstance(command, ScheduleStep | Send | CreatePromise) for command in commands)
+    return ForkPoint(last, redo=(step,)) if effects > 1 else ForkPoint(called, repeats=True)
+
+
+def _cause(history: Sequence[Activated], end: Failure) -> tuple[int, RunEvent | None]:
+    """Find the event that delivered the error that failed the run, and its activation.
+
+    If the same error arrived several times, the code must have handled all but the last. If several
+    different errors contributed, the earliest is the cause.
+    """
+    errors = set(_errors_in(end))
+    latest: dict[tuple[str, str], tuple[int, RunEvent | None]] = {}
+    for position, activated in enumerate(history):
+        for event in activated.events:
+            failure = _failure_of(event)
+            if failure is not None and (error := (failure.error_type, failure.message)) in errors:
+                latest[error] = (position, event)
+    return min(latest.values(), key=lambda found: found[0], default=(len(history) - 1, None))
+
+
+def _errors_in(failure: Failure) -> Iterator[tuple[str, str]]:
+    yield failure.error_type, failure.message
+    for inner in filter(None, (failure.cause, *members_of(failure))):
+        yield from _errors_in(inner)
+
+
+def _failure_of(event: RunEvent) -> Failure | None:
+    if isinstance(event, events.ReplyReceived):
+        return event.outcome.failure
+    return event.failure if isinstance(event, events.StepEnded | events.PromiseSettled) else None
+
+
+# -- planning what the fork keeps ------------------------------------------------------------------
+
+
+def _with_answers(
+    plan: ForkPlan, origin: ExportedHistory, answers: Sequence[commands.AnswerUpdate]
+) -> ForkPlan:
+    """Add the answers to updates from before the last continue-as-new.
+
+    The effects of those updates are already part of the run's input. If the answers do not fit, the
+    largest results are dropped, but their update ids still count as used.
+    """
+    if not answers:
+        return plan
+    given = (row.event for row in origin.rows if isinstance(row, Arrived))
+    in_history = {event.id for event in given if isinstance(event, events.UpdateReceived)}
+    earlier = [each for each in answers if not each.refused and each.id not in in_history]
+    excess = len(encode(evolve(plan, answers=tuple(earlier)))) - FORK_BYTES_MAX
+    earlier.sort(key=lambda answer: len(answer.result), reverse=True)
+    for at, answer in enumerate(earlier):
+        short = evolve(answer, result=b"", failure=_RESULT_NOT_KEPT)
+        if excess <= 0 or (saved := len(encode(answer)) - len(encode(short))) <= 0:
+            break
+        earlier[at], excess = short, excess - saved
+    return evolve(plan, answers=tuple(earlier))
+
+
+def _delayed_until_ns(origin: ExportedHistory) -> int:
+    """When the delay of the origin ends. 0 if it had none, or the delay is over."""
+    until_ns = 0
+    for row in origin.rows:
+        if isinstance(row, Held) and row.until_ns:
+            until_ns = row.until_ns
+        elif isinstance(row, Released) and row.of_delay:
+            return 0
+    return until_ns
+
+
+def _timeout_ns(origin: ExportedHistory) -> int:
+    opened = origin.rows[0]
+    assert isinstance(opened, Opened), "every history begins with this record"
+    delays = [row.until_ns for row in origin.rows if isinstance(row, Held)]
+    return max(0, opened.deadline_ns - max([origin.started_ns, *delays]))
+
+
+def _plan(origin: ExportedHistory, before: str, forked: events.Forked) -> ForkPlan:
+    history = list(activations(origin.rows))
+    point = fork_point(history, origin.status, before)
+    if before and (undone := kept_but_compensated(history, origin.status, point)):
+        logging.getLogger("flowactor").warning(
+            "a fork of %r before %r keeps the result of %r, which a saga may have compensated."
+            " That call does not run again. To repeat it, fork before it",
+            *(forked.origin_id, before, describe_key(undone)),
+        )
+    kept, later = history[: point.position], history[point.position :]
+    waits = _Waits(origin.run_id)
+    for activated in kept:
+        waits.follow(activated)
+    inbox = list(waits.inherited_events(later, _unread(origin), point))
+    inbox += waits.answers()
+    if kept:
+        first, *rest = kept[0].events
+        kept[0] = evolve(kept[0], events=(_as_origin(first, origin, None), *rest))
+        inbox.insert(0, forked)
+    else:
+        inbox[:1] = _as_origin(inbox[0], origin, forked), forked
+    plan = ForkPlan(
+        ForkedFrom(forked.origin_id, forked.origin_run_id),
+        tuple(KeptActivation(one.now_ns, one.events, one.commands, one.last_turn) for one in kept),
+        tuple(inbox),
+        tuple(waits.deadlines.items()),
+        tuple((key, waits.update_ids.get(key, "")) for key in waits.sends),
+        _delayed_until_ns(origin),
+    )
+    plan = with_resumed_steps(origin.rows, history, point, plan)
+    return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
+
+
+def _as_origin(first: RunEvent, origin: ExportedHistory, own: events.Forked | None) -> RunEvent:
+    """The fork's first event. A fork that keeps no activations starts with its ``own`` ids."""
+    assert isinstance(first, events.RunStarted), "every history begins with this record"
+    info = origin.info
+    seen = first.origin or events.Origin(
+        info.workflow_id, info.run_id, info.started_ns, info.run_id
+    )
+    if own is not None:
+        seen = evolve(seen, workflow_id=own.workflow_id, run_id=own.run_id)
+    return evolve(first, origin=seen)
+
+
+def _unread(origin: ExportedHistory) -> list[RunEvent]:
+    """The events that no activation has consumed."""
+    inbox = {row.number: row.event for row in origin.rows if isinstance(row, Arrived)}
+    for row in origin.rows:
+        for item in row.consumed if isinstance(row, Advance) else ():
+            if isinstance(item, InboxRef):
+                del inbox[item.number]
+    return list(inbox.values())
+
+
+class _Waits:
+    """Tracks the steps, timers, promises and messages that the workflow code is waiting for.
+
+    Attributes:
+        deadlines: the timers of cancel scopes, with their durations.
+        sends: the messages that have not been answered yet.
+        update_ids: the ids of the updates in ``sends``. An update that failed gets a new id.
+    """
+
+    def __init__(self, run_id: RunId) -> None:
+        self.deadlines: Final[dict[TimerKey, int]] = {}
+        self.sends: Final[dict[StepKey, commands.Send]] = {}
+        self.update_ids: Final[dict[StepKey, str]] = {}
+        self._steps: Final[set[StepKey]] = set()
+        self._promises: Final[set[str]] = set()
+        self._abandoned: Final[set[StepKey]] = set()
+        self._refused: Final[set[StepKey]] = set()
+        self._sender = run_id
+
+    def follow(self, activated: Activated) -> None:
+        """Account for an activation that the fork keeps."""
+        for event in activated.events:
+            self._receive(event)
+        for command in activated.commands:
+            match command:
+                case commands.ScheduleStep():
+                    self._steps.add(command.step)
+                case commands.CancelStep():
+                    self._steps.discard(command.step)
+                case commands.ArmTimer(timer=(_, "deadline", _)):
+                    self.deadlines[command.timer] = command.due_ns - activated.now_ns
+                case commands.CancelTimer():
+                    self.deadlines.pop(command.timer, None)
+                case commands.CreatePromise():
+                    self._promises.add(command.key)
+                case commands.Send():
+                    self._sent(command)
+                case _:
+                    pass
+
+    def _sent(self, send: commands.Send) -> None:
+        if isinstance(send.message, SendUpdate):
+            self.update_ids[send.key] = send.message.id or id_of_message(self._sender, send.key)
+        if send.wanted is not Wanted.NONE:
+            self.sends[send.key] = send
+        if isinstance(send.message, SendCancel | SendTerminate):
+            for key, start in self.sends.items():  # do not restart a child that the code ended
+                if isinstance(start.message, StartChild) and start.target == send.target:
+                    self._abandoned.add(key)
+
+    def _receive(self, event: RunEvent) -> None:
+        match event:
+            case events.StepCompleted() | events.StepEnded():
+                self._steps.discard(event.step)
+            case events.TimerFired():
+                self.deadlines.pop(event.timer, None)
+            case events.ReplyReceived():
+                self.sends.pop(event.key, None)
+            case events.MessageAnswered() if event.key in self.sends:
+                has_reply = isinstance(self.sends[event.key].message, _HAS_REPLY)
+                if not has_reply or not isinstance(event.answer, Done):
+                    del self.sends[event.key]
+            case events.RunStarted(origin=events.Origin(run_id=run_id)) | events.Forked(_, run_id):
+                self._sender = run_id
+            case _:
+                pass
+
+    def inherited_events(
+        self, later: Sequence[Activated], unread: Sequence[RunEvent], point: ForkPoint
+    ) -> Iterator[RunEvent]:
+        """Yield the events after the fork point that the fork also receives."""
+        succeeded = {
+            command.id
+            for activated in later
+            for command in activated.commands
+            if isinstance(command, commands.AnswerUpdate) and command.failure is None
+        }
+        repeated = len(later[0].events) if point.repeats else 0
+        refused = refusals_in(later[0].commands) if point.repeats else {}
+        self._steps.difference_update(point.redo)
+        for at, event in enumerate([*(each for one in later for each in one.events), *unread]):
+            if isinstance(event, events.UpdateReceived):
+                is_kept = event.id in succeeded or (at < repeated and event.id not in refused)
+            else:
+                is_kept = at < repeated or self._is_inherited(event)
+            if is_kept and not isinstance(event, events.Forked):
+                self._receive(event)
+                yield event
+            elif isinstance(event, events.ReplyReceived):
+                self.update_ids.pop(event.key, None)
+
+    def _is_inherited(self, event: RunEvent) -> bool:
+        """True for external input, and for the success of something the code is waiting for."""
+        match event:
+            case events.StepCompleted():
+                return event.step in self._steps
+            case events.PromiseSettled():
+                return event.key in self._promises and event.failure is None
+            case events.ReplyReceived():
+                has_completed = event.outcome.status is RunStatus.COMPLETED
+                return event.key in self.sends and (has_completed or event.key in self._abandoned)
+            case events.MessageAnswered():
+                if not isinstance(event.answer, Done):
+                    self._refused.add(event.key)
+                return event.key in self.sends and isinstance(event.answer, Done)
+            case _:
+                return isinstance(event, events.SignalReceived | events.RunStarted)
+
+    def answers(self) -> Iterator[RunEvent]:
+        """Yield answers for the messages that must not be sent again. The origin still delivers
+        them, even after it has ended.
+        """
+        for key, send in list(self.sends.items()):
+            if key in self._abandoned:
+                outcome = events.Outcome(RunStatus.CANCELLED, reason="before its parent was forked")
+                yield events.ReplyReceived(key, send.target, RunId(send.run_id), outcome)
+            elif key not in self._refused and not isinstance(send.message, _HAS_REPLY):
+                yield events.MessageAnswered(key, send.target, Done())
+            else:
+                continue
+            del self.sends[key]

@@ -1,0 +1,1 @@
+"""Executes attempts of steps, reports their outcomes, and isolates steps that crash the node."""

@@ -1,0 +1,218 @@
+"""Flight recorder: notes which user code is at work, in memory that outlives the process.
+
+If the process dies, the next one finds these notes. It reports the runs that may have caused the
+death to their groups, which count the reports and park a run that keeps killing processes
+(``docs/internals/decisions/0020``).
+
+The notes need no sync: the kernel keeps them when a process dies. They cost a few bytes per call.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from struct import Struct
+from typing import Final
+
+from attrs import frozen
+
+from flowactor.cluster.attempts.crash_isolation import Trial, Trials
+from flowactor.errors import StorageError
+from flowactor.identity import GroupId, RunId
+from flowactor.limits import SUSPICION_MAX
+from flowactor.machine.operations import Suspect
+from flowactor.ports import Disk
+
+FILE: Final = "at-work"
+_ENTRY: Final = Struct("<BBxxI40s80s")
+_ENTRIES: Final = 2048
+"""Twice the number of step bodies that run at once by default. Further ones are not noted."""
+_SCRATCH: Final = 0
+"""The first entry is written when there is no free one, and never read."""
+
+_NO_CODE: Final = 0
+_SUSPECT: Final = 16
+"""Plus its weight: an entry that an earlier process left, and that is not reported yet."""
+
+NOT, HARDLY, PERHAPS, PROBABLY = 0, 1, 2, 4
+"""How likely a run killed a process, as ``Suspect.weight``. ``SUSPICION_MAX`` is three times the
+last.
+"""
+assert 3 * PROBABLY == SUSPICION_MAX
+
+
+class Work:
+    """What a piece of user code is doing, as stored in its entry."""
+
+    WAITING: Final = 1
+    """An async body waits. Only tasks or threads that it left in the background could kill the
+    process now.
+    """
+    BLOCKING: Final = 2
+    """Code of the step runs in a worker thread, perhaps beside others."""
+    RUNNING: Final = 3
+    """Workflow code or an async body runs. Its event loop runs nothing else at this moment."""
+
+
+@frozen
+class Note:
+    """One piece of user code that was at work when a process died.
+
+    Attributes:
+        step: the name of the step, or empty for workflow code.
+        work: see ``Work``.
+        trial: see ``Trial``.
+    """
+
+    group: GroupId
+    run_id: RunId
+    step: str
+    work: int
+    trial: int = Trial.NONE
+
+
+def pack(group: GroupId, run_id: RunId, step: str, work: int, trial: int = Trial.NONE) -> bytes:
+    """The entry of a note; see ``Note``."""
+    return _ENTRY.pack(work, trial, group, run_id.encode(), step.encode())
+
+
+def blame(notes: Sequence[Note]) -> list[int]:
+    """Return how strongly each note is suspected: ``NOT``, ``HARDLY``, ``PERHAPS`` or ``PROBABLY``.
+
+    - If code was running, it is the culprit: threads share a lock, so seldom more than one runs.
+      But a worker thread may have interrupted it, above all one on trial. Other threads are
+      ``HARDLY`` suspected. That makes them wait for the replays in the next process.
+    - Otherwise it is in one of the worker threads. Of these, a run on trial is suspected instead of
+      those that passed theirs. Beside runs that need no trial, either may be the culprit.
+    - If no thread was at work, something killed the process from outside, or a body left a task or
+      thread in the background.
+    """
+    works = {note.work for note in notes}
+    trials = {note.trial for note in notes if note.work == Work.BLOCKING}
+    if Work.RUNNING in works:
+        running = PERHAPS if Trial.IN_PROGRESS in trials else PROBABLY
+        others = {(Work.BLOCKING, Trial.NONE): HARDLY}
+        return [
+            running if note.work == Work.RUNNING else others.get((note.work, note.trial), NOT)
+            for note in notes
+        ]
+    if Work.BLOCKING not in works:
+        return [HARDLY for _ in notes]
+    weights = {
+        Trial.NONE: PROBABLY,
+        Trial.IN_PROGRESS: PERHAPS if Trial.NONE in trials else PROBABLY,
+        Trial.PASSED: NOT if Trial.IN_PROGRESS in trials else PERHAPS,
+    }
+    return [weights[note.trial] if note.work == Work.BLOCKING else NOT for note in notes]
+
+
+class FlightRecorder:
+    """The notes of one node.
+
+    Any thread may add and remove entries. The thread of a step body changes the first byte of its
+    own entry.
+
+    Args:
+        memory: what the previous process of this node left, or zeros. Without it nothing is kept.
+    """
+
+    def __init__(self, memory: memoryview | None = None) -> None:
+        self.memory: Final = memory or memoryview(bytearray(_ENTRY.size))
+        self.trials: Final = Trials(self._passed, self._is_code_running)
+        self._free: Final[list[int]] = []
+        self._suspects: Final[dict[int, tuple[GroupId, Suspect]]] = {}
+        self._is_open = True
+        self._read()
+
+    def begin(self, packed: bytes) -> int:
+        """Note that user code starts. Return the entry."""
+        try:
+            entry = self._free.pop() if self._is_open else _SCRATCH
+        except IndexError:  # all are in use
+            entry = _SCRATCH
+        self.memory[entry : entry + _ENTRY.size] = packed
+        return entry
+
+    def end(self, entry: int) -> None:
+        """Note that it has ended."""
+        self.memory[entry] = _NO_CODE
+        if entry != _SCRATCH:
+            self._free.append(entry)
+
+    def close(self) -> None:
+        """Forget what is at work: the end of this process is no crash."""
+        self._is_open = False
+        used = set(range(_ENTRY.size, len(self.memory), _ENTRY.size)) - {*self._free}
+        for entry in used - self._suspects.keys():
+            self.memory[entry] = _NO_CODE
+
+    def suspects(self, group: GroupId) -> tuple[Suspect, ...]:
+        """The suspected runs of a group that were not reported yet. Each appears once."""
+        if not self._suspects:
+            return ()
+        found = {
+            suspect.run_id: suspect
+            for of, suspect in sorted(self._suspects.values(), key=lambda item: item[1].weight)
+            if of == group
+        }
+        return tuple(suspect for _, suspect in sorted(found.items()))
+
+    def reported(self, group: GroupId) -> None:
+        """The group has counted its suspects."""
+        for entry in [entry for entry, (of, _) in self._suspects.items() if of == group]:
+            del self._suspects[entry]
+            self.end(entry)
+
+    def _is_code_running(self) -> bool:
+        return Work.RUNNING in self.memory[_ENTRY.size :: _ENTRY.size].tobytes()
+
+    def _passed(self, entries: Iterable[int]) -> None:
+        for entry in entries:
+            self.memory[entry + 1] = Trial.PASSED
+
+    def _read(self) -> None:
+        notes: dict[int, Note] = {}
+        for entry in range(_ENTRY.size, len(self.memory) - _ENTRY.size + 1, _ENTRY.size):
+            note = self._note(entry) if self.memory[entry] else None
+            if note is None:
+                self.memory[entry] = _NO_CODE
+                self._free.append(entry)
+            elif note.work > _SUSPECT:
+                self._suspect(entry, note, note.work - _SUSPECT)
+            else:
+                notes[entry] = note
+        for (entry, note), weight in zip(notes.items(), blame([*notes.values()]), strict=True):
+            if weight:
+                self._suspect(entry, note, weight)
+            else:
+                self.end(entry)
+
+    def _suspect(self, entry: int, note: Note, weight: int) -> None:
+        self.memory[entry] = _SUSPECT + weight
+        self._suspects[entry] = note.group, Suspect(note.run_id, note.step, weight)
+
+    def _note(self, entry: int) -> Note | None:
+        """None if the entry was not written completely, or by another version."""
+        work, trial, group, run_id, step = _ENTRY.unpack_from(self.memory, entry)
+        known = work <= Work.RUNNING or work - _SUSPECT in (HARDLY, PERHAPS, PROBABLY)
+        if not known or trial > Trial.PASSED:
+            return None
+        try:
+            run = RunId(run_id.rstrip(b"\0").decode("ascii"))
+        except UnicodeDecodeError:
+            return None
+        name = step.rstrip(b"\0").decode(errors="ignore")  # it may have been cut
+        return Note(GroupId(group), run, name, work, trial)
+
+
+@contextmanager
+def open_recorder(disk: Disk) -> Iterator[FlightRecorder]:
+    """The recorder of a data directory, until the block is left. If the directory cannot be mapped,
+    nothing is kept.
+    """
+    try:
+        recorder = FlightRecorder(disk.map(FILE, _ENTRIES * _ENTRY.size))
+    except StorageError:
+        recorder = FlightRecorder()
+    try:
+        yield recorder
+    finally:
+        recorder.close()

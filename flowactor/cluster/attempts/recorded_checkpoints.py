@@ -1,0 +1,89 @@
+"""Reads the checkpoints of a running step from this node's replica, a page at a time."""
+
+from collections.abc import Callable
+from typing import Final
+
+from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.runs.large_sealing import RunBySize
+from flowactor.codec.sealing import is_sealed, plain_size
+from flowactor.errors import InvalidInput, Refused, UnsealError
+from flowactor.machine.history import Checkpoint
+from flowactor.machine.interaction.checkpoints import digest_of_arguments
+from flowactor.machine.level import STEP_CHECKPOINTS
+from flowactor.machine.sealed_records import opened
+from flowactor.machine.state import PendingStep, RunState
+from flowactor.steps.reports import CheckpointPage
+from flowactor.workflow import Cancelled
+from flowactor.workflow.steps.checkpoints import checkpoint_bytes
+
+_PAGE_BYTES: Final = 32 * 1024
+"""At most about 200 rows, which take a few milliseconds to read."""
+
+
+class RecordedCheckpoints:
+    """Implements ``Recorded``. An attempt starts with a log entry that follows all accepted reports
+    of earlier attempts, so the local replica has all their checkpoints.
+    """
+
+    __slots__ = ("_call", "_digest", "_group", "_run_by_size", "_run_id")
+
+    def __init__(
+        self, group: ExecutionGroup, run: RunState, pending: PendingStep, run_by_size: RunBySize
+    ) -> None:
+        self._run_by_size: Final = run_by_size
+        self._digest = b""
+        self._group: Final = group
+        self._run_id: Final = run.run_id
+        self._call: Final = pending.command
+
+    def __bool__(self) -> bool:
+        return bool(self._group.machine.checkpoints.last_row(self._run_id, self._call))
+
+    def page(
+        self, cursor: int | None, done: Callable[[CheckpointPage | UnsealError], object]
+    ) -> None:
+        """Read checkpoints, newest first. A cursor is the number of a history row.
+
+        Raises:
+            Refused: the group's level is too low for checkpoints.
+            Cancelled: the step has ended, or its run has left this group.
+            InvalidInput: the cursor is not from an earlier page. It may come from a worker.
+        """
+        machine = self._group.machine
+        if machine.level < STEP_CHECKPOINTS:
+            raise Refused(
+                f"fa.compute inside a step needs level {STEP_CHECKPOINTS}: upgrade all nodes of the"
+                " cluster first, and release the level if it is held"
+            )
+        run = machine.runs.get(self._run_id)
+        if run is None or self._call.step not in run.steps:
+            raise Cancelled("the step has ended")
+        if cursor and not machine.checkpoints.has_row(self._run_id, self._call, cursor):
+            raise InvalidInput(f"{cursor} is not a valid cursor for the checkpoints of this step")
+        row = machine.checkpoints.last_row(self._run_id, self._call) if cursor is None else cursor
+        found: list[Checkpoint] = []
+        size = sealed_size = 0
+        while row and size < _PAGE_BYTES:
+            checkpoint = machine.checkpoints.read(self._run_id, row)
+            found.append(checkpoint)
+            row, value_size = checkpoint.previous, plain_size(checkpoint.value)
+            size += checkpoint_bytes(checkpoint.key, b"") + value_size
+            sealed_size += value_size if is_sealed(checkpoint.value) else 0
+            if checkpoint.arguments and not self._digest:
+                sealed_size += plain_size(self._call.arguments)
+        self._run_by_size(sealed_size, lambda: self._opened(found, row), done)
+
+    def _opened(self, found: list[Checkpoint], cursor: int) -> CheckpointPage | UnsealError:
+        """Leave out the checkpoints that a fork has inherited for other arguments. The state
+        machine cannot do that if the arguments are sealed.
+        """
+        sealer, values = self._group.sealer, dict[str, bytes]()
+        try:
+            for checkpoint in opened(tuple(found), sealer):
+                if checkpoint.arguments and not self._digest:
+                    self._digest = digest_of_arguments(opened(self._call, sealer))
+                if checkpoint.arguments in (b"", self._digest):
+                    values[checkpoint.key] = checkpoint.value
+        except UnsealError as error:
+            return error
+        return values, cursor

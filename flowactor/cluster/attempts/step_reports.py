@@ -1,0 +1,179 @@
+"""Proposes what the step bodies of one run report. Each attempt has one report in progress, and
+what comes meanwhile makes up the next one.
+"""
+
+from collections.abc import Callable, Hashable
+from typing import Final
+
+from attrs import define, field
+
+from flowactor.cluster.attempts.at_most_once import StartRecords
+from flowactor.cluster.attempts.steps import DueAttempt, StepRunner
+from flowactor.cluster.runs.pending_proposals import PendingProposals
+from flowactor.codec.changes.envelope import without_descriptions
+from flowactor.codec.payloads.context import DESCRIBED_VALUES
+from flowactor.codec.payloads.forms import with_payloads
+from flowactor.codec.records import encode
+from flowactor.concurrency import Promise
+from flowactor.errors import UnsealError
+from flowactor.identity import StepKey
+from flowactor.machine.events import StepCompleted
+from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgress
+from flowactor.machine.operations import FailAttempt, KeepResult
+from flowactor.machine.sealed_records import plain_bytes, sealed
+from flowactor.machine.state import RunState, StepState
+from flowactor.steps import Outcome
+from flowactor.steps.reports import AttemptReports
+from flowactor.workflow import StepCall
+
+
+@define
+class _Reporting:
+    """An attempt that has reported something. ``number`` counts its proposed reports."""
+
+    step: StepKey
+    attempt: int
+    number: int = 0
+    recorded: Promise[None] = field(factory=Promise)
+
+
+class StepReports:
+    """The part of a run's actor that executes attempts together with their reports.
+
+    Attributes:
+        unreadable: set if something that an earlier attempt has recorded cannot be opened.
+    """
+
+    __slots__ = ("_active", "_proposals", "_starts", "runner", "unreadable")
+
+    def __init__(self, runner: StepRunner, proposals: PendingProposals) -> None:
+        self.runner: Final = runner
+        self._proposals: Final = proposals
+        self._active: Final[dict[AttemptReports, _Reporting]] = {}
+        self._starts: StartRecords | None = None  # few runs need them
+        self.unreadable: UnsealError | None = None
+
+    @property
+    def has_news(self) -> bool:
+        """True if a report waits for its time."""
+        return bool(self._active) and any(reports.has_news for reports in self._active)
+
+    @property
+    def has_outcomes(self) -> bool:
+        """True if a body has ended, and its outcome waits for its reports."""
+        return any(reports.is_over for reports in self._active)
+
+    async def execute(
+        self,
+        call: StepCall,
+        attempt: tuple[StepKey, int],
+        due: Callable[[], DueAttempt | None],
+        wake: Callable[[], None],
+    ) -> Outcome | None:
+        """Like ``StepRunner.execute``. Returns when all that the body has sent is recorded.
+        ``wake`` makes the actor call ``propose``.
+        """
+        reports = self.open(call, attempt, wake)
+        try:
+            outcome = await self.runner.execute(call, due, reports, self._start_records)
+            if recorded := self.end(reports, attempt, outcome):
+                wake()
+                await recorded.wait()
+        finally:
+            self.close(reports)
+        return outcome
+
+    def _start_records(self) -> StartRecords:
+        if self._starts is None:
+            self._starts = StartRecords(self._proposals)
+        return self._starts
+
+    def open(
+        self, call: StepCall, attempt: tuple[StepKey, int], wake: Callable[[], None]
+    ) -> AttemptReports:
+        """Return what the body of an attempt reports to, until ``close``."""
+
+        def on_news(reports: AttemptReports) -> None:
+            if not reports.is_over:
+                self.unreadable = self.unreadable or reports.unreadable
+                self._active.setdefault(reports, _Reporting(*attempt))
+                wake()
+
+        return AttemptReports(on_news, is_plain=call.is_plain)
+
+    def end(
+        self, reports: AttemptReports, attempt: tuple[StepKey, int], outcome: Outcome | None
+    ) -> Promise[None] | None:
+        """The body has ended. If reports are left, return what tells that they are recorded."""
+        reports.is_over = True
+        if isinstance(outcome, bytes):
+            reports.drop_details()
+        if reports.has_news or reports in self._proposals:
+            return self._active.setdefault(reports, _Reporting(*attempt)).recorded
+        return None
+
+    def close(self, reports: AttemptReports) -> None:
+        """Forget an attempt, with all that is not recorded."""
+        reports.close()
+        if self._active.pop(reports, None):
+            self._proposals.settle(reports)
+
+    def propose(self, run: RunState, progress: StepProgress) -> None:
+        """Propose the next report of each attempt whose last one is applied."""
+        if self._starts is not None:
+            self._starts.follow(run, progress)
+        for reports, sent in self._active.items():
+            last = progress.of(run.run_id, sent.step)
+            if not sent.number and last.attempt == sent.attempt:
+                sent.number = last.number  # the record of its start was the first report
+            if sent.number and (last.attempt, last.number) != (sent.attempt, sent.number):
+                continue
+            self._proposals.settle(reports)
+            reports.confirm()
+            details, values = reports.take()
+            checkpoints, holder = reports.take_checkpoints(), reports.take_holder()
+            if details or values or checkpoints or holder:
+                sent.number += 1
+                place = (run.run_id, run.epoch, sent.step, sent.attempt, sent.number)
+                report = ReportProgress(*place, details, values, checkpoints, holder)
+                self.record(reports, report)
+            elif reports.is_over and not sent.recorded.done:
+                sent.recorded.set(None)
+
+    def record(self, key: Hashable, operation: ReportProgress | FailAttempt | KeepResult) -> None:
+        """Seal and propose what a step has produced outside an activation."""
+        sealer = self.runner.sealer
+        if self.runner.level < DESCRIBED_VALUES:
+            operation = with_payloads(operation, without_descriptions)
+        if not sealer.is_on:
+            self._proposals.add(key, encode(operation))
+            return
+        propose = self._proposals.reserve(key)
+        size = plain_bytes(operation)
+        self.runner.run_by_size(size, lambda: encode(sealed(operation, sealer)), propose)
+
+    def can_resume(self, run: RunState, step: StepKey) -> bool:
+        """Return False, and set ``unreadable``, if the step's last heartbeat cannot be opened."""
+        try:
+            self.runner.last_details(run, step)
+        except UnsealError as error:
+            self.unreadable = error
+        return self.unreadable is None
+
+    def keep_results(self, run: RunState, results: dict[StepKey, StepCompleted]) -> None:
+        """Record the results of steps without an activation."""
+        self.settle_failures(run)
+        for step, result in list(results.items()):
+            if step not in run.steps:
+                del results[step]
+            elif (key := (step, result.attempt)) not in self._proposals:
+                self.record(key, KeepResult(run.run_id, run.epoch, result))
+
+    def settle_failures(self, run: RunState) -> None:
+        """Drop proposals of failed attempts that the machine has applied."""
+        for key in self._proposals.pending():
+            if isinstance(key, tuple):
+                step, attempt = key
+                pending = run.steps.get(step)
+                if not pending or (pending.attempt, pending.state) != (attempt, StepState.RUNNING):
+                    self._proposals.settle(key)

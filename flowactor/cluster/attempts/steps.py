@@ -1,0 +1,537 @@
+"""Executes step bodies. This is the only place where users' side effects happen.
+
+A body runs on the owner, after the activation that scheduled it is committed. It may run again
+elsewhere (at least once), unless the step is at-most-once; its outcome is recorded once.
+"""
+
+import math
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import trio
+from attrs import evolve
+
+from flowactor._support.fast_frozen import fast_frozen
+from flowactor.cluster.attempts.at_most_once import StartRecords, final_failure
+from flowactor.cluster.attempts.builtin_steps import run_in_engine
+from flowactor.cluster.attempts.crash_isolation import Trial
+from flowactor.cluster.attempts.crash_tracking import TrackedCalls
+from flowactor.cluster.attempts.flight_recorder import HARDLY
+from flowactor.cluster.attempts.recorded_checkpoints import RecordedCheckpoints
+from flowactor.cluster.attempts.step_probe import PROBES, ProbedStep, RunBody
+from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.runs.large_sealing import RunBySize, run_at_once
+from flowactor.cluster.runs.large_values import LargeValues
+from flowactor.cluster.runs.run_spans import RunSpans
+from flowactor.cluster.system_clock import SystemClock
+from flowactor.cluster.workers.connected import WorkerPool
+from flowactor.cluster.workers.loans import Loan, NotHeld
+from flowactor.codec.sealing import Sealer
+from flowactor.concurrency import single_error
+from flowactor.errors import StepTimedOut, UnsealError
+from flowactor.identity import GroupId, RunId, StepKey, describe_key
+from flowactor.limits import LOOK_SECONDS, NANOSECONDS
+from flowactor.machine.failures import Failure
+from flowactor.machine.level import TRACEBACKS, UPDATES
+from flowactor.machine.state import PendingStep, RunState
+from flowactor.machine.steps import outcome_unknown, wait_after_ns
+from flowactor.observability.events import (
+    AttemptFailed,
+    Observer,
+    StepAbandoned,
+    StepFinished,
+    StepStarted,
+)
+from flowactor.protocol.built_ins import ENGINE_STEPS
+from flowactor.protocol.validation import Serve
+from flowactor.steps import StepExecutor, TakenSlots
+from flowactor.steps.executor import IsolatedSteps
+from flowactor.steps.outcomes import Body
+from flowactor.steps.reports import AttemptReports
+from flowactor.workflow import StepCall, StepInfo, encode_failure, error_texts
+from flowactor.workflow.engine.tracebacks import attach
+from flowactor.workflow.steps.checkpoints import Checkpoints
+
+DueAttempt = tuple[RunState, PendingStep]
+"""A step that must run now, according to the log as applied here."""
+
+
+@fast_frozen
+class Attempt:
+    """An attempt that has its slots. ``forget`` removes it from the flight recorder."""
+
+    run: RunState
+    pending: PendingStep
+    name: str
+    call: StepCall
+    info: StepInfo
+    taken: TakenSlots | Loan
+    forget: Callable[[], None]
+
+    def ended(self) -> None:
+        """The body has really ended."""
+        self.forget()
+        self.taken.release()
+
+
+class StepRunner:
+    """Runs step bodies when the node has free slots for them.
+
+    Args:
+        group: the group of the runs.
+        observer: called when bodies start and finish.
+        executor: runs the bodies, and has the slots of the node.
+        calls: notes which bodies are at work.
+        spans: gives each attempt a span.
+        serve: answers the requests of ``builtin_steps``.
+        client: returns the client that bodies may use.
+        workers: runs the bodies of steps with a label.
+
+    Attributes:
+        large_values: no step starts while too many bytes of results wait here.
+        run_by_size: seals and opens the values of steps.
+        cluster: returns ``StepInfo.cluster``.
+    """
+
+    def __init__(
+        self,
+        group: ExecutionGroup,
+        observer: Observer,
+        executor: StepExecutor,
+        calls: TrackedCalls | None = None,
+        spans: RunSpans | None = None,
+        serve: Serve | None = None,
+        client: Callable[[], object] | None = None,
+        workers: WorkerPool | None = None,
+    ) -> None:
+        self._workers: Final = workers
+        self._loans: Final[dict[tuple[RunId, StepKey], Loan]] = {}
+        self.large_values: Final = LargeValues()
+        self.run_by_size: RunBySize = run_at_once
+        self.cluster: Callable[[], tuple[str, str] | None] = lambda: None
+        self._group: Final = group
+        self._observer: Final = observer
+        self._client: Final = client
+        self._spans: Final = spans
+        self._serve: Final = serve
+        self._executor: Final = executor
+        self._slots: Final = self._executor.slots
+        self._calls: Final = calls or TrackedCalls(GroupId(0))
+
+    @property
+    def level(self) -> int:
+        return self._group.machine.level
+
+    @property
+    def sealer(self) -> Sealer:
+        """The sealer of the group."""
+        return self._group.sealer
+
+    def last_details(self, run: RunState, step: StepKey) -> bytes:
+        """Return the details of the step's last recorded heartbeat. Raises ``UnsealError``."""
+        return self._group.sealer.open(self._group.machine.progress.of(run.run_id, step).details)
+
+    async def execute(
+        self,
+        call: StepCall,
+        due: Callable[[], DueAttempt | None],
+        reports: AttemptReports,
+        starts: Callable[[], StartRecords],
+    ) -> bytes | Failure | None:
+        """Run one attempt. Return the encoded result of the body or its encoded failure, or None if
+        the attempt is no longer due when there are free slots. ``starts`` is called only for an
+        at-most-once step.
+        """
+        if (
+            self._serve is not None
+            and call.name.startswith("flowactor.")
+            and call.function in ENGINE_STEPS
+        ):
+            return await self._in_engine(call, due(), self._serve)
+        if self._workers is not None and self._workers.is_remote(call):
+            return await self._lend(self._workers, call, due, reports, starts)
+        begun, takes_turns = await self._take_slots(call, due), False
+        if begun is not None and _may_kill_in_a_thread(call, begun[0]):
+            run, _, taken = begun
+            taken.release()
+            takes_turns = await self._calls.trials.wait_for_replays(run)
+            begun = await self._take_slots(call, due)
+        if begun is None:
+            return None
+        run, pending, taken = begun
+        execute: Callable[..., Awaitable[bytes | Failure | None]] = self._execute
+        if _is_at_most_once(call, pending):
+            execute = partial(self._execute_once, starts(), due)
+        if not takes_turns and not self._calls.trials.concerns(run):
+            return await execute(call, *begun, None, reports)
+        taken.release()  # others may have them until it is this run's turn
+        async with self._calls.trials.of(run.run_id) as trial:
+            begun = await self._take_slots(call, due)
+            return None if begun is None else await execute(call, *begun, trial, reports)
+
+    def take_at_once(
+        self, call: StepCall, run: RunState, pending: PendingStep
+    ) -> TakenSlots | None:
+        """Return the slots for ``begin``, or None if the attempt needs ``execute``: it has
+        something else to wait for than the end of its body.
+        """
+        command = pending.command
+        needs_task = (
+            command.start_to_close_ns
+            or command.schedule_to_close_ns
+            or call.heartbeat
+            or call.in_process
+            or call.on
+            or _is_at_most_once(call, pending)
+            or call.name.startswith("flowactor.")
+            or run.suspicion
+            or (PROBES.active is not None and self._is_real)
+            or not self.large_values.has_room_for_results
+            or (self._spans is not None and self._spans.is_on)
+        )
+        return None if needs_task else self._slots.take(call.slots)
+
+    def begin(
+        self, call: StepCall, due: DueAttempt, taken: TakenSlots, reports: AttemptReports
+    ) -> tuple[Attempt, Body]:
+        """Begin an attempt without waiting for it. The caller must ``finish`` it."""
+        attempt = self._prepare(call, *due, taken, None, reports)
+        return attempt, self._executor.begin(attempt.call, attempt.info, attempt.ended)
+
+    def finish(self, attempt: Attempt, outcome: bytes | Failure | None) -> None:
+        """Report the end of an attempt; None if it was cancelled. Abandons a body that keeps
+        running.
+        """
+        run_id, number = attempt.info.run_id, attempt.info.attempt
+        self._observer(StepFinished(run_id, attempt.name, number, _outcome_name(outcome)))
+        if isinstance(outcome, Failure):
+            self._report(attempt.run, attempt.pending, number, outcome)
+        if isinstance(attempt.taken, TakenSlots) and not attempt.taken.is_returned:
+            attempt.taken.abandon()
+            self._observer(StepAbandoned(run_id, attempt.name, number))
+
+    async def _in_engine(
+        self, call: StepCall, due: DueAttempt | None, serve: Serve
+    ) -> bytes | Failure | None:
+        if due is None:
+            return None
+        run, pending = due
+        attempt, outcome = (run.run_id, describe_key(pending.command.step), pending.attempt), None
+        self._observer(StepStarted(*attempt))
+        try:
+            outcome = await run_in_engine(call, serve)
+        finally:
+            self._observer(StepFinished(*attempt, _outcome_name(outcome)))
+        return outcome
+
+    async def _take_slots(
+        self, call: StepCall, due: Callable[[], DueAttempt | None]
+    ) -> tuple[RunState, PendingStep, TakenSlots] | None:
+        taken = await self._slots.acquire(call.slots)
+        while not self.large_values.has_room_for_results:
+            taken.release()
+            await self.large_values.wait_for_room()
+            taken = await self._slots.acquire(call.slots)
+        attempt = due()
+        if attempt is None:
+            taken.release()
+            return None
+        return (*attempt, taken)
+
+    def _prepare(
+        self,
+        call: StepCall,
+        run: RunState,
+        pending: PendingStep,
+        taken: TakenSlots | Loan,
+        trial: Trial | None,
+        reports: AttemptReports,
+    ) -> Attempt:
+        key, attempt, level = pending.command.step, pending.attempt, self._group.machine.level
+        name = describe_key(key)
+        info = StepInfo(
+            workflow_id=run.workflow_id,
+            run_id=run.run_id,
+            step=key,
+            attempt=attempt,
+            idempotency_key=idempotency_key(run, key, call.key_prefix),
+            non_retryable=pending.rule.non_retryable if level >= TRACEBACKS else (),
+            level=level,
+            workflow_type=run.workflow_type,
+            reporter=reports,
+            client=None if call.in_process else self._client,
+            is_plain=call.is_plain,
+            original_run_id=self._group.machine.lineage.first_run_of(run.run_id, key),
+            checkpoints=None if call.is_plain else Checkpoints(call.run_level),
+            cluster=self.cluster(),
+        )
+        reports.recorded = RecordedCheckpoints(self._group, run, pending, self.run_by_size)
+        reports.is_recorded = level >= UPDATES
+        if attempt > 1:
+            try:
+                reports.last_details = self.last_details(run, key)
+            except UnsealError:  # the key was removed just now: the restarted actor parks the run
+                taken.release()
+                raise
+        self._observer(StepStarted(run.run_id, name, attempt))
+        if isinstance(taken, Loan):  # its body cannot crash this process
+            return Attempt(run, pending, name, call, info, taken, _nothing)
+        call, forget = self._calls.begin_step(call, run.run_id, trial)
+        return Attempt(run, pending, name, call, info, taken, forget)
+
+    async def _execute_once(
+        self,
+        starts: StartRecords,
+        due: Callable[[], DueAttempt | None],
+        call: StepCall,
+        run: RunState,
+        pending: PendingStep,
+        taken: TakenSlots | Loan,
+        trial: Trial | None,
+        reports: AttemptReports,
+    ) -> bytes | Failure | None:
+        """Like ``_execute``, unless the body may have started before."""
+        key, may_start = pending.command.step, False
+        try:
+            if pending.rule.at_most_once:
+                await starts.record(run, pending, self._group.machine.progress)
+                if (current := due()) is None:
+                    return None
+                (run, pending), may_start = current, starts.use(key)
+            else:  # the workflow called the step before a deploy made it at-most-once
+                may_start = pending.attempt == 1
+        finally:
+            if not may_start:
+                taken.release()
+        if not may_start:
+            return outcome_unknown(key, "it may have started before")
+        return await self._execute(call, run, pending, taken, trial, reports)
+
+    async def _execute(
+        self,
+        call: StepCall,
+        run: RunState,
+        pending: PendingStep,
+        taken: TakenSlots | Loan,
+        trial: Trial | None,
+        reports: AttemptReports,
+    ) -> bytes | Failure:
+        outcome: bytes | Failure | None = None
+        kind, seconds = self._limit(pending)
+        attempt = self._prepare(call, run, pending, taken, trial, reports)
+        info = attempt.info
+        try:
+            run_body = self._runner(attempt)
+            if (probe := PROBES.active) is not None and self._is_real:
+                run_body = probe.wrap(self._probed(call, attempt), run_body)
+            body = run_body(attempt.call, info, seconds, attempt.ended)
+            if not call.heartbeat:
+                outcome = await body
+            else:
+                outcome, was_silent = await _until_silent(body, reports, call.heartbeat)
+                if was_silent:
+                    kind, seconds = "heartbeat", call.heartbeat
+            if outcome is None:
+                text = (
+                    f"step {pending.command.name} exceeded {kind} of {seconds:g} s"
+                    f" in attempt {info.attempt}"
+                )
+                timed_out = StepTimedOut(text, kind)
+                attach(timed_out, info.stopped_at)
+                outcome = encode_failure(timed_out, level=info.level)
+            if isinstance(outcome, Failure) and _is_at_most_once(call, pending):
+                outcome = final_failure(info.step, outcome)
+        finally:
+            self.finish(attempt, outcome)
+        return outcome
+
+    @property
+    def _is_real(self) -> bool:
+        """False in a simulation."""
+        return isinstance(self._group.clock.source, SystemClock)
+
+    def _probed(self, call: StepCall, attempt: Attempt) -> ProbedStep:
+        where = "in another process" if call.in_process else ""
+        if isinstance(attempt.taken, Loan):
+            where = "on a worker"
+        elif isinstance(self._executor, IsolatedSteps) and self._executor.is_on_executor(call):
+            where = "on an executor"
+        return ProbedStep(call, _is_at_most_once(call, attempt.pending), where)
+
+    def _runner(self, attempt: Attempt) -> RunBody:
+        executor = attempt.taken if isinstance(attempt.taken, Loan) else self._executor
+        if self._spans is None or not self._spans.is_on:
+            return executor.run
+        if isinstance(executor, Loan):
+            info = attempt.info
+            executor.trace = self._spans.trace_of_step(attempt.run, executor.key, info.attempt)
+        return partial(self._spans.run_step, executor, attempt.run)
+
+    def _report(self, run: RunState, pending: PendingStep, attempt: int, failure: Failure) -> None:
+        if pending.attempt != attempt:
+            return  # it no longer counts
+        wait_ns = wait_after_ns(pending, failure, self._group.clock.now_ns())
+        self._observer(
+            AttemptFailed(
+                run.run_id,
+                run.workflow_id,
+                describe_key(pending.command.step),
+                attempt,
+                None if wait_ns is None else wait_ns / NANOSECONDS,
+                *error_texts(failure),
+            )
+        )
+
+    def _limit(self, pending: PendingStep) -> tuple[str, float | None]:
+        """Return the timeout that expires first and its remaining seconds, or None for no
+        timeout.
+        """
+        command = pending.command
+        limits: list[tuple[int, str]] = []
+        if command.start_to_close_ns:
+            limits.append((command.start_to_close_ns, "start_to_close"))
+        if pending.deadline_ns:
+            left_ns = max(0, pending.deadline_ns - self._group.clock.now_ns())
+            limits.append((left_ns, "schedule_to_close"))
+        if not limits:
+            return "", None
+        limit_ns, kind = min(limits)
+        return kind, limit_ns / NANOSECONDS
+
+    # -- on workers -------------------------------------------------------------------------------
+
+    def loan_of(self, run_id: RunId, step: StepKey) -> Loan | None:
+        """The attempt of this step, if it needs a worker or has one."""
+        return self._loans.get((run_id, step))
+
+    async def _lend(
+        self,
+        workers: WorkerPool,
+        call: StepCall,
+        due: Callable[[], DueAttempt | None],
+        reports: AttemptReports,
+        starts: Callable[[], StartRecords],
+    ) -> bytes | Failure | None:
+        """Like ``execute``, for a body that a worker runs. Waiting for one takes no slot here."""
+        while (current := due()) is not None:
+            if not self.large_values.has_room_for_results:
+                await self.large_values.wait_for_room()
+                continue
+            run, pending = current
+            step, is_once = pending.command.step, _is_at_most_once(call, pending)
+            key, attempt, outcome = (
+                idempotency_key(run, step, call.key_prefix),
+                pending.attempt,
+                None,
+            )
+            holder = self._group.machine.progress.of(run.run_id, step).holder
+            loan = workers.ask(call, key, run.workflow_type, attempt, holder, may_adopt=not is_once)
+            self._loans[run.run_id, step] = loan
+            try:
+                if not await self._is_granted_in_time(loan, pending):
+                    return due() and self._gave_up_waiting(call, run, pending)
+                if (current := due()) is None:
+                    return None
+                if loan.is_adoption or self.large_values.has_room_for_results:
+                    given = (call, *current, loan, None, reports)
+                    if is_once:
+                        outcome = await self._execute_once(starts(), due, *given)
+                    else:
+                        outcome = await self._execute(*given)
+                    if isinstance(outcome, Failure):
+                        workers.expect_retry(key, attempt + 1)
+                    return outcome
+            except NotHeld:
+                reports.alive_at = math.inf
+                workers.expect_retry(key, attempt)
+            finally:
+                if self._loans.get((run.run_id, step)) is loan:
+                    del self._loans[run.run_id, step]
+                workers.end(loan, cancels=outcome is not None or self._has_ended(run, step))
+        return None
+
+    async def _is_granted_in_time(self, loan: Loan, pending: PendingStep) -> bool:
+        """Wait for a worker. Return False if ``schedule_to_close`` ends first."""
+        if not pending.deadline_ns:
+            await loan.granted.wait()
+            return True
+        while (left_ns := pending.deadline_ns - self._group.clock.now_ns()) > 0:
+            with trio.move_on_after(max(left_ns / NANOSECONDS, LOOK_SECONDS)):
+                await loan.granted.wait()
+                return True
+        return False
+
+    def _gave_up_waiting(self, call: StepCall, run: RunState, pending: PendingStep) -> Failure:
+        seconds = pending.command.schedule_to_close_ns / NANOSECONDS
+        text = (
+            f"step {call.name} exceeded schedule_to_close of {seconds:g} s while it waited for a"
+            f" worker with the label {call.on}"
+        )
+        level = self._group.machine.level
+        failure = encode_failure(StepTimedOut(text, "schedule_to_close"), level=level)
+        failure = evolve(failure, retryable=False)
+        self._report(run, pending, pending.attempt, failure)
+        return failure
+
+    def _has_ended(self, run: RunState, step: StepKey) -> bool:
+        """True if no owner will want the step any more. A run that has moved to another group
+        still wants it.
+        """
+        machine = self._group.machine
+        live = machine.runs.get(run.run_id)
+        return not machine.elsewhere(run.workflow_id) if live is None else step not in live.steps
+
+
+async def _until_silent(
+    body: Awaitable[bytes | Failure | None], reports: AttemptReports, seconds: float
+) -> tuple[bytes | Failure | None, bool]:
+    """Return the outcome of a body, and whether it was cancelled for lack of heartbeats."""
+    outcome, scope = None, trio.CancelScope()
+
+    async def watch() -> None:
+        await reports.wait_for_silence(seconds)
+        scope.cancel()
+
+    with single_error():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch)
+            with scope:
+                outcome = await body
+            nursery.cancel_scope.cancel()
+    return outcome, scope.cancelled_caught
+
+
+def idempotency_key(run: RunState, step: StepKey, prefix: str) -> str:
+    """Return a key that is the same for every attempt of this step on any node, and unique among
+    all steps of all runs.
+
+    A name may contain any character, so all parts are always present: a run id is hexadecimal and
+    ends at the first colon, a scope has no slash, and the occurrence starts after the last ``#``.
+    Since level 7, ``prefix`` replaces the run id and the scope, which a restore can change.
+    """
+    scope, name, occurrence = step
+    if prefix:
+        return f"{prefix}:/{name}#{occurrence}"
+    return f"{run.run_id}:{'.'.join(map(str, scope))}/{name}#{occurrence}"
+
+
+def _nothing() -> None:
+    pass
+
+
+def _outcome_name(outcome: bytes | Failure | None) -> str:
+    if outcome is None:
+        return "cancelled"
+    if isinstance(outcome, bytes):
+        return "completed"
+    return "timed out" if outcome.error_type == "flowactor.errors.StepTimedOut" else "failed"
+
+
+def _is_at_most_once(call: StepCall, pending: PendingStep) -> bool:
+    return call.at_most_once or pending.command.retry.at_most_once
+
+
+def _may_kill_in_a_thread(call: StepCall, run: RunState) -> bool:
+    """Any death gives a waiting async step ``HARDLY``. With more, it may have used a thread."""
+    return run.suspicion > (0 if call.is_plain else HARDLY) and not call.in_process

@@ -1,0 +1,48 @@
+"""Logs which runs may have killed the node's previous process, and where their code is."""
+
+import inspect
+from typing import Final
+
+from flowactor.cluster.attempts.crash_tracking import TrackedCalls
+from flowactor.cluster.attempts.flight_recorder import HARDLY
+from flowactor.machine.machine import Machine
+from flowactor.machine.operations import Suspect
+from flowactor.machine.state import RunState
+from flowactor.observability.events import Observer, RunSuspected
+from flowactor.workflow import App
+from flowactor.workflow.engine import call_sites
+
+
+class SuspectReports:
+    """Reports each suspect of one group once.
+
+    The flight recorder has only the run's id and the step's name. The rest is in the group's state,
+    possibly only after the node has applied its log again.
+
+    Attributes:
+        waiting: the suspects that have not been reported.
+    """
+
+    def __init__(self, calls: TrackedCalls, app: App, observer: Observer) -> None:
+        self._calls: Final = calls
+        self._app: Final = app
+        self._observer: Final = observer
+        self.waiting = [suspect for suspect in calls.suspects if suspect.weight > HARDLY]
+
+    def report(self, machine: Machine) -> None:
+        """Report the suspects whose code is known, or all if the group has counted them."""
+        for suspect in list(self.waiting):
+            run = machine.runs.get(suspect.run_id)
+            place = "" if run is None else call_sites.described(self._site(run, suspect))
+            if place or not self._calls.suspects:
+                self.waiting.remove(suspect)
+                workflow_id = "" if run is None else run.workflow_id
+                self._observer(RunSuspected(suspect.run_id, suspect.step, workflow_id, place))
+
+    def _site(self, run: RunState, suspect: Suspect) -> str:
+        if suspect.step:
+            return run.site_of(suspect.step)
+        definition = self._app.find(run.workflow_type, run.version)
+        if definition is None or not run.version:  # an actor has no ``run`` method
+            return ""
+        return call_sites.of_function(inspect.unwrap(definition.run.function))

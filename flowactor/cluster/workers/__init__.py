@@ -1,0 +1,1 @@
+"""Offers attempts of steps to the workers that are connected to this node."""

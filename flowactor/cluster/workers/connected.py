@@ -1,0 +1,545 @@
+"""The workers that are connected to a node, and the attempts that wait for them.
+
+Nothing here is replicated. The log only sees the outcomes of attempts, as it does for local bodies.
+``workers.offers`` decides who gets an attempt, and ``workers.loans`` follows it from there.
+"""
+
+import math
+import sys
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+import trio
+
+from flowactor.cluster.runs.recent_logs import RecentLogs
+from flowactor.cluster.user_code import UserCode
+from flowactor.cluster.workers.loans import CountAttempt, Loan
+from flowactor.cluster.workers.offers import Offers, StepQueue, Taker
+from flowactor.cluster.workers.values import value_bytes
+from flowactor.codec import records
+from flowactor.codec.changes.envelope import without_descriptions
+from flowactor.codec.payloads.context import DESCRIBED_VALUES
+from flowactor.codec.payloads.forms import with_payloads
+from flowactor.codec.payloads.input_shape import excess_in_frame
+from flowactor.codec.truncation import shortened
+from flowactor.concurrency import single_error
+from flowactor.errors import (
+    DeadlineExceeded,
+    FlowactorError,
+    MalformedDataError,
+    Unavailable,
+)
+from flowactor.identity import NodeId
+from flowactor.limits import (
+    CONNECT_TIMEOUT_SECONDS,
+    FRAME_BYTES_MAX,
+    FRAME_MESSAGES_MAX,
+    LARGE_BYTES_MIN,
+    LEVEL,
+    LOG_LINE_BYTES_MAX,
+    LOG_LINES_MAX,
+    LOOK_SECONDS,
+    NAME_BYTES_MAX,
+    REQUEST_NUMBER_MAX,
+    WORKER_BEAT_SECONDS,
+    WORKER_FRAME_ITEMS_MAX,
+    WORKER_LEASE_SECONDS_MAX,
+    WORKER_LEASE_SECONDS_MIN,
+    WORKER_OFFER_SECONDS,
+    WORKER_RECONNECT_SECONDS,
+    WORKER_SLOTS_MAX,
+)
+from flowactor.machine.level import STEP_HOLDERS
+from flowactor.observability.events import Observer, WorkerJoined, WorkerLeft
+from flowactor.ports import Connection
+from flowactor.protocol.inspection import LogLine
+from flowactor.protocol.worker_views import LabelView, WorkersView, WorkerView, summed_up
+from flowactor.protocol.workers import (
+    JSON,
+    PAYLOADS,
+    AboutAttempt,
+    Beat,
+    Ended,
+    FromWorker,
+    Join,
+    LoadCheckpoints,
+    Logged,
+    Nodes,
+    Report,
+    SaveCheckpoint,
+    Take,
+    Unknown,
+)
+from flowactor.security import EVERYTHING, Account
+from flowactor.transport import Outbox, pump
+from flowactor.transport import message_batches as frames
+from flowactor.workflow import StepCall, StepInfo
+from flowactor.workflow.names import has_label, is_label
+
+_LEVELS: Final = frozenset({"debug", "info", "warning", "error", "critical"})
+_TIME_US_MAX: Final = 2**53
+"""In the year 2255. Dates can show it, and it fits into 64 bits as nanoseconds."""
+_HOLDER_SECONDS: Final = 1.25 * WORKER_BEAT_SECONDS
+"""Within this time after a body has begun, a beat of its worker tells every node about it."""
+_RETRIES_MAX: Final = 10_000
+"""How many expected retries are remembered. A forgotten one starts ``_HOLDER_SECONDS`` later."""
+
+
+class _Link:
+    """The connection of one worker. It is a ``Borrower``.
+
+    Attributes:
+        held: the keys in the worker's last beat.
+        requests: how many requests for checkpoints have no answer yet.
+        is_waiting: the node is checking a message, so it cannot hear the worker.
+    """
+
+    def __init__(self, connection: Connection, join: Join, account: Account) -> None:
+        self.remote: Final = connection.remote
+        self.outbox: Final = Outbox(sys.maxsize)  # nothing may be dropped; offers bound its size
+        self.taker: Taker[Loan] = Taker(join, account, self.send)
+        self.loans: dict[int, Loan] = {}
+        self.held: set[str] = set()
+        self.requests, self.is_waiting = 0, False
+        self._loading: Final = trio.Lock()
+        self.joined_at: Final = trio.current_time()
+        self.heard_at = self.joined_at
+
+    def send(self, message: object) -> None:
+        if self.taker.level < DESCRIBED_VALUES:
+            message = with_payloads(message, without_descriptions)
+        self.outbox.put(records.encode(message))
+
+    async def answer(
+        self, loan: Loan, asked: SaveCheckpoint | LoadCheckpoints, info: StepInfo
+    ) -> None:
+        """A page of checkpoints may be large, so the next one waits until there is room for it."""
+        if isinstance(asked, SaveCheckpoint):
+            await loan.answer(asked, info)
+        else:
+            async with self._loading:
+                while self.outbox.statistics().bytes > FRAME_BYTES_MAX:  # noqa: ASYNC110  # rare
+                    await trio.sleep(LOOK_SECONDS)
+                await loan.answer(asked, info)
+        self.requests -= 1
+
+    def hear(self) -> None:
+        self.heard_at = trio.current_time()
+
+    async def watch_lease(self) -> None:
+        """Raise ``Unavailable`` once the worker has been silent for its lease."""
+        seconds = self.taker.join.lease_ms / 1000
+        due = self.heard_at + seconds
+        while due > trio.current_time():
+            await trio.sleep_until(due)
+            if self.is_waiting:
+                self.hear()
+            due = self.heard_at + seconds
+        raise Unavailable(f"it was silent for its lease of {seconds:g} s")
+
+
+class WorkerPool:
+    """Lends the bodies of steps with a label to workers. Each node has one, for all of its groups.
+
+    Args:
+        labels: the labels whose steps the node executes itself.
+        code: the workflow side, which checks results.
+        observer: told when workers join and leave.
+        addresses: returns the addresses of all nodes.
+        logs: keeps the lines that bodies log.
+        count: counts attempts for the metrics.
+    """
+
+    def __init__(
+        self,
+        labels: tuple[str, ...],
+        code: UserCode,
+        observer: Observer,
+        addresses: Callable[[], Mapping[NodeId, str]],
+        *,
+        logs: RecentLogs | None = None,
+        count: CountAttempt = lambda *_: None,
+    ) -> None:
+        self._count: Final = count
+        self._labels: Final = labels
+        self.prefers_workers = False
+        """Give a step to a connected worker even if this node has its label. Tests set this."""
+        self._code: Final = code
+        self._observer: Final = observer
+        self._addresses: Final = addresses
+        self._logs: Final = logs
+        self._offers: Final[Offers[Loan]] = Offers()
+        self._links: Final[list[_Link]] = []
+        self._loans: Final[dict[str, Loan]] = {}
+        self._repeated: Final[dict[str, Loan]] = {}  # they wait, and a worker may hold their bodies
+        # Attempts that another owner may have lent, with the time since when they wait for a beat.
+        self._postponed: Final[OrderedDict[Loan, float]] = OrderedDict()
+        self._retries: Final[OrderedDict[str, int]] = OrderedDict()  # see ``expect_retry``
+        self._unrecorded: Final[OrderedDict[Loan, float]] = OrderedDict()  # see ``_on_begun``
+        self._begun_at = -math.inf
+        self._reconnected_at = math.inf
+        self._stirred = trio.Event()
+        self._is_draining = False
+
+    async def run(self) -> None:
+        """Keep the timers. Runs as long as the node, from the time when workers can connect."""
+        self._reconnected_at = trio.current_time() + WORKER_RECONNECT_SECONDS
+        while True:
+            await self._stirred.wait()
+            await trio.sleep(WORKER_OFFER_SECONDS)
+            now = trio.current_time()
+            self._end_postponing(now)
+            self._record_holders(now - WORKER_OFFER_SECONDS)
+            if not self._offers.widen(now) and not self._postponed and not self._unrecorded:
+                self._stirred = trio.Event()
+
+    def _end_postponing(self, now: float) -> None:
+        while self._postponed and now >= self._reconnected_at:
+            if now < next(iter(self._postponed.values())) + _HOLDER_SECONDS:
+                return
+            self._queue(self._postponed.popitem(last=False)[0])
+
+    def _on_begun(self, loan: Loan) -> None:
+        """Record the holder of a body. On a busy node that waits for a moment, so that short steps
+        need no further entry in the log. Until then, a new owner would start the body again.
+        """
+        now, last = trio.current_time(), self._begun_at
+        self._begun_at = now
+        if now - last >= WORKER_OFFER_SECONDS or self._is_draining:
+            loan.record_holder()
+        else:
+            self._unrecorded[loan] = now
+            self._stirred.set()
+
+    def _record_holders(self, begun_until: float = math.inf) -> None:
+        while self._unrecorded and next(iter(self._unrecorded.values())) <= begun_until:
+            self._unrecorded.popitem(last=False)[0].record_holder()
+
+    def drain(self) -> None:
+        """Lend no more bodies. Those that are lent continue, and their next owner adopts them."""
+        self._is_draining = True
+        self._record_holders()
+        for link in self._links:
+            self._stop_offering(link)
+
+    # -- for people -------------------------------------------------------------------------------
+
+    def workers(self, nodes: tuple[NodeId, ...] = ()) -> list[WorkerView]:
+        """The connected workers, in the order in which they joined. Each view gets ``nodes``."""
+        now = trio.current_time()
+        return [
+            WorkerView(
+                name=link.taker.join.name,
+                address=link.remote,
+                labels=tuple(sorted({label for label, _ in link.taker.join.steps})),
+                steps=tuple(sorted({step for _, step in link.taker.join.steps})),
+                slots=link.taker.join.slots,
+                slots_taken=sum(link.taker.slots_for(loan.kind) for loan in link.loans.values()),
+                running=len(link.loans),
+                is_draining=link.taker.is_draining and not self._is_draining,
+                connected_ms=round((now - link.joined_at) * 1000),
+                nodes=nodes,
+            )
+            for link in self._links
+        ]
+
+    def view(self, node: NodeId) -> WorkersView:
+        """The workers and the attempts of this node, whose id is ``node``. A label stays in the
+        view once an attempt has waited for it, so that its gauges go back to 0.
+        """
+        now = trio.current_time()
+        demands = [self._waiting_in(queue, now) for queue in self._offers.queues.values()]
+        for kind, count in Counter(loan.kind for loan in self._postponed).items():
+            demands.append(LabelView(kind.label, waiting=count, slots_wanted=count * kind.slots))
+        for link in self._links:
+            for kind, count in Counter(loan.kind for loan in link.loans.values()).items():
+                slots = count * link.taker.slots_for(kind)
+                demands.append(
+                    LabelView(kind.label, running=count, slots_taken=slots, slots_wanted=slots)
+                )
+        return summed_up(self.workers((node,)), demands)
+
+    def _waiting_in(self, queue: StepQueue[Loan], now: float) -> LabelView:
+        kind, count = queue.kind, len(queue.waiting)
+        if not count:
+            return LabelView(kind.label)
+        is_served = self._is_draining or not all(taker.is_draining for taker in queue.takers)
+        return LabelView(
+            kind.label,
+            waiting=count,
+            waited_ms=round((now - queue.since) * 1000),
+            slots_wanted=count * kind.slots,
+            unserved=0 if is_served else count,
+            unserved_steps=() if is_served else (kind.step,),
+        )
+
+    def loan_of(self, key: str) -> Loan | None:
+        """The attempt of the step with this idempotency key, if it needs a worker or has one."""
+        return self._loans.get(key)
+
+    # -- for the runner ---------------------------------------------------------------------------
+
+    def is_remote(self, call: StepCall) -> bool:
+        """True if a worker must execute the call."""
+        if not call.on:
+            return False
+        if self.prefers_workers and any(
+            (call.on, call.name) in link.taker.join.steps for link in self._links
+        ):
+            return True
+        return not has_label(self._labels, call.on)
+
+    def ask(
+        self,
+        call: StepCall,
+        key: str,
+        workflow_type: str,
+        attempt: int,
+        holder: str,
+        *,
+        may_adopt: bool,
+    ) -> Loan:
+        """Look for a worker. The caller waits for ``Loan.granted``, and must call ``end``.
+        ``holder`` is the identity of the worker that the log names for the step, if any.
+        """
+        loan = Loan(call, key, workflow_type, self._code, self._count, self._on_begun)
+        self._loans[key], loan.may_adopt = loan, may_adopt
+        loan.holder = holder if call.run_level >= STEP_HOLDERS else None
+        if may_adopt and attempt > 1 and loan.holder != "":
+            is_expected = self._retries.pop(key, None) == attempt
+            for link in self._links:
+                if key in link.held and self._adopt(link, loan):
+                    return loan
+            self._repeated[key] = loan
+            if not is_expected:
+                self._postponed[loan] = trio.current_time()
+                self._stirred.set()
+                return loan
+        self._queue(loan)
+        return loan
+
+    def expect_retry(self, key: str, attempt: int) -> None:
+        """Note that this attempt is not caused by a change of owner, so it need not wait until
+        workers have said which bodies they hold.
+        """
+        self._retries[key] = attempt
+        if len(self._retries) > _RETRIES_MAX:
+            self._retries.popitem(last=False)
+
+    def end(self, loan: Loan, *, cancels: bool) -> None:
+        """Forget an attempt. ``cancels`` is False if its body may be adopted; see ``Stop``."""
+        if not loan.granted.done:
+            self._stop_waiting(loan)
+        if self._loans.get(loan.key) is loan:
+            del self._loans[loan.key]
+        self._unrecorded.pop(loan, None)
+        loan.close(cancels=cancels)
+
+    def _queue(self, loan: Loan) -> None:
+        self._offers.add(loan, loan.kind, trio.current_time())
+        self._stirred.set()
+
+    def _stop_waiting(self, loan: Loan) -> None:
+        self._offers.discard(loan, loan.kind)
+        self._stirred.set()  # withdrawn offers leave room for other queues
+        self._postponed.pop(loan, None)
+        if self._repeated.get(loan.key) is loan:
+            del self._repeated[loan.key]
+
+    def _adopt(self, link: _Link, loan: Loan) -> bool:
+        """Send an attempt to the worker that holds its body, if that worker may have it."""
+        if not link.taker.suits(loan.kind) or loan.holder not in (None, link.taker.identity):
+            return False
+        link.held.discard(loan.key)  # the worker is not asked again before its next beat
+        self._stop_waiting(loan)
+        link.taker.number += 1
+        loan.grant(link, link.taker.number, adopts=True)
+        return True
+
+    # -- connections ------------------------------------------------------------------------------
+
+    async def serve(
+        self,
+        connection: Connection,
+        account: Account = EVERYTHING,
+        level: int = LEVEL,
+    ) -> None:
+        """Serve a worker after the hello, until its connection ends, which raises the reason.
+        ``account`` has its rights, and ``level`` is from its hello.
+
+        Raises:
+            DeadlineExceeded: the worker did not join in time. Its process may have been paused.
+            MalformedDataError: it violated the protocol.
+            Unavailable: it hung up, or was silent for its lease.
+        """
+        with trio.move_on_after(CONNECT_TIMEOUT_SECONDS) as waiting:
+            messages = _messages_in(await connection.receive())
+        if waiting.cancelled_caught:
+            raise DeadlineExceeded(
+                f"a worker must send Join within {CONNECT_TIMEOUT_SECONDS:g} s after the hello"
+            )
+        if not messages or not isinstance(join := messages[0], Join):
+            raise MalformedDataError("a worker must send Join right after the hello")
+        _check_join(join)
+        link, reason = _Link(connection, join, account), ""
+        if hasattr(connection, "on_progress"):  # a large frame may take longer than a lease
+            connection.on_progress = link.hear
+        link.taker.is_draining, link.taker.level = self._is_draining, level
+        self._links.append(link)
+        self._offers.join(link.taker, trio.current_time())
+        labels = ",".join(sorted({label for label, _ in join.steps}))
+        self._observer(WorkerJoined(join.name, link.remote, labels, join.slots))
+        try:
+            with single_error():
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(pump, connection, link.outbox)
+                    nursery.start_soon(link.watch_lease)
+                    await self._receive(connection, link, messages[1:], nursery)
+        except* FlowactorError as errors:
+            reason = str(errors.exceptions[0])
+            raise
+        finally:
+            reason = reason or getattr(connection, "refusal", "") or "the node stops"
+            self._links.remove(link)
+            self._offers.leave(link.taker)
+            self._stirred.set()
+            self._observer(WorkerLeft(join.name, len(link.loans), reason))
+            self._record_holders()  # the worker may come back for its bodies
+            for loan in list(link.loans.values()):
+                loan.on_lost(reason)
+
+    async def _receive(
+        self,
+        connection: Connection,
+        link: _Link,
+        messages: list[FromWorker],
+        tasks: trio.Nursery,
+    ) -> None:
+        while True:
+            checked_bytes = 0
+            for message in messages:
+                if isinstance(message, Beat):
+                    self._on_beat(link, message)
+                elif isinstance(message, Report | SaveCheckpoint):
+                    checked_bytes += await self._check_and_handle(link, message, tasks)
+                    if checked_bytes >= LARGE_BYTES_MIN:
+                        checked_bytes = 0
+                        await trio.lowlevel.checkpoint()
+                else:
+                    self._handle(link, message, tasks)
+            link.outbox.flush()
+            messages = _messages_in(await connection.receive())
+            link.hear()
+
+    async def _check_and_handle(
+        self, link: _Link, message: Report | SaveCheckpoint, tasks: trio.Nursery
+    ) -> int:
+        """Handle a message with values, and return their size. Later messages wait for it."""
+        size, loan = value_bytes(message), link.loans.get(message.number)
+        valid: Report | SaveCheckpoint | None = message
+        if loan is not None and loan.info is not None:
+            link.is_waiting = True
+            valid = await loan.checked(message, loan.info, is_large=size >= LARGE_BYTES_MIN)
+            link.is_waiting = False
+            link.hear()
+            if valid is None and isinstance(message, Report):
+                self._keep_lines(message.lines, loan.info)
+        if valid is not None:
+            self._handle(link, valid, tasks)
+        return size
+
+    def _handle(self, link: _Link, message: Join | AboutAttempt, tasks: trio.Nursery) -> None:
+        if isinstance(message, Join):
+            raise MalformedDataError("a worker must send Join only once")
+        if not 0 < message.number <= link.taker.number:
+            kind = type(message).__name__
+            raise MalformedDataError(f"{kind} has a number that the node has not given out")
+        if isinstance(message, Take):
+            self._on_take(link, message.number)
+            return
+        loan = link.loans.get(message.number)
+        if loan is None:
+            return  # it has crossed a Stop
+        if loan.info is None:
+            raise MalformedDataError(f"{type(message).__name__} came before Begin")
+        if isinstance(message, Ended):
+            loan.on_ended(message, loan.info)
+        elif isinstance(message, Report):
+            self._keep_lines(message.lines, loan.info)
+            loan.on_report(message, loan.info)
+        elif isinstance(message, Unknown):
+            loan.on_unknown()
+        else:
+            link.requests += 1
+            if link.requests > FRAME_MESSAGES_MAX or abs(message.request) > REQUEST_NUMBER_MAX:
+                raise MalformedDataError("too many requests for checkpoints, or a number too large")
+            tasks.start_soon(link.answer, loan, message, loan.info)
+
+    def _on_take(self, link: _Link, number: int) -> None:
+        loan = self._offers.take(link.taker, number)
+        if loan is not None:
+            if self._repeated.get(loan.key) is loan:
+                del self._repeated[loan.key]
+            loan.grant(link, number, adopts=False)
+        self._offers.refill(link.taker, trio.current_time())
+        self._stirred.set()
+
+    def _on_beat(self, link: _Link, beat: Beat) -> None:
+        if abs(beat.count) > 2 * REQUEST_NUMBER_MAX:
+            raise MalformedDataError("the count of a beat must fit into 64 bits")
+        link.held = set(beat.keys)
+        if beat.is_draining:
+            self._stop_offering(link)
+        if self._repeated:
+            for key in filter(self._repeated.__contains__, beat.keys):
+                self._adopt(link, self._repeated[key])
+        if link.outbox.statistics().messages > FRAME_MESSAGES_MAX:
+            raise MalformedDataError("the worker does not read its messages")
+        nodes = tuple(sorted(self._addresses().items()))
+        link.outbox.add(records.encode(Nodes(beat.count, nodes)))
+
+    def _stop_offering(self, link: _Link) -> None:
+        link.taker.is_draining = True
+        self._offers.withdraw_all(link.taker)
+        self._stirred.set()
+
+    def _keep_lines(self, lines: tuple[Logged, ...], info: StepInfo) -> None:
+        if self._logs is None:
+            return
+        for line in lines[-LOG_LINES_MAX:]:
+            if not 0 <= line.time_us <= _TIME_US_MAX:
+                raise MalformedDataError("the time of a log line is out of range")
+            level = line.level if line.level in _LEVELS else "info"
+            text = shortened(line.text, LOG_LINE_BYTES_MAX)
+            place = partial(LogLine, line.time_us * 1000, self._logs.node)
+            self._logs.add(
+                info.run_id, info.workflow_type, place(level, info.name, info.attempt, text)
+            )
+
+
+def _messages_in(frame: bytes) -> list[FromWorker]:
+    if reason := excess_in_frame(frame, WORKER_FRAME_ITEMS_MAX):
+        raise MalformedDataError(reason)
+    return frames.unpack(frame, FromWorker)
+
+
+def _check_join(join: Join) -> None:
+    """The messages are short, because the reason for closing a WebSocket has 120 bytes at most."""
+    least, most = int(WORKER_LEASE_SECONDS_MIN * 1000), WORKER_LEASE_SECONDS_MAX * 1000
+    problem = ""
+    if not 0 < len(join.name.encode()) <= NAME_BYTES_MAX or not join.name.isprintable():
+        problem = f"the name must be a printable string of 1 to {NAME_BYTES_MAX} bytes"
+    elif not join.steps:
+        problem = "the list of steps is empty"
+    elif not all(is_label(label) and 0 < len(step) <= NAME_BYTES_MAX for label, step in join.steps):
+        problem = "each step must be a valid label and a name"
+    elif not 0 < join.slots <= WORKER_SLOTS_MAX:
+        problem = f"slots must be 1 to {WORKER_SLOTS_MAX}"
+    elif not least <= join.lease_ms <= most:
+        problem = f"lease_ms must be {least} to {most}"
+    elif join.values not in (PAYLOADS, JSON):
+        problem = f'values must be "{PAYLOADS}" or "{JSON}"'
+    if problem:
+        raise MalformedDataError(f"invalid Join: {problem}")

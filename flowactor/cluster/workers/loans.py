@@ -1,0 +1,373 @@
+"""One attempt whose body a node lends to a worker.
+
+To ``StepRunner``, a ``Loan`` is both the slots of the attempt and its executor. Everything else is
+the same as for a local body, so the epoch and the attempt number also fence the results of workers.
+"""
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final, Protocol
+
+import trio
+from attrs import evolve
+
+from flowactor.cluster.user_code import UserCode
+from flowactor.cluster.workers import values as worker_values
+from flowactor.cluster.workers.offers import StepKind, Taker
+from flowactor.concurrency import Promise
+from flowactor.errors import (
+    FlowactorError,
+    InvalidInput,
+    MalformedDataError,
+    Overloaded,
+    Refused,
+    WorkerLost,
+)
+from flowactor.limits import (
+    CHECKPOINTS_BYTES_MAX,
+    FRAMES_INNER_MAX,
+    FRAMES_OUTER_MAX,
+    NANOSECONDS,
+    STEP_GRACE_SECONDS,
+    TEXT_BYTES_MAX,
+)
+from flowactor.machine.failures import Failure
+from flowactor.machine.level import CHECKPOINT_POSITIONS, STEP_CHECKPOINTS
+from flowactor.protocol.workers import (
+    JSON,
+    Begin,
+    CheckpointAnswer,
+    Ended,
+    LoadCheckpoints,
+    Nothing,
+    OutOfTime,
+    Raised,
+    Report,
+    SaveCheckpoint,
+    Stop,
+)
+from flowactor.steps import Outcome
+from flowactor.steps.reports import AttemptReports
+from flowactor.workflow import Cancelled, StepCall, StepInfo, encode_failure
+from flowactor.workflow.steps.checkpoint_positions import without_note
+from flowactor.workflow.steps.checkpoints import checkpoint_bytes
+
+_LATE_SECONDS: Final = 2 * STEP_GRACE_SECONDS
+"""The node ends an attempt this long after its time limit. That leaves the worker time to end it
+first, and to say where the body was.
+"""
+
+
+CountAttempt = Callable[[StepCall, StepInfo, str, int], None]
+"""Counts an attempt that has ended, with the name of its outcome and its nanoseconds."""
+
+_OUTCOMES: Final[dict[type, str]] = {bytes: "completed", Failure: "failed", type(None): "timed_out"}
+
+
+class NotHeld(Exception):  # not an error: the attempt waits for a worker again
+    """The worker did not begin the attempt: it was lost first, or had no such body to adopt."""
+
+
+class Borrower(Protocol):
+    """The connection of a worker.
+
+    Attributes:
+        loans: the attempts for which the worker has reserved slots or runs a body, by number.
+    """
+
+    taker: "Taker[Loan]"
+    loans: "dict[int, Loan]"
+
+
+class Loan:
+    """An attempt, from the time when it begins to wait for a worker.
+
+    Args:
+        key: the idempotency key of the step.
+        code: checks results.
+        count: counts the attempt for the metrics.
+        on_begun: called when the body has been sent to a worker.
+
+    Attributes:
+        granted: set when a worker has room for the body, or holds it already.
+        worker: the name of that worker.
+        trace: see ``Begin``.
+        is_adoption: that worker holds the body.
+        info: describes the attempt once it has begun.
+        may_adopt: False for an at-most-once step, which can neither be adopted nor begin again.
+        holder: the identity of the only worker that may adopt the step. It is empty if the log
+            names none, and None in a run whose level does not record holders.
+    """
+
+    def __init__(
+        self,
+        call: StepCall,
+        key: str,
+        workflow_type: str,
+        code: UserCode,
+        count: CountAttempt,
+        on_begun: "Callable[[Loan], None]",
+    ) -> None:
+        self._on_begun: Final = on_begun
+        self.holder: str | None = None
+        self._count: Final = count
+        self.key: Final = key
+        self.kind: Final = StepKind(call.on, call.name, call.slots, workflow_type)
+        self.granted: Final[Promise[None]] = Promise()
+        self.worker = self.trace = ""
+        self.info: StepInfo | None = None
+        self.may_adopt = True
+        self._code: Final = code
+        self._borrower: Borrower | None = None
+        self._number = self._checkpoint_bytes = 0
+        self.is_adoption = self._is_preparing = False
+        self._answer: Final[Promise[bytes | str | Failure | None]] = Promise()
+        self._limit: trio.CancelScope | None = None
+        self._seconds = math.inf
+
+    def grant(self, borrower: Borrower, number: int, *, adopts: bool) -> None:
+        """Assign the attempt to a worker."""
+        self._borrower, self._number, self.is_adoption = borrower, number, adopts
+        self.worker = borrower.taker.join.name
+        borrower.loans[number] = self
+        borrower.taker.load += borrower.taker.slots_for(self.kind)
+        self.granted.set(None)
+
+    def record_holder(self) -> None:
+        """Let the log name the worker that runs the body, unless the attempt has ended."""
+        if self._borrower is not None and self.info is not None:
+            reports = self.info.reporter
+            assert isinstance(reports, AttemptReports), "the runner collects reports"
+            reports.note_holder(self._borrower.taker.identity)
+
+    def release(self) -> None:
+        """As in ``TakenSlots``. It does nothing: the runner always ends a loan with ``close``."""
+
+    def close(self, *, cancels: bool) -> None:
+        """End the loan, and tell the worker if it does not know. See ``Stop`` for ``cancels``."""
+        borrower = self._detach()
+        if borrower is None:
+            return
+        if self.info is not None:
+            borrower.taker.send(Stop(self._number, cancels))
+        elif not self.is_adoption:
+            borrower.taker.send(Nothing(self._number))
+
+    def _detach(self) -> Borrower | None:
+        borrower, self._borrower = self._borrower, None
+        if borrower is not None:
+            del borrower.loans[self._number]
+            borrower.taker.load -= borrower.taker.slots_for(self.kind)
+        return borrower
+
+    # -- running ----------------------------------------------------------------------------------
+
+    async def run(
+        self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
+    ) -> Outcome | None:
+        """Like ``StepExecutor.run``, but cancelling it does not tell the worker; see ``close``.
+
+        Raises:
+            NotHeld: the body did not run.
+        """
+        begun, name = trio.current_time(), "cancelled"
+        try:
+            outcome = await self._checked(call, info, seconds)
+            name = _OUTCOMES[type(outcome)]
+            return outcome
+        finally:
+            ended()
+            self._count(call, info, name, int((trio.current_time() - begun) * NANOSECONDS))
+
+    async def _checked(
+        self, call: StepCall, info: StepInfo, seconds: float | None
+    ) -> Outcome | None:
+        try:
+            answer = await self._answered(call, info, seconds)
+            if not isinstance(answer, bytes | str):
+                return answer
+            if worker_values.is_quick(call, answer):
+                return worker_values.checked_result(call, answer, self.worker)
+            return await self._code.call(worker_values.checked_result, call, answer, self.worker)
+        except FlowactorError as error:  # for example, a class of the user blocks the workflow side
+            return encode_failure(error)
+
+    async def _answered(
+        self, call: StepCall, info: StepInfo, seconds: float | None
+    ) -> bytes | str | Failure | None:
+        assert info.reporter is not None, "the runner collects reports"
+        arguments: bytes | str | Failure = call.arguments
+        details: bytes | str | None = self._readable(info.reporter.last_details) or None
+        if self._borrower is not None and self._borrower.taker.join.values == JSON:
+            arguments = await self._code.call(worker_values.arguments_as_json, call)
+            details = details and worker_values.as_json(
+                without_note(info.reporter.last_details), "heartbeat"
+            )
+        if isinstance(arguments, Failure):
+            return arguments
+        if self._borrower is not None:  # otherwise the worker was lost meanwhile
+            self.info = info
+            taker = self._borrower.taker
+            taker.send(self._begin(taker, call, info, seconds, (arguments, details)))
+            info.reporter.begin()
+            if self.may_adopt and self.holder not in (None, taker.identity):
+                self._on_begun(self)
+        if seconds is None:
+            return await self._answer.wait()
+        self._seconds = seconds + _LATE_SECONDS
+        with trio.move_on_after(self._seconds) as self._limit:
+            return await self._answer.wait()
+        return None
+
+    def _readable(self, payload: bytes) -> bytes:
+        """Heartbeat details or a checkpoint, in the form that the worker's version can read."""
+        is_old = self._borrower is not None and self._borrower.taker.level < CHECKPOINT_POSITIONS
+        return without_note(payload) if is_old else payload
+
+    def _begin(
+        self,
+        taker: "Taker[Loan]",
+        call: StepCall,
+        info: StepInfo,
+        seconds: float | None,
+        values: tuple[bytes | str, bytes | str | None],
+    ) -> Begin:
+        (scope, _, occurrence), (arguments, details) = info.step, values
+        is_undecided = self.trace.endswith("-") and taker.join.values == JSON
+        return Begin(
+            number=self._number,
+            adopt=self.is_adoption,
+            step=call.name,
+            arguments=arguments,
+            key=self.key,
+            attempt=info.attempt,
+            slots=taker.slots_for(self.kind),
+            timeout_ms=0 if seconds is None else max(1, math.ceil(seconds * 1000)),
+            heartbeat_ms=math.ceil(call.heartbeat * 1000),
+            details=details,
+            workflow_id=info.workflow_id,
+            run_id=info.run_id,
+            workflow_type=info.workflow_type,
+            # Only flowactor understands a trace for which no caller has decided about sampling.
+            trace=f"{self.trace}01" if is_undecided else self.trace,
+            context=tuple(call.context.items()),
+            scope=scope,
+            occurrence=occurrence,
+            non_retryable=info.non_retryable,
+            level=info.level,
+            run_level=call.run_level,
+            original_run_id=info.original_run_id,
+        )
+
+    # -- what the worker says ---------------------------------------------------------------------
+
+    async def checked(
+        self, message: Report | SaveCheckpoint, info: StepInfo, *, is_large: bool
+    ) -> Report | SaveCheckpoint | None:
+        """Validate the values of a message; large ones on the workflow side. Return None if the
+        message is dealt with: a value is invalid, or the attempt has ended meanwhile.
+        """
+        where = f"step {info.name} on worker {self.worker}"
+        check = partial(worker_values.checked_values, message, where)
+        try:
+            valid = await self._code.call(check) if is_large else check()
+        except FlowactorError as error:
+            if isinstance(message, Report):
+                self._fail(error)
+            elif self._borrower is not None:
+                ids = (message.number, message.request)
+                self._borrower.taker.send(CheckpointAnswer(*ids, error=encode_failure(error)))
+            return None
+        return None if self._borrower is None else valid
+
+    def _fail(self, error: FlowactorError) -> None:
+        self.close(cancels=True)
+        self._answer.set(encode_failure(error))
+
+    def on_report(self, report: Report, info: StepInfo) -> None:
+        """Pass on the heartbeat and the stream values of a report that is ``checked``."""
+        reports = info.reporter
+        assert isinstance(reports, AttemptReports), "the runner collects reports"
+        if report.is_preparing != self._is_preparing:
+            self._is_preparing = report.is_preparing
+            reports.alive_at = math.inf if report.is_preparing else trio.current_time()
+            if self._limit is not None:
+                self._limit.deadline = reports.alive_at + self._seconds
+        try:
+            with suppress(Cancelled):  # the attempt has just ended
+                for stream, value in report.values:
+                    assert isinstance(value, bytes), "it was checked"
+                    reports.send(stream, value)
+                if isinstance(report.details, bytes) or report.is_heartbeat:
+                    reports.heartbeat(report.details if isinstance(report.details, bytes) else b"")
+        except (InvalidInput, Overloaded, Refused) as error:
+            self._fail(error)
+
+    async def answer(self, asked: SaveCheckpoint | LoadCheckpoints, info: StepInfo) -> None:
+        """Save or load checkpoints, and answer unless the attempt ends first."""
+        reports, answer = info.reporter, CheckpointAnswer(asked.number, asked.request)
+        assert isinstance(reports, AttemptReports), "the runner collects reports"
+        try:
+            if isinstance(asked, LoadCheckpoints):
+                values, cursor = await reports.read_checkpoints(asked.cursor)
+                page = tuple((key, self._readable(value)) for key, value in values.items())
+                answer = evolve(answer, values=page, cursor=cursor)
+            else:
+                self._check_checkpoint(asked)
+                if info.level < STEP_CHECKPOINTS:
+                    await reports.read_checkpoints(None)  # refuses, unless the level has risen
+                await reports.save_checkpoint(asked.key, asked.value)
+        except Cancelled:
+            return
+        except FlowactorError as error:
+            answer = evolve(answer, error=encode_failure(error))
+        if self._borrower is not None:
+            self._borrower.taker.send(answer)
+
+    def _check_checkpoint(self, asked: SaveCheckpoint) -> None:
+        """Python workers check the limits themselves, and may send a checkpoint again."""
+        self._checkpoint_bytes += checkpoint_bytes(asked.key, asked.value)
+        if self._checkpoint_bytes > 2 * CHECKPOINTS_BYTES_MAX or len(asked.key) > TEXT_BYTES_MAX:
+            raise InvalidInput(f"the checkpoints of step {self.kind.step} are too large")
+
+    def on_ended(self, ended: Ended, info: StepInfo) -> None:
+        """Take the outcome of the body.
+
+        Raises:
+            MalformedDataError: the error in it is invalid.
+        """
+        outcome = ended.outcome
+        if isinstance(outcome, OutOfTime):
+            if math.isinf(self._seconds):
+                raise MalformedDataError("OutOfTime for an attempt that has no time limit")
+            frames = outcome.frames[: FRAMES_OUTER_MAX + FRAMES_INNER_MAX + 1]
+            worker_values.checked_error(Failure("", "", traceback=frames), info.level)
+            info.stopped_at[:] = frames
+            self._answer.set(None)
+        elif isinstance(outcome, Raised | Failure):
+            self._answer.set(worker_values.checked_error(outcome, info.level))
+        else:
+            self._answer.set(outcome)
+        self._detach()
+
+    def on_unknown(self) -> None:
+        """The worker cannot adopt the attempt.
+
+        Raises:
+            MalformedDataError: it was not asked to.
+        """
+        if not self.is_adoption:
+            raise MalformedDataError("Unknown is only for an adoption")
+        self._detach()
+        self._answer.fail(NotHeld())
+
+    def on_lost(self, reason: str) -> None:
+        """The connection has ended."""
+        self._detach()
+        if self.info is None and self.may_adopt:
+            self._answer.fail(NotHeld())
+        else:
+            text = f"worker {self.worker} was lost while it ran step {self.kind.step}: {reason}"
+            self._answer.set(encode_failure(WorkerLost(text)))

@@ -1,0 +1,230 @@
+"""Decides which worker gets which waiting attempt.
+
+Every node sends offers to the same workers, and only a worker knows how many of its slots are free.
+So an offer promises nothing: it asks the worker to say when it has room. The node then hands over
+its oldest attempt that fits, or withdraws the offer. A new attempt causes one offer. While it keeps
+waiting, ``widen`` asks more and more workers, so a busy or frozen worker delays nothing for long.
+
+This module does no I/O and reads no clock. Times are the seconds of the node's event loop.
+"""
+
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from hashlib import blake2b
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from attrs import define, field
+
+from flowactor.limits import LEVEL, WORKER_OFFER_SECONDS
+from flowactor.protocol.workers import Join, Nothing, Offer
+from flowactor.security import Account, Role
+
+A = TypeVar("A")
+
+_WIDENING: Final = 4
+"""The factor by which ``widen`` increases the number of offers."""
+
+
+class StepKind(NamedTuple):
+    """What decides whether a worker can execute an attempt."""
+
+    label: str
+    step: str
+    slots: int
+    workflow_type: str
+
+
+@define(eq=False)
+class StepQueue(Generic[A]):
+    """The waiting attempts of one kind.
+
+    Attributes:
+        waiting: the attempts, oldest first, each with the time since when it has been waiting.
+        takers: the connected workers that can execute them.
+        offers: how many offers are open for them.
+    """
+
+    kind: StepKind
+    takers: "list[Taker[A]]"
+    waiting: OrderedDict[A, float] = field(factory=OrderedDict)
+    offers: int = 0
+
+    @property
+    def since(self) -> float:
+        """When the oldest attempt began to wait. There must be one."""
+        return next(iter(self.waiting.values()))
+
+
+class Taker(Generic[A]):
+    """A connected worker, as far as offers are concerned.
+
+    Attributes:
+        load: the slots of the open offers and running attempts that this node has given it.
+        number: the highest number that an offer or attempt on its connection has had.
+        level: the highest level that its version supports.
+        identity: a digest of its account's name and its own, which is the same on every node.
+    """
+
+    def __init__(self, join: Join, account: Account, send: Callable[[object], None]) -> None:
+        self.join: Final = join
+        self.account: Final = account
+        names = ascii((account.name, join.name)).encode()
+        self.identity: Final = blake2b(names, digest_size=8).hexdigest()
+        self.send: Final = send
+        self.is_draining = False
+        self.level = LEVEL
+        self.load = self.number = 0
+        self.queues: Final[list[StepQueue[A]]] = []
+        self.offers: Final[dict[int, StepQueue[A]]] = {}
+        self.offered: Final[Counter[StepQueue[A]]] = Counter()
+        self._steps: Final = frozenset(join.steps)
+
+    def suits(self, kind: StepKind) -> bool:
+        """True if the worker has the step, and the right to see it."""
+        has_step = (kind.label, kind.step) in self._steps
+        return has_step and self.account.may(Role.WORKER, kind.workflow_type)
+
+    def slots_for(self, kind: StepKind) -> int:
+        """A step that needs more slots than the worker has takes all of them."""
+        return min(kind.slots, self.join.slots)
+
+    def has_room_for(self, queue: StepQueue[A]) -> bool:
+        """True if one more offer may be sent, and could be of use."""
+        has_room = len(self.offers) < self.join.slots and not self.is_draining
+        return has_room and self.offered[queue] < len(queue.waiting)
+
+
+class Offers(Generic[A]):
+    """The queues of one node and its open offers. ``A`` is the type of an attempt."""
+
+    def __init__(self) -> None:
+        self.queues: Final[dict[StepKind, StepQueue[A]]] = {}
+        self._takers: Final[list[Taker[A]]] = []
+
+    def join(self, taker: Taker[A], now: float) -> None:
+        """Add a worker, and offer it what is waiting."""
+        self._takers.append(taker)
+        for queue in self.queues.values():
+            if taker.suits(queue.kind):
+                queue.takers.append(taker)
+                taker.queues.append(queue)
+        self.refill(taker, now)
+
+    def leave(self, taker: Taker[A]) -> None:
+        """Remove a worker and its offers."""
+        self.withdraw_all(taker)
+        self._takers.remove(taker)
+        for queue in taker.queues:
+            queue.takers.remove(taker)
+
+    def withdraw_all(self, taker: Taker[A]) -> None:
+        """Withdraw the open offers of a worker."""
+        for number in list(taker.offers):
+            self._withdraw(taker, number)
+
+    def add(self, attempt: A, kind: StepKind, now: float) -> None:
+        """Let an attempt wait, and send an offer to the least loaded worker."""
+        queue = self.queues.get(kind) or self._new_queue(kind)
+        queue.waiting[attempt] = now
+        best, least = None, 0.0
+        for taker in queue.takers:
+            share = _share(taker)
+            if (best is None or share < least) and taker.has_room_for(queue):
+                best, least = taker, share
+                if not share:
+                    break
+        if best is not None:
+            self._offer(best, queue)
+            queue.takers.remove(best)
+            queue.takers.append(best)  # equally loaded workers take turns
+
+    def discard(self, attempt: A, kind: StepKind) -> None:
+        """Remove an attempt if it is waiting."""
+        queue = self.queues.get(kind)
+        if queue is None or queue.waiting.pop(attempt, None) is None:
+            return
+        if kind.slots > 1 and queue.offers and not queue.waiting:
+            # A worker that collects slots for such an offer holds up all offers behind it.
+            for taker in queue.takers:
+                for number in [number for number, of in taker.offers.items() if of is queue]:
+                    self._withdraw(taker, number)
+
+    def take(self, taker: Taker[A], number: int) -> A | None:
+        """A worker has room for an offer. Return the oldest attempt that fits, which no longer
+        waits. The caller must then call ``refill``.
+        """
+        offered = taker.offers.get(number)
+        if offered is None:
+            return None  # it was withdrawn
+        room = taker.slots_for(offered.kind)
+        fitting = [q for q in taker.queues if q.waiting and taker.slots_for(q.kind) <= room]
+        if not fitting:
+            self._withdraw(taker, number)
+            return None
+        self._close(taker, number)
+        queue = fitting[0] if len(fitting) == 1 else min(fitting, key=_since)
+        attempt = next(iter(queue.waiting))
+        self.discard(attempt, queue.kind)
+        return attempt
+
+    def refill(self, taker: Taker[A], now: float) -> None:
+        """Send offers to a worker that is likely to have room."""
+        while wanting := [
+            queue
+            for queue in taker.queues
+            if queue.waiting
+            and taker.has_room_for(queue)
+            and (queue.offers < len(queue.waiting) or _is_late(queue, now))
+        ]:
+            self._offer(taker, min(wanting, key=_since))
+
+    def widen(self, now: float) -> bool:
+        """Ask more workers for the attempts that have waited for a while. Return False if calling
+        this again is useless until an attempt or a worker arrives, or a worker answers.
+        """
+        is_useful = False
+        for queue in sorted((q for q in self.queues.values() if q.waiting), key=_since):
+            takers = sorted((t for t in queue.takers if t.has_room_for(queue)), key=_share)
+            is_useful |= bool(takers)
+            if _is_late(queue, now):
+                wanted = max(_WIDENING * queue.offers, len(queue.waiting))
+                for taker in takers[: wanted - queue.offers]:
+                    self._offer(taker, queue)
+        return is_useful
+
+    def _new_queue(self, kind: StepKind) -> StepQueue[A]:
+        queue = self.queues[kind] = StepQueue(kind, [t for t in self._takers if t.suits(kind)])
+        for taker in queue.takers:
+            taker.queues.append(queue)
+        return queue
+
+    def _offer(self, taker: Taker[A], queue: StepQueue[A]) -> None:
+        slots = taker.slots_for(queue.kind)
+        taker.number += 1
+        taker.offers[taker.number] = queue
+        taker.offered[queue] += 1
+        taker.load += slots
+        queue.offers += 1
+        taker.send(Offer(taker.number, slots))
+
+    def _withdraw(self, taker: Taker[A], number: int) -> None:
+        self._close(taker, number)
+        taker.send(Nothing(number))
+
+    def _close(self, taker: Taker[A], number: int) -> None:
+        queue = taker.offers.pop(number)
+        taker.offered[queue] -= 1
+        taker.load -= taker.slots_for(queue.kind)
+        queue.offers -= 1
+
+
+def _share(taker: Taker[A]) -> float:
+    return taker.load / taker.join.slots
+
+
+def _since(queue: StepQueue[A]) -> float:
+    return queue.since
+
+
+def _is_late(queue: StepQueue[A], now: float) -> bool:
+    return now - queue.since >= WORKER_OFFER_SECONDS

@@ -1,0 +1,1 @@
+"""Reads values whose classes have changed since the values were stored."""

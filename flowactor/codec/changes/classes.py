@@ -1,0 +1,347 @@
+"""Decides which stored field or enum member belongs to which one of a class that has changed.
+
+The rule is that a stored value keeps the meaning that it was written with. Where the two versions
+of a class allow more than one reading, nothing is guessed: the author has to declare what happened,
+with ``changed``.
+"""
+
+import ast
+import enum
+import functools
+import inspect
+import logging
+import textwrap
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final, TypeVar
+from weakref import WeakSet
+
+from attrs import evolve, field, frozen
+
+from flowactor.codec.payloads.context import CALL
+from flowactor.codec.payloads.fields import field_names
+from flowactor.codec.payloads.types import (
+    BUILTIN,
+    TypeMismatch,
+    argument,
+    bare,
+    is_model,
+    is_union,
+    members_of,
+)
+from flowactor.errors import ConfigurationError
+
+C = TypeVar("C", bound=type)
+
+ADVICE: Final = "@fa.changed("
+"""Every message about an ambiguous change contains this."""
+
+_DECLARED: Final = "__flowactor_changed__"
+"""A class attribute, so that it survives decorators that create the class again."""
+_DECLARATIONS: Final[WeakSet[type]] = WeakSet()
+"""The classes with a declaration. Most programs have none."""
+_LOGGER: Final = logging.getLogger("flowactor")
+
+
+@frozen
+class Names:
+    """The names that one version of a class knows.
+
+    Attributes:
+        current: its fields or members.
+        other: the earlier names and the aliases of some of them.
+        removed: names that were declared as removed.
+    """
+
+    current: Collection[str]
+    other: Mapping[str, Collection[str]] = field(factory=dict)
+    removed: Collection[str] = ()
+
+
+def changed(
+    *, renamed: Mapping[str, str] | None = None, removed: Iterable[str] = ()
+) -> Callable[[C], C]:
+    """Declare how a class has changed, so that values which older code stored can still be read.
+
+    It works for dataclasses, attrs classes, Pydantic models, named tuples, typed dicts, enums and
+    the attributes of actors. Keep the declaration for as long as such values exist. ::
+
+        @fa.changed(renamed={"cents": "balance"}, removed=["note"])
+        @dataclass
+        class Wallet:
+            balance: int = 0
+
+    Args:
+        renamed: maps each earlier name of a field or an enum member to its new name.
+        removed: fields whose stored values should be dropped. This is needed only if the class has
+            also gained a field, because that looks like a rename.
+
+    Raises:
+        ConfigurationError: a new name does not exist in the class, or an earlier name still does.
+    """
+    if isinstance(removed, str) or not isinstance(renamed or {}, Mapping):
+        raise ConfigurationError(
+            'fa.changed takes a dict and a list: renamed={"old": "new"}, removed=["name"]'
+        )
+    targets: dict[str, str | None] = {**(renamed or {})}
+    for name in removed:
+        if targets.setdefault(name, None) is not None:
+            raise ConfigurationError(f"fa.changed: {name!r} is listed as renamed and as removed")
+
+    def declare(cls: C) -> C:
+        if not isinstance(cls, type):
+            raise ConfigurationError(f"fa.changed decorates a class, not {cls!r:.80}")
+        setattr(cls, _DECLARED, {**vars(cls).get(_DECLARED, {}), **targets})
+        _DECLARATIONS.add(cls)
+        if (current := field_names(cls)) is not None:
+            check_declaration(cls, current)
+        return cls
+
+    return declare
+
+
+def check_declaration(cls: type, current: Collection[str]) -> None:
+    """Raise ``ConfigurationError`` if the declared changes contradict the names of the class."""
+    declared, where = _declared(cls), f"fa.changed of {cls.__qualname__}"
+    for old in vars(cls).get(_DECLARED, ()):
+        if old in current:
+            raise ConfigurationError(
+                f"{where}: {old!r} still exists, so old and new values would be confused."
+                " Remove it from the class, or give it another name"
+            )
+        if (new := _latest(old, declared)) is not None and new not in current:
+            raise ConfigurationError(
+                f"{where}: {old!r} is renamed to {new!r}, but the class has only:"
+                f" {', '.join(current)}"
+            )
+
+
+def _declared(cls: type) -> dict[str, str | None]:
+    found: dict[str, str | None] = {}
+    for base in getattr(cls, "__orig_bases__", ()):  # a TypedDict has no real bases
+        if isinstance(base, type):
+            found |= _declared(base)
+    for base in reversed(cls.__mro__):
+        found |= vars(base).get(_DECLARED, {})
+    return found
+
+
+def _latest(name: str, declared: Mapping[str, str | None]) -> str | None:
+    """Follow a chain of renames. None if it ends with a removal."""
+    latest: str | None = name
+    for _ in declared:
+        latest = declared.get(latest, latest) if latest is not None else None
+    return latest
+
+
+def names_of(cls: Any, current: Collection[str]) -> Names:
+    """Return the ``current`` names of a class with its declared changes and Pydantic's aliases."""
+    declared, removed = _declared(cls), []
+    other: dict[str, set[str]] = {}
+    for old in sorted(declared):
+        if (new := _latest(old, declared)) is None:
+            removed.append(old)
+        elif new in current:
+            other.setdefault(new, set()).add(old)
+    fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", {})
+    for name, info in fields.items():
+        if name in current and (aliases := _aliases(info) - {name}):
+            other.setdefault(name, set()).update(aliases)
+    return Names(current, {name: sorted(names) for name, names in other.items()}, removed)
+
+
+def _aliases(info: Any) -> set[str]:
+    given = (info.alias, *getattr(info.validation_alias, "choices", [info.validation_alias]))
+    paths = (getattr(alias, "path", [alias]) for alias in given)
+    return {path[0] for path in paths if len(path) == 1 and isinstance(path[0], str)}
+
+
+# -- fields ---------------------------------------------------------------------------------------
+
+
+@frozen
+class Match:
+    """How the fields of two versions of a class correspond.
+
+    Attributes:
+        renamed: the current name of each stored field that has another name now.
+        gone: stored fields that the class lacks, unless they were declared as removed.
+        new: current fields that nothing was stored for.
+        removed: stored fields that were declared as removed.
+    """
+
+    renamed: Mapping[str, str]
+    gone: tuple[str, ...]
+    new: tuple[str, ...]
+    removed: tuple[str, ...]
+
+    @property
+    def is_ambiguous(self) -> bool:
+        return bool(self.gone and self.new)
+
+    def only(self, is_gone: Callable[[str], bool], is_new: Callable[[str], bool]) -> "Match":
+        """The same match with some of the unpaired names."""
+        return evolve(
+            self, gone=tuple(filter(is_gone, self.gone)), new=tuple(filter(is_new, self.new))
+        )
+
+    def question(self, class_name: str, noun: str = "field") -> str:
+        """Explain an ambiguous change, and how to declare what was meant."""
+        old, new = self.gone[0], self.new[0]
+        listed = ", ".join(f'"{name}"' for name in self.gone)
+        return (
+            f"{class_name} was stored with the {_listed(noun, self.gone)}, which the class no"
+            f" longer has, and without the new {_listed(noun, self.new)}. If {old} was renamed,"
+            f' decorate the class with @fa.changed(renamed={{"{old}": "{new}"}}). To drop what was'
+            f" stored, use @fa.changed(removed=[{listed}])"
+        )
+
+
+def _listed(noun: str, names: tuple[str, ...]) -> str:
+    return f"{noun}{'s' * (len(names) > 1)} {', '.join(map(repr, names))}"
+
+
+def match_names(stored: Names, now: Names) -> Match:
+    """Pair the names that only one of the two versions has. The stored version may be the newer
+    one, after a rollback, so its declarations count too.
+    """
+    gone = [name for name in stored.current if name not in now.current]
+    new = [name for name in now.current if name not in stored.current]
+    renamed = {}
+    for old in tuple(gone):
+        known = {old, *stored.other.get(old, ())}
+        for name in new:
+            if not known.isdisjoint((name, *now.other.get(name, ()))):
+                renamed[old] = name
+                gone.remove(old)
+                new.remove(name)
+                break
+    return Match(
+        renamed,
+        tuple(name for name in gone if name not in now.removed),
+        tuple(name for name in new if name not in stored.removed),
+        tuple(name for name in gone if name in now.removed),
+    )
+
+
+def with_current_names(value: Any, hint: Any) -> Any:
+    """Apply the declared renames to input that Pydantic is about to validate. It would ignore a
+    field that a caller still sends under its earlier name.
+    """
+    if not _DECLARATIONS:
+        return value
+    hint = bare(hint)
+    if is_union(hint):
+        members = [x for x in members_of(hint)[0] if x not in BUILTIN]
+        return with_current_names(value, members[0]) if len(members) == 1 else value
+    if type(value) is list:
+        return [with_current_names(item, argument(hint, 0)) for item in value]
+    if type(value) is not dict:
+        return value
+    if not is_model(hint):
+        return {key: with_current_names(item, argument(hint, 1)) for key, item in value.items()}
+    declared, fields, found = _declared(hint), hint.model_fields, {}
+    for key, item in value.items():
+        latest = _latest(key, declared)
+        name = latest if latest in fields and latest not in value else key
+        found[name] = with_current_names(item, fields[name].annotation) if name in fields else item
+    return found
+
+
+# -- values without a description -----------------------------------------------------------------
+
+
+def doubt(text: str) -> None:
+    """Report a change that may be ambiguous, in a value that was stored without a description.
+    Such a value is read as it always was, so that working programs are not parked.
+    """
+    if CALL.doubts is None:
+        _warn_once(text)
+    elif text not in CALL.doubts:
+        CALL.doubts.append(text)
+
+
+@functools.lru_cache(256)
+def _warn_once(text: str) -> None:
+    _LOGGER.warning("A value from an earlier version of flowactor may have been misread: %s", text)
+
+
+@contextmanager
+def collecting_doubts() -> Iterator[list[str]]:
+    """Inside the block, ``doubt`` adds to the list instead of logging."""
+    found: list[str] = []
+    before, CALL.doubts = CALL.doubts, found
+    try:
+        yield found
+    finally:
+        CALL.doubts = before
+
+
+# -- enums ----------------------------------------------------------------------------------------
+
+
+def member_for(cls: Any, value: int, members: Mapping[str, int], stored: Names) -> Any:
+    """Return the member of ``cls`` for a value of an enum that had these ``members``.
+
+    Raises:
+        TypeMismatch: the member no longer exists, or it is unclear which one it has become.
+    """
+    match = match_names(stored, names_of(cls, cls.__members__))
+    if not issubclass(cls, enum.Flag):
+        is_member = value in members.values()  # otherwise only ``_missing_`` knows it
+        return _successor(cls, value, members, match) if is_member else cls(value)
+    # Single bits come first, because a name for a combination such as ALL may stand for more now.
+    result, left = cls(0), value
+    for number in sorted(set(members.values()), key=lambda each: (each.bit_count(), each)):
+        if number & left and number & value == number:
+            result, left = result | _successor(cls, number, members, match), left & ~number
+    return result | cls(left) if left else result
+
+
+def _successor(cls: Any, value: int, members: Mapping[str, int], match: Match) -> Any:
+    names = [name for name, number in members.items() if number == value]
+    current = [match.renamed.get(name, name) for name in names]
+    found = [cls[name] for name in current if name in cls.__members__]
+    if len(set(found)) == 1:
+        return found[0]
+    if found:  # aliases have parted
+        kept = [member for member in found if member.value == value]
+        if kept:
+            return kept[0]
+        raise TypeMismatch(
+            f"{cls.__qualname__} was stored as {' or '.join(names)}, which were one member and are"
+            f" different ones now. Give the one that was meant the value {value}"
+        )
+    heirs = [name for name in match.new if cls[name].value == value]
+    if heirs and _has_explicit_value(cls, heirs[0]):
+        return cls[heirs[0]]
+    new = next(iter(heirs or match.new), "NEW_NAME")
+    raise TypeMismatch(
+        f"{cls.__qualname__}.{names[0]} was stored, but the enum no longer has this member. If it"
+        f' was renamed, decorate the class with @fa.changed(renamed={{"{names[0]}": "{new}"}}).'
+        " Otherwise deploy code that has the member"
+    )
+
+
+@functools.cache
+def _has_explicit_value(cls: Any, name: str) -> bool:
+    """False if the member may have its number from ``auto()``, which gives the number of a removed
+    member to the next one. Python forgets that, so only the source code can tell.
+    """
+    try:
+        tree = ast.parse(textwrap.dedent(inspect.getsource(cls)))
+    except (OSError, TypeError, SyntaxError):
+        tree = ast.Module([], [])
+    values = [
+        node.value
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Assign | ast.AnnAssign)
+        and node.value is not None
+        and name
+        in map(ast.unparse, node.targets if isinstance(node, ast.Assign) else [node.target])
+    ]
+    if values:
+        return not any("auto()" in ast.unparse(each) for each in values)
+    numbers = [member.value for member in cls]
+    is_flag = issubclass(cls, enum.Flag)
+    return numbers != [2**i if is_flag else numbers[0] + i for i in range(len(numbers))]

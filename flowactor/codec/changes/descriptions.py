@@ -1,0 +1,382 @@
+"""Describes the types with which a value is written, so that later code can tell what it meant.
+
+The wire form leaves out whatever the type hint says: a ``Decimal`` is a string, an enum member is
+a number, and a named tuple is an array. A description restores that. It depends only on types, so
+it is computed once. A reader whose types have the same description needs to do nothing more.
+
+A description is the array ``[type, classes, names of the classes that no hint names]``. A type is:
+
+====================================  ==========================================================
+None                                   the wire form says everything
+a string                               a type that is written as a string, such as ``"Decimal"``
+a number                               the class at that index of ``classes``
+``[kind, item]``                       list, tuple, set, frozenset or deque
+``["items", type, ...]``               a tuple with fixed types, or arguments
+``["dict", key, item, class name]``    a mapping
+``["union", member, ...]``             a union of several types
+====================================  ==========================================================
+
+A member of a union is ``[label, type, whether its values are annotated with that label]``.
+
+A class is ``[kind, name, fields, other names, removed names]``. ``fields`` maps names to types, or
+the members of an enum to their numbers. Large descriptions are compressed.
+"""
+
+import collections
+import functools
+import pathlib
+import sys
+import typing
+import zlib
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+import attrs
+import cbor2
+from attrs import frozen
+
+from flowactor._support.lazy_annotations import read_annotations
+from flowactor.codec.cbor import load_one, load_unchecked
+from flowactor.codec.changes.classes import Names, names_of
+from flowactor.codec.changes.envelope import tail_of
+from flowactor.codec.payloads.converter_registry import has_converter
+from flowactor.codec.payloads.fields import descriptor_fields, field_hints, layout_of
+from flowactor.codec.payloads.forms import DEPTH_MAX
+from flowactor.codec.payloads.input_shape import excess_in_payload
+from flowactor.codec.payloads.input_work import size_of
+from flowactor.codec.payloads.kinds import KINDS
+from flowactor.codec.payloads.models import declared_fields
+from flowactor.codec.payloads.types import (
+    MAPPINGS,
+    SEQUENCES,
+    SETS,
+    TEXTS,
+    TypeMismatch,
+    argument,
+    bare,
+    describe,
+    find_imported,
+    is_any,
+    is_enum,
+    is_fielded,
+    is_mapping,
+    is_model,
+    is_named_tuple,
+    is_tuple,
+    is_typed_dict,
+    is_union,
+    look_alikes,
+    members_of,
+    origin_of,
+    tag_of,
+    type_name,
+)
+from flowactor.limits import DESCRIPTION_ITEMS_MAX
+
+OBJECT: Final = "object"
+MODEL: Final = "model"
+OPEN_MODEL: Final = "model with extras"
+TYPED_DICT: Final = "typed dict"
+NAMED_TUPLE: Final = "named tuple"
+ENUM: Final = "enum"
+PATH: Final = "Path"
+
+_COMPRESSED_FROM_BYTES: Final = 512
+_BYTES_MAX: Final = 1 << 20
+"""The limit for a description after decompression. A caller may have chosen its bytes."""
+_SMALL_BYTES: Final = 16 * 1024
+_CLASSES_MAX: Final = 2000
+"""Ends the description of a generic class that refers to itself with ever longer arguments."""
+_CACHE_MAX: Final = 4096
+_ARRAY_OF_THREE: Final = b"\x83"
+
+
+@frozen
+class Description:
+    """The description of some types.
+
+    Attributes:
+        tail: the bytes that follow a value; empty if the wire form needs no description.
+        risks: why a value of these types may not come back equal. If there are any, the writer has
+            to try reading it.
+    """
+
+    tail: bytes
+    risks: tuple[str, ...]
+
+
+def description_of(hint: Any, named: frozenset[type] = frozenset()) -> Description:
+    """Describe a hint, or a tuple of the hints of arguments. ``named`` are further classes that the
+    value names itself.
+    """
+    try:
+        return _cached(hint, named)
+    except TypeError:  # a hint with metadata that cannot be hashed
+        return _cached.__wrapped__(hint, named)
+
+
+@functools.lru_cache(_CACHE_MAX)
+def _cached(hint: Any, named: frozenset[type]) -> Description:
+    describer = _Describer()
+    root = describer.items(hint) if type(hint) is tuple else describer.type(hint)
+    others = [cls for cls in sorted(named, key=type_name) if cls not in describer.hints]
+    names = [type_name(cls) for cls in others if describer.named(cls) is not None]
+    risks = tuple(describer.risks)
+    if root is None and not describer.classes:
+        return Description(b"", risks)
+    data = cbor2.dumps([root, describer.classes, names])
+    if len(data) >= _COMPRESSED_FROM_BYTES:
+        data = zlib.compress(data)
+    return Description(tail_of(data), risks)
+
+
+use_new_converters: Final = _cached.cache_clear
+
+
+class _Describer:
+    def __init__(self) -> None:
+        self.hints: Final[list[Any]] = []
+        self.classes: Final[list[Any]] = []
+        self.risks: Final[list[str]] = []
+
+    def named(self, cls: type) -> Any:
+        if find_imported(name := type_name(cls)) is None:
+            self.risks.append(
+                f"other processes cannot find the class {name}: name exactly this class in a type"
+                " hint, or define it at the top of a module"
+            )
+        return self.type(cls)
+
+    def items(self, hints: Iterable[Any]) -> Any:
+        types = list(map(self.type, hints))
+        while types and types[-1] is None:
+            types.pop()
+        return ["items", *types] if types else None
+
+    def type(self, hint: Any) -> Any:
+        hint = bare(hint)
+        origin, arguments = origin_of(hint), typing.get_args(hint)
+        if hint is None or is_any(hint) or has_converter(hint):
+            return None
+        if is_union(hint):
+            return self._union(hint)
+        if origin is typing.Literal:
+            enums = {type(value) for value in arguments if is_enum(type(value))}
+            return self.type(enums.pop()) if len(enums) == 1 else None
+        if _kind_of(hint):
+            return self._class(hint)
+        if not isinstance(origin, type) or origin in KINDS:
+            return None
+        if hint is pathlib.Path:
+            return PATH
+        if text := next((TEXTS[base][0] for base in origin.__mro__ if base in TEXTS), None):
+            return text
+        return self._collection(hint)
+
+    def _collection(self, hint: Any) -> Any:
+        origin, arguments = origin_of(hint), typing.get_args(hint)
+        if is_mapping(hint):
+            name = "dict" if origin in MAPPINGS else type_name(origin)
+            parts = [self.type(argument(hint, 0)), self.type(argument(hint, 1)), name]
+            return None if parts == [None, None, "dict"] else ["dict", *parts]
+        if is_tuple(hint) and arguments and arguments[-1] is not Ellipsis:
+            return self.items(arguments) or ["items"]
+        if origin in SEQUENCES:
+            item = self.type(argument(hint, 0))
+            return None if item is None else ["list", item]
+        if origin in (tuple, frozenset, collections.deque, *SETS):
+            kind = origin.__name__ if origin in (tuple, frozenset, collections.deque) else "set"
+            return [kind, self.type(argument(hint, 0))]
+        if arguments and origin.__module__.partition(".")[0] != "numpy":
+            self.risks.append(f"values of the type {describe(hint)} cannot be stored")
+        return None
+
+    def _union(self, hint: Any) -> Any:
+        members, _ = members_of(hint)
+        types = list(map(self.type, members))
+        if len(types) == 1:
+            return types[0]
+        if all(each is None for each in types) and not any(look_alikes(members)):
+            return None
+        return [
+            "union",
+            *(
+                [tag_of(member) or describe(member), each, is_alike and not tag_of(member)]
+                for member, each, is_alike in zip(members, types, look_alikes(members), strict=True)
+            ),
+        ]
+
+    def _class(self, hint: Any) -> int | None:
+        if hint in self.hints:
+            return self.hints.index(hint)
+        if len(self.hints) >= _CLASSES_MAX:
+            return None
+        cls, index = origin_of(hint), len(self.hints)
+        self.hints.append(hint)
+        entry: list[Any] = [_kind_of(hint), type_name(cls)]
+        self.classes.append(entry)
+        if is_enum(cls):
+            fields, names = _numbers_of(cls), names_of(cls, cls.__members__)
+        else:
+            count = len(self.risks)
+            hints = hints_by_field(hint)
+            fields, names = {name: self.type(x) for name, x in hints.items()}, names_of(cls, hints)
+            if is_model(cls):
+                del self.risks[count:]  # a value that does not match its hint is written without it
+        if is_fielded(cls) and (descriptors := descriptor_fields(cls)):
+            self.risks.insert(
+                0,
+                f"the field {descriptors[0]!r} of {type_name(cls)} is a descriptor, so its value"
+                " cannot be restored as it was: pass a plain dataclass or an id, or call"
+                f" fa.register_converter({cls.__name__}, encode=..., decode=...)",
+            )
+        entry += [fields, names.other, names.removed] if names.other or names.removed else [fields]
+        return index
+
+
+def _kind_of(hint: Any) -> str:
+    """The kind of a class that has fields or members; empty for any other type."""
+    if is_enum(hint):
+        return ENUM
+    if is_model(hint):
+        return OPEN_MODEL if hint.model_config.get("extra") == "allow" else MODEL
+    if is_typed_dict(hint):
+        return TYPED_DICT
+    return OBJECT if is_fielded(hint) else NAMED_TUPLE if is_named_tuple(hint) else ""
+
+
+def _numbers_of(cls: Any) -> dict[str, int]:
+    """Only numbers can come from ``auto()`` and change their meaning. The enums of the standard
+    library keep their numbers, and some of them are long.
+    """
+    if cls.__module__.partition(".")[0] in sys.stdlib_module_names - {"__main__", "enum", "types"}:
+        return {}
+    return {name: x.value for name, x in cls.__members__.items() if type(x.value) is int}
+
+
+def hints_by_field(hint: Any) -> dict[str, Any]:
+    """The types of the fields of any class that has fields, in order."""
+    cls = origin_of(hint)
+    if is_model(cls):
+        try:
+            fields = {name: field.annotation for name, field in declared_fields(cls).items()}
+        except TypeMismatch:  # writing a value reports it, if there is one
+            return {}
+        return fields | dict.fromkeys(sorted(cls.__private_attributes__), Any)
+    try:
+        hints = field_hints(hint)
+    except (AttributeError, TypeError):  # a hint cannot be evaluated; as above
+        return {}
+    if is_typed_dict(hint):
+        return hints
+    if attrs.has(cls):  # ``attr.ib(type=...)`` is not an annotation
+        annotated = {name for base in cls.__mro__ for name in read_annotations(base)}
+        hints |= {x.name: x.type for x in attrs.fields(cls) if x.type and x.name not in annotated}
+    names = [field.name for field in layout_of(cls).fields] if is_fielded(cls) else cls._fields
+    return {name: hints.get(name, Any) for name in names}
+
+
+# -- reading a description ------------------------------------------------------------------------
+
+
+@frozen(slots=False)
+class StoredClass:
+    """A class as it was when a value was written. ``fields`` is as in the module's docstring."""
+
+    kind: str
+    name: str
+    fields: Mapping[str, Any]
+    names: Names
+
+    @functools.cached_property
+    def size(self) -> int:
+        """The number of its names, which bounds the work of comparing it with a class."""
+        return size_of((self.fields, self.names.other, self.names.removed))
+
+
+@frozen
+class StoredTypes:
+    """A parsed description. ``named`` are the names of the classes that no hint named."""
+
+    root: Any
+    classes: tuple[StoredClass, ...]
+    named: tuple[str, ...]
+    by_name: Mapping[str, StoredClass]
+
+
+def stored_types(tail: bytes) -> StoredTypes:
+    """Parse the tail of a described payload.
+
+    Raises:
+        TypeMismatch: it is malformed.
+    """
+    small = _parsed_if_small(tail) if len(tail) <= _SMALL_BYTES else None
+    return small or _parsed_large(tail)
+
+
+def excess_in_description(tail: bytes) -> str:
+    """Why a caller's description is too expensive to parse, or ""."""
+    return (_excess_cached if len(tail) <= _SMALL_BYTES else _excess_cached.__wrapped__)(tail)
+
+
+@functools.lru_cache(256)
+def _excess_cached(tail: bytes) -> str:
+    if reason := excess_in_payload(tail, DESCRIPTION_ITEMS_MAX):
+        return reason
+    return excess_in_payload(_uncompressed(tail), DESCRIPTION_ITEMS_MAX)
+
+
+def _uncompressed(tail: bytes) -> bytes:
+    """The description in a tail; empty if that is malformed."""
+    try:
+        data: bytes = load_unchecked(tail, 2, immutable=False)[0]
+        if not data.startswith(_ARRAY_OF_THREE):
+            data = zlib.decompressobj().decompress(data, _BYTES_MAX)
+        return data[:_BYTES_MAX]
+    except Exception:  # noqa: BLE001  # cbor2 raises errors of many types on malformed input
+        return b""
+
+
+@functools.lru_cache(64)
+def _parsed_if_small(tail: bytes) -> StoredTypes | None:
+    """A short tail can stand for a description of several megabytes, so few of those are kept."""
+    return _parsed(tail) if len(_uncompressed(tail)) <= _SMALL_BYTES else None
+
+
+def _parsed(tail: bytes) -> StoredTypes:
+    try:
+        root, entries, named = load_one(_uncompressed(tail), depth_max=DEPTH_MAX)
+        classes = tuple(
+            StoredClass(kind, name, fields, Names(fields.keys(), *declared))
+            for kind, name, fields, *declared in entries
+        )
+        by_name = {each.name: each for each in classes}
+        return StoredTypes(root, classes, tuple(map(str, named)), by_name)
+    except Exception:  # noqa: BLE001  # cbor2 raises errors of many types on malformed input
+        raise TypeMismatch("the description of its types is malformed") from None
+
+
+_parsed_large: Final = functools.lru_cache(4)(_parsed)
+
+
+def outline(stored: Any, types: StoredTypes) -> Any:
+    """A type with the names of its classes instead of their indexes, for comparing descriptions."""
+    if type(stored) is int:
+        return types.classes[stored].name.rpartition(".")[2]
+    return [outline(part, types) for part in stored] if type(stored) is list else stored
+
+
+def outline_of(hint: Any) -> Any:
+    """The ``outline`` of a current hint."""
+    tail = description_of(hint).tail
+    return outline(stored_types(tail).root, stored_types(tail)) if tail else None
+
+
+def is_unchanged(tail: bytes, hint: Any) -> bool:
+    """True if a value with this tail was written with types that equal the current ones."""
+    if tail == description_of(hint).tail:
+        return True
+    named: list[Any] = [find_imported(name) for name in stored_types(tail).named]
+    if not named or not all(isinstance(cls, type) for cls in named):
+        return False
+    return tail == description_of(hint, frozenset(named)).tail

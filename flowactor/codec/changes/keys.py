@@ -1,0 +1,70 @@
+"""Tells whether the keys of a ``Map`` keep their meaning.
+
+A key is part of the key of a row, so it cannot be converted when its enum or named tuple changes:
+a lookup would not find it.
+"""
+
+import typing
+from typing import Any
+
+from flowactor.codec.changes.classes import match_names, member_for, names_of
+from flowactor.codec.changes.descriptions import (
+    ENUM,
+    NAMED_TUPLE,
+    StoredClass,
+    description_of,
+    stored_types,
+)
+from flowactor.codec.payloads.declared_classes import classes_in
+from flowactor.codec.payloads.types import (
+    TypeMismatch,
+    is_enum,
+    is_named_tuple,
+    same_name,
+    type_name,
+)
+
+
+def changed_keys(tail: bytes, hint: Any) -> str:
+    """Why keys with the description ``tail`` would mean something else as ``hint``. Empty if they
+    keep their meaning.
+    """
+    if not tail or tail == description_of(hint).tail:
+        return ""
+    literals = [type(each) for each in typing.get_args(hint)]
+    for old in stored_types(tail).classes:
+        is_same_kind = {ENUM: is_enum, NAMED_TUPLE: is_named_tuple}.get(old.kind, lambda _: False)
+        classes = [
+            cls for cls in dict.fromkeys((*classes_in(hint), *literals)) if is_same_kind(cls)
+        ]
+        named = [cls for cls in classes if same_name(old.name, type_name(cls))]
+        for cls in named or classes[: len(classes) == 1]:
+            if problem := (_of_enum if old.kind == ENUM else _of_named_tuple)(old, cls):
+                return problem
+    return ""
+
+
+def _of_enum(old: StoredClass, cls: Any) -> str:
+    numbers = {member.value for member in cls.__members__.values()}
+    for name, number in old.fields.items():
+        try:
+            is_same = member_for(cls, number, old.fields, old.names).value == number
+        except TypeMismatch:
+            is_same = number not in numbers  # then such a key stays a plain number
+        if not is_same:
+            return (
+                f"{cls.__qualname__}.{name} had the value {number} when they were stored. Give each"
+                " member its earlier value explicitly, and new members new values"
+            )
+    return ""
+
+
+def _of_named_tuple(old: StoredClass, cls: Any) -> str:
+    renamed = match_names(old.names, names_of(cls, cls._fields)).renamed
+    stored = [renamed.get(name, name) for name in old.fields]
+    if all(first == second for first, second in zip(stored, cls._fields, strict=False)):
+        return ""
+    return (
+        f"{cls.__qualname__} had the fields {', '.join(old.fields)} when they were stored. Restore"
+        ' that order, and declare a rename with @fa.changed(renamed={"old": "new"})'
+    )

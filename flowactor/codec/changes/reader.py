@@ -1,0 +1,584 @@
+"""Reads values that were written with other types than the current ones.
+
+``payloads.decoder.Reader`` follows the current hints. This subclass gives it each part of a value
+as a ``Stored``, which also has the type that the part was written with. Just before the part is
+decoded, ``_Part`` compares the two types and rewrites one level of the wire form.
+
+A value from before level 7 has no description. Its fields can still follow a rename, because their
+names are in the value.
+"""
+
+import collections
+import functools
+import pathlib
+import typing
+from collections.abc import Mapping
+from contextlib import suppress
+from itertools import chain, repeat
+from typing import Any, Final
+
+from attrs import define, evolve, field
+from cbor2 import CBORTag
+
+from flowactor.codec.changes.classes import Match, Names, doubt, match_names, member_for, names_of
+from flowactor.codec.changes.descriptions import (
+    ENUM,
+    MODEL,
+    NAMED_TUPLE,
+    OPEN_MODEL,
+    PATH,
+    TYPED_DICT,
+    StoredClass,
+    StoredTypes,
+    hints_by_field,
+    outline,
+    outline_of,
+)
+from flowactor.codec.payloads.context import CALL, DESCRIBED_VALUES, level_in_effect
+from flowactor.codec.payloads.converter_registry import CONVERTERS, has_converter, is_converted
+from flowactor.codec.payloads.decoder import Decode, Reader
+from flowactor.codec.payloads.fields import cattrs_overrides
+from flowactor.codec.payloads.forms import (
+    ARRAYS,
+    LEFT_OUT_NAME,
+    NO_FIRST_FORM,
+    OBJECT_TAG,
+    UNDECLARED,
+    Stored,
+    annotated,
+    is_annotated,
+    reordered,
+)
+from flowactor.codec.payloads.input_work import size_of
+from flowactor.codec.payloads.kinds import class_for, fits
+from flowactor.codec.payloads.types import (
+    BUILTIN,
+    TAGGED,
+    TypeMismatch,
+    bare,
+    describes,
+    first_mismatch,
+    is_any,
+    is_enum,
+    is_fielded,
+    is_mapping,
+    is_model,
+    is_named_tuple,
+    is_typed_dict,
+    is_union,
+    members_of,
+    object_in,
+    origin_of,
+    same_name,
+    type_name,
+)
+
+_ARRAY_CLASSES: Final[dict[str, type]] = {
+    "list": list,
+    "items": tuple,
+    "tuple": tuple,
+    "set": set,
+    "frozenset": frozenset,
+    "deque": collections.deque,
+}
+_MODEL_PARTS: Final = 4
+_PART_UNITS: Final = 10
+_PATH_CLASS: Final = type(pathlib.Path())
+
+
+@define
+class Reading:
+    """The reading of one payload.
+
+    Attributes:
+        types: its description; None if it has none.
+        problem: the first change that is ambiguous. A union must not get past it by trying another
+            member.
+        matches: by stored class and current class.
+    """
+
+    types: StoredTypes | None
+    problem: str = ""
+    matches: dict[tuple[int, type], Match] = field(factory=dict)
+
+    def refuse(self, text: str) -> None:
+        if self.types is None:
+            doubt(text)
+        else:
+            self.problem = self.problem or text
+            raise TypeMismatch(text)
+
+
+@define
+class _Default:
+    """Takes the place of a field that a named tuple has gained."""
+
+    value: Any
+
+
+def read_changed(stored: Stored, hint: Any, strict: bool) -> Any:
+    """Decode a value as the type ``hint``. For ``strict`` see ``Reader``.
+
+    Raises:
+        TypeMismatch: it does not fit, or could have more than one meaning.
+    """
+    try:
+        value = _reader(strict, tuple(CONVERTERS.values())).read(stored, bare(hint))
+    except Exception as error:  # runs users' code
+        found = first_mismatch(error)
+        raise TypeMismatch(stored.reading.problem or found.text, found.path) from error
+    if stored.reading.problem:
+        raise TypeMismatch(stored.reading.problem)
+    return value
+
+
+def read_undescribed(plain: Any, hint: Any) -> Any:
+    """Like ``read_changed``, for a recorded value without a description."""
+    return read_changed(Stored(plain, None, Reading(None), keeps_type=False), hint, strict=False)
+
+
+def argument_types(types: StoredTypes) -> list[Any]:
+    """The types of described arguments. Later arguments need none."""
+    return types.root[1:] if type(types.root) is list and types.root[:1] == ["items"] else []
+
+
+def stored_arguments(items: list[Any], types: StoredTypes) -> list[Any]:
+    """Prepare each argument for ``read_changed``."""
+    return [
+        item
+        if is_annotated(item) and item.value[0] == LEFT_OUT_NAME
+        else Stored(item, old, Reading(types), keeps_type=True)
+        for item, old in zip(items, chain(argument_types(types), repeat(None)), strict=False)
+    ]
+
+
+@functools.lru_cache(2)
+def _reader(strict: bool, _converters: object) -> "_ChangedReader":
+    """A reader caches its hooks, so a new converter needs a new reader."""
+    reader = _ChangedReader(strict=strict)
+    reader.converter.register_structure_hook_factory(has_converter, reader.converted)
+    return reader
+
+
+class _ChangedReader(Reader):
+    def hook(self, hint: Any) -> Decode:
+        decode, hint = super().hook, bare(hint)
+
+        def read(value: Any, target: Any) -> Any:
+            if type(value) is _Default:
+                return value.value
+            return self.read(value, hint) if type(value) is Stored else decode(hint)(value, target)
+
+        return read
+
+    def any(self, value: Any, _: Any = None) -> Any:
+        if type(value) is _Default:
+            return value.value
+        return self.read(value, Any) if type(value) is Stored else super().any(value)
+
+    def lazy_hints(self, hint: Any) -> dict[str, Any]:
+        return hints_by_field(hint)
+
+    def read(self, stored: Stored, hint: Any) -> Any:
+        """Decode a part as the bare ``hint``."""
+        part = _Part(stored)
+        if is_union(hint) and not is_any(hint) and stored.plain is not None:
+            members, _ = members_of(hint)
+            if len(members) > 1:  # among several lists, the one with the stored items comes first
+                members = sorted(part.members_for(members), key=part.differs_from)
+            if members:
+                return self.first_fit(stored, members, hint)
+        target = part.target(hint)
+        plain = part.rewritten(target)
+        if is_enum(type(plain)):
+            return plain
+        return super().hook(target)(plain, target)
+
+
+class _Part:
+    """One level of a stored value, taken apart.
+
+    Attributes:
+        plain: its wire form, without the label of a union's member.
+        label: that label, or empty.
+        name: the name of the class in its tag or annotation, or empty.
+        body: what is inside these.
+        rest: the last part of its annotation, if it has one.
+        old: the type that it was written with, as in ``descriptions``, or a ``StoredClass``.
+    """
+
+    def __init__(self, stored: Stored) -> None:
+        self._stored: Final = stored
+        self._reading: Final[Reading] = stored.reading
+        self.plain, self.old, self.label = stored.plain, stored.type, ""
+        if work := CALL.work:  # the caller has chosen the description, too
+            work.spend(_PART_UNITS + size_of(self.old))
+        if type(self.old) is list and self.old[0] == "union":
+            self._choose_member(self.old[1:])
+        self.name, self.body = "", self.plain
+        self.rest: Any = None
+        if is_annotated(self.body):
+            self.name, self.body, self.rest = self.body.value
+        self._tag = ""
+        while type(self.body) is CBORTag and self.body.tag == OBJECT_TAG:
+            if is_annotated(self.body) and self.body.value[0] == self.name:
+                _, self.body, self.rest = self.body.value
+            elif self._tag or is_annotated(self.body):
+                break
+            else:
+                self._tag, self.body = object_in(self.body)
+        self.name = self.name or self._tag
+        types = self._reading.types
+        if types is not None:
+            self.old = self._resolved(self.old)
+            if self.name in types.by_name and getattr(self.old, "name", "") != self.name:
+                self.old = types.by_name[self.name]
+            if work and type(self.old) is StoredClass:
+                work.spend(self.old.size // 4)
+            if self._kind(self.old) == ENUM and self.name != self.old.name:
+                self.name, self.body = "", self.plain  # the name is the type of the member's value
+
+    def _resolved(self, old: Any) -> Any:
+        types = self._reading.types
+        return types.classes[old] if types is not None and type(old) is int else old
+
+    def _choose_member(self, members: list[Any]) -> None:
+        """Find the member of the stored union that the value was written as."""
+        plain = self.plain
+        name = plain.value[0] if type(plain) is CBORTag else ""
+        for label, old, is_written in members:
+            if label == name:
+                self.old = old
+                if is_written and is_annotated(plain) and self._kind(old) != NAMED_TUPLE:
+                    self.label, self.plain = name, plain.value[1]
+                return
+        body = plain.value[1] if is_annotated(plain) else plain
+        has_str = any(label == "str" for label, _, _ in members)
+        kinds: tuple[str, ...] = (PATH,) if type(body) is str and not has_str else ()
+        if type(body) is int and not any(label == "int" for label, _, _ in members):
+            kinds = (ENUM,)  # only a ``Literal`` writes a member without its name
+        elif isinstance(body, ARRAYS):
+            kinds = ("list", "deque", "set", NAMED_TUPLE)
+        elif isinstance(body, Mapping):
+            kinds = ("dict", TYPED_DICT)
+        untagged = (old for label, old, _ in members if label not in TAGGED)
+        self.old = next((old for old in untagged if self._kind(old) in kinds), None)
+
+    def _kind(self, old: Any) -> str:
+        old = self._resolved(old)
+        kind = old.kind if type(old) is StoredClass else old[0] if type(old) is list else old
+        return kind or ""
+
+    # -- which class it becomes -------------------------------------------------------------------
+
+    def _class_name(self) -> str:
+        """The name of the class that the value had; empty for a list, a dict or an atom."""
+        old = self.old
+        if self.name:
+            return "" if self.name == "dict" else self.name
+        if type(old) is StoredClass:
+            is_input = old.kind in (MODEL, OPEN_MODEL)  # a caller has sent a dict for the model
+            return "" if old.kind == TYPED_DICT or is_input or self.body is None else old.name
+        if type(old) is str and type(self.body) is str:
+            return type_name(_PATH_CLASS) if old == PATH else old
+        if type(old) is list and old[0] == "dict" and isinstance(self.body, Mapping):
+            return "" if old[3] == "dict" else str(old[3])
+        if type(old) is list and old[0] != "list" and isinstance(self.body, ARRAYS):
+            return type_name(_ARRAY_CLASSES[old[0]])
+        return ""
+
+    def _class(self, hint: Any) -> Any:
+        """The class that the value had, if this process has it."""
+        if name := self._class_name():
+            with suppress(TypeMismatch):
+                return class_for(name, hint)
+        return None
+
+    def members_for(self, members: list[Any]) -> list[Any]:
+        """The members of a union that keep the type of the value."""
+        if labeled := [x for x in members if self.label and describes(self.label, x)]:
+            return labeled
+        if name := self._class_name():
+            names = [type_name(origin_of(x)) for x in members]
+            cls = self._class(Any)
+            return (
+                [x for x, own in zip(members, names, strict=True) if own == name]
+                or [x for x in members if cls and isinstance(origin_of(x), type) and fits(cls, x)]
+                or [x for x in members if cls in map(type, typing.get_args(x))]  # a ``Literal``
+                or [x for x, own in zip(members, names, strict=True) if same_name(name, own)]
+                or [x for x in members if is_any(x) and self._reading.types]
+            )
+        if self.old is None and self._reading.types is None:
+            # From level 7 on, a value without a description had a type that needs none.
+            is_plain = level_in_effect(0) >= DESCRIBED_VALUES and type(self.body) is not CBORTag
+            members = [x for x in members if is_plain and outline_of(x) is None]
+        elif self.old is None and (self.name or self.label):
+            return []
+        if isinstance(self.body, Mapping):
+            own = getattr(self.old, "name", "")
+            typed = [x for x in members if is_typed_dict(x) and same_name(own, type_name(x))]
+            return typed or [x for x in members if is_mapping(x) or is_typed_dict(x)]
+        is_array = isinstance(self.body, ARRAYS)
+        return [x for x in members if is_array and isinstance(origin_of(x), type) and fits(list, x)]
+
+    def differs_from(self, hint: Any) -> bool:
+        """False if the value was written with this very type."""
+        types = self._reading.types
+        if types is None or type(self.old) is StoredClass:
+            return False
+        return bool(outline(self.old, types) != outline_of(hint))
+
+    def target(self, hint: Any) -> Any:
+        """The type to decode the value as. It is ``hint``, unless that is wider than the class."""
+        name = self._class_name()
+        if not name or not (self.name or self._stored.keeps_type) or has_converter(hint):
+            return hint
+        cls = self._class(hint)
+        if cls is None and is_any(hint) and not self.name:
+            self._reading.refuse(
+                f"the value was stored as {name}, which its type hint no longer names and which"
+                " this process cannot find: restore the hint"
+            )
+        has_fields = is_fielded(cls) or is_model(cls) or is_enum(cls) or is_named_tuple(cls)
+        if not has_fields or cls is origin_of(hint) or has_converter(cls):
+            return hint
+        is_class = is_any(hint) or isinstance(origin_of(hint), type)
+        if is_union(hint) and not is_any(hint):
+            return hint  # no member fits, and the reader will say so
+        return cls if is_class and fits(cls, hint) else hint
+
+    # -- its wire form for that class -------------------------------------------------------------
+
+    def rewritten(self, hint: Any) -> Any:
+        """The wire form for ``hint`` with ``Stored`` parts, or the member of an enum."""
+        body, rest = self.body, self.rest
+        if is_annotated(self.plain) and is_converted(self.plain):
+            return self.plain
+        has_fields = is_fielded(hint) or is_model(hint)
+        if (
+            has_fields
+            and self.name not in ("", "dict")
+            and self._class(hint) is not origin_of(hint)
+        ):
+            return self.plain  # it is of another class, and the reader will say so
+        if self._kind(self.old) == ENUM or is_enum(hint):
+            return self._member(hint)
+        match rest:
+            case [Mapping(), *_] if body is NO_FIRST_FORM:
+                return self._model(hint) if len(rest) == _MODEL_PARTS else self._object(hint)
+        if isinstance(body, Mapping) and (is_fielded(hint) or isinstance(rest, ARRAYS)):
+            return self._object(hint)
+        if isinstance(rest, Mapping):
+            if "order" in rest:
+                body = reordered(body, rest["order"])
+            rest = {key: item for key, item in rest.items() if key != "order"}
+            rest |= {key: self._part(rest[key]) for key in ("state", "attributes") if key in rest}
+            if "items" in rest:
+                rest["items"] = [self._part(item) for item in rest["items"]]
+        if isinstance(body, Mapping):
+            body = self._mapping(body, hint)
+        elif isinstance(body, ARRAYS):
+            body = self._array(body, hint)
+        elif self.name:
+            return self.plain
+        return self._named(body, rest or None, hint)
+
+    def _named(self, body: Any, rest: Any, hint: Any) -> Any:
+        """Put the tag and the annotation back, or add the name that a wider hint needs."""
+        if self._tag:
+            body = CBORTag(OBJECT_TAG, (self._tag, body))
+        if is_annotated(self.plain):
+            return body if self.name == "dict" and not rest else annotated(self.name, body, rest)
+        if self.name or not self._stored.keeps_type or type(self.old) is StoredClass:
+            return body
+        cls, name = self._class(hint), self._class_name()
+        if cls is None or cls is origin_of(hint) or is_union(hint) or not fits(cls, hint):
+            return body
+        if cls is _PATH_CLASS:
+            return annotated(name, NO_FIRST_FORM, body)
+        return CBORTag(OBJECT_TAG, (name, body)) if type(body) is str else annotated(name, body)
+
+    def _part(self, plain: Any, old: Any = None, keeps_type: bool | None = None) -> Any:
+        if plain is None or (old is None and type(plain) in BUILTIN):
+            return plain
+        keeps = self._stored.keeps_type if keeps_type is None else keeps_type
+        return Stored(plain, old, self._reading, keeps)
+
+    def _member(self, hint: Any) -> Any:
+        old, value = self.old, self.body
+        if value is NO_FIRST_FORM and is_enum(hint):  # it is stored by name
+            match = match_names(Names([self.rest]), names_of(hint, hint.__members__))
+            return annotated(self.name, value, match.renamed.get(self.rest, self.rest))
+        if type(value) is str and is_enum(hint) and all(x.value != value for x in hint):
+            other = old.names.other if self._kind(old) == ENUM else {}
+            names = [value, value.upper()]  # ``auto()`` derives the value from the name
+            now = names_of(hint, hint.__members__)
+            for name in match_names(Names(names, other), now).renamed.values():
+                return hint[name]
+        if self._kind(old) != ENUM or type(value) is not int or not old.fields:
+            return self.plain
+        literals = typing.get_args(hint) if origin_of(hint) is typing.Literal else ()
+        cls = next((x for x in (hint, *map(type, literals), self._class(Any)) if is_enum(x)), None)
+        if cls is None or (self.name and not same_name(self.name, type_name(cls))):
+            return self.plain
+        try:
+            member = member_for(cls, value, old.fields, old.names)
+        except TypeMismatch as error:
+            self._reading.refuse(error.text)
+            raise
+        except ValueError:  # it never was a member
+            return self.plain
+        return member if hint is cls else member.value
+
+    def _array(self, items: Any, hint: Any) -> list[Any]:
+        old = self.old
+        cls = origin_of(hint)
+        if is_named_tuple(hint) and self._kind(old) == NAMED_TUPLE and not self._is_view(cls):
+            fields = self._fields(dict(zip(old.fields, items, strict=False)), hint)
+            values = {name: _Default(x) for name, x in cls._field_defaults.items()} | fields
+            if missing := [name for name in cls._fields if name not in values]:
+                raise TypeMismatch(f"the field {missing[0]!r} is missing")
+            return [values[name] for name in cls._fields]
+        is_undescribed = is_named_tuple(hint) and self._reading.types is None
+        if is_undescribed and len(items) != len(origin_of(hint)._fields):
+            doubt(
+                f"{origin_of(hint).__qualname__} was stored with {len(items)} fields but without"
+                " their names, so fields must be added or removed only at its end"
+            )
+        olds: Any = ()
+        if self._kind(old) == NAMED_TUPLE:
+            olds = old.fields.values()
+        elif type(old) is list and old[0] in _ARRAY_CLASSES:
+            olds = old[1:] if old[0] == "items" else repeat(old[1])
+        return list(map(self._part, items, chain(olds, repeat(None))))
+
+    def _mapping(self, items: Mapping[Any, Any], hint: Any) -> dict[Any, Any]:
+        old = self.old
+        if is_typed_dict(hint) or (type(old) is StoredClass and is_model(hint)):
+            return self._fields(items, hint, keeps_types=is_typed_dict(hint))
+        if type(old) is StoredClass:
+            keeps = self._stored.keeps_type and old.kind == TYPED_DICT
+            return {key: self._part(x, old.fields.get(key), keeps) for key, x in items.items()}
+        key_type, item_type = old[1:3] if self._kind(old) == "dict" else (None, None)
+        return {self._part(key, key_type): self._part(x, item_type) for key, x in items.items()}
+
+    # -- classes with fields ----------------------------------------------------------------------
+
+    def _is_view(self, cls: type) -> bool:
+        """True if a reader has a class of its own, which is not a version of the stored class."""
+        old = self.old
+        is_other_class = type(old) is StoredClass and not same_name(old.name, type_name(cls))
+        return is_other_class and not self._stored.keeps_type
+
+    def _match(self, given: Mapping[Any, Any], hint: Any) -> Match:
+        """Compare the stored fields with the fields of the class."""
+        cls, old = origin_of(hint), self.old
+        is_usual = type(old) is StoredClass and given.keys() <= old.fields.keys()
+        if is_usual and (id(old), cls) in self._reading.matches:
+            return self._reading.matches[id(old), cls]
+        stored = Names([name for name in given if type(name) is str])
+        if type(old) is StoredClass:
+            stored = evolve(old.names, current={**old.fields, **dict.fromkeys(stored.current)})
+        match = match_names(stored, names_of(cls, hints_by_field(hint)))
+        if is_usual:
+            self._reading.matches[id(old), cls] = match
+        return match
+
+    def _fields(
+        self,
+        given: Mapping[str, Any],
+        hint: Any,
+        *,
+        keeps_types: bool = True,
+        match: Match | None = None,
+    ) -> dict[str, Any]:
+        """The stored fields under their current names."""
+        cls, old = origin_of(hint), self.old
+        match = match or self._match(given, hint)
+        match = match.only(given.__contains__, bool)  # an optional key of a TypedDict may be absent
+        is_view = self._is_view(cls)
+        if match.is_ambiguous and not is_view:
+            self._reading.refuse(match.question(cls.__qualname__))
+        types = old.fields if type(old) is StoredClass else {}
+        item_type = old[2] if self._kind(old) == "dict" else None
+        removed = match.removed
+        keeps = keeps_types and self._reading.types is not None and not is_view
+        return {
+            match.renamed.get(name, name): self._field(item, types.get(name, item_type), keeps)
+            for name, item in given.items()
+            if name not in removed
+        }
+
+    def _field(self, plain: Any, old: Any, keeps_type: bool) -> Any:
+        if not (is_annotated(plain) and plain.value[0] == UNDECLARED):
+            return self._part(plain, old, keeps_type)
+        # It may hold the plain values of enums, in a model with ``use_enum_values``.
+        inner = self._part(plain.value[2], old, keeps_type=False)
+        return annotated(UNDECLARED, NO_FIRST_FORM, inner)
+
+    def _object(self, hint: Any) -> Any:
+        cls = origin_of(hint)
+        if not (is_fielded(cls) or is_model(cls)):
+            return self.plain
+        first: Any = {} if self.body is NO_FIRST_FORM else self.body
+        if isinstance(self.rest, Mapping) and "order" in self.rest:  # it was a dict
+            return self.plain
+        parts: Any = self.rest or ({},)
+        others, *more = parts
+        marks = cattrs_overrides(cls) if self.rest is None else {}
+        names = {mark.rename: name for name, mark in marks.items() if mark.rename}
+        given = {names.get(key, key): item for key, item in {**first, **others}.items()}
+        fields = self._fields(given, hint, keeps_types=not is_model(cls))
+        if marks:
+            fields = dict(_overridden(name, item, marks.get(name)) for name, item in fields.items())
+        if self.rest is None or is_model(cls):
+            is_other_class = self.name and not same_name(self.name, type_name(cls))
+            return CBORTag(OBJECT_TAG, (self.name, fields)) if is_other_class else fields
+        more[1:] = [self._part(attributes, keeps_type=False) for attributes in more[1:]]
+        return annotated(self.name, NO_FIRST_FORM, [fields, *more])
+
+    def _model(self, hint: Any) -> Any:
+        cls = origin_of(hint)
+        if not (is_model(cls) or is_fielded(cls)):
+            return self.plain
+        stored, given, extra, private = self.rest
+        had_extras, extra, private = extra is not None, _as_dict(extra), _as_dict(private)
+        stored = {**stored, **private}
+        match = self._match(stored, hint)
+        # An extra field that has become a declared one keeps its value.
+        promoted = match_names(Names(extra), names_of(cls, match.new))
+        renamed = {**match.renamed, **promoted.renamed}
+        for name in [name for name in extra if name in match.new or name in renamed]:
+            stored = {**stored, name: extra.pop(name)}
+        match = Match(renamed, match.gone, promoted.new, match.removed)
+        fields = self._fields(stored, hint, match=match)
+        extra = {name: self._part(item) for name, item in extra.items()}
+        allows_extras = is_model(cls) and cls.model_config.get("extra") == "allow"
+        if allows_extras and not had_extras:
+            extra = {
+                name: fields.pop(name) for name in match.gone if name in fields and name[0] != "_"
+            }
+        if is_model(cls):
+            private = {name: fields.pop(name) for name in [*fields] if name.startswith("_")}
+        parts = [
+            fields,
+            [renamed.get(name, name) for name in given],
+            extra if extra or allows_extras else None,
+            private if private or self.rest[-1] is not None else None,
+        ]
+        return annotated(self.name, NO_FIRST_FORM, parts)
+
+
+def _overridden(name: str, item: Any, mark: Any) -> tuple[str, Any]:
+    """The key and the value of a field in the form that its ``cattrs.override`` expects."""
+    if mark is None:
+        return name, item
+    return mark.rename or name, item.plain if mark.struct_hook and type(item) is Stored else item
+
+
+def _as_dict(plain: Any) -> dict[Any, Any]:
+    """The extra fields or private attributes of a model, which may have an annotated order."""
+    if is_annotated(plain):
+        _, first, rest = plain.value
+        return reordered(first, rest["order"]) if "order" in rest else dict(first)
+    return dict(plain or {})

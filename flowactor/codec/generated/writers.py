@@ -1,0 +1,467 @@
+"""Generates a function for each type that writes the bytes of its values. See ``generated.common``.
+
+A writer is called as ``write(value, out, depth)`` and appends to the bytearray ``out``. For a
+dataclass with the field ``sku: str``::
+
+    if type(value) is not cls: return other(value, out, depth)
+    out += MAP_OF_ONE_AND_THE_KEY_SKU
+    x = value.sku
+    if type(x) is str: b = x.encode(); n = len(b); out += STRINGS[n] if n < 256 else ...; out += b
+    else: write_str(x, out, depth)
+"""
+
+import math
+import struct
+import typing
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+from typing import Any, Final
+
+from cbor2 import dumps
+
+from flowactor._support.lazy_annotations import required_keys
+from flowactor.codec.cbor import count_opening_bytes, load_one
+from flowactor.codec.generated.common import (
+    ATOMS,
+    DICT_DEPTH,
+    KEYS,
+    SAFE_DEPTH,
+    Function,
+    Functions,
+    Shape,
+    Source,
+    Unusual,
+    atom_types,
+    indented,
+    key_types,
+    model_hints,
+    object_hints,
+    shape_of,
+    tree_test,
+)
+from flowactor.codec.payloads.context import CALL
+from flowactor.codec.payloads.encoder import findable, is_undeclared_in_request, to_wire
+from flowactor.codec.payloads.fields import field_hints
+from flowactor.codec.payloads.forms import DEPTH_MAX
+from flowactor.codec.payloads.guard import constructor_code
+from flowactor.codec.payloads.kinds import zone_of
+from flowactor.codec.payloads.types import (
+    TEXTS,
+    TypeMismatch,
+    argument,
+    bare,
+    look_alikes,
+    members_of,
+    origin_of,
+    tag_of,
+    type_name,
+)
+
+_STRING, _ARRAY, _MAP = 0x60, 0x80, 0xA0
+_TAG: Final = 0xD8
+_NAMED: Final = b"\xd8\x1b\x82"
+_ANNOTATED: Final = b"\xd8\x1b\x83"
+_UNDEFINED: Final = b"\xf7"
+_BULK_MIN: Final = 12
+"""From this number of atoms on, one call of cbor2 is faster than a loop."""
+_CACHE_MAX: Final = 512
+_CACHED_KEYS_BYTES_MAX: Final = 1024
+_DOUBLE: Final = struct.Struct(">Bd").pack
+
+
+def head(major: int, number: int) -> bytes:
+    """The bytes that begin a CBOR item of a major type: its length, or the integer itself."""
+    if number < 24:
+        return (major | number).to_bytes()
+    if number < 0x100:
+        return ((major | 24) << 8 | number).to_bytes(2)
+    if number < 0x10000:
+        return ((major | 25) << 16 | number).to_bytes(3)
+    if number < 0x100000000:
+        return ((major | 26) << 32 | number).to_bytes(5)
+    return ((major | 27) << 64 | number).to_bytes(9)
+
+
+def _int(value: int) -> bytes:
+    return head(0, value) if 0 <= value < 1 << 64 else dumps(value)
+
+
+def _string(value: str) -> bytes:
+    data = value.encode()
+    return head(_STRING, len(data)) + data
+
+
+def _long_float(value: float) -> bytes:
+    return _DOUBLE(0xFB, value) if math.isfinite(value) else dumps(value)
+
+
+def _long_floats(values: Sequence[float]) -> bytes:
+    """The same bytes as ``dumps(values)``, several times as fast."""
+    if not math.isfinite(sum(values)):
+        return dumps(values)
+    doubles, items = (
+        struct.pack(f">{len(values)}d", *values),
+        bytearray(b"\xfb") * (9 * len(values)),
+    )
+    for index in range(8):
+        items[index + 1 :: 9] = doubles[index::8]
+    return head(_ARRAY, len(values)) + items
+
+
+def _shortest_float(value: float) -> bytes:
+    data = _DOUBLE(0xFB, value)
+    may_be_shorter = data.endswith(b"\0\0\0") or not math.isfinite(value)
+    return dumps(value, canonical=True) if may_be_shorter else data
+
+
+def _key_order(pair: tuple[bytes, Any]) -> tuple[int, bytes]:
+    return len(pair[0]), pair[0]
+
+
+def _with_bytes(keys: Sequence[Any]) -> list[tuple[bytes, Any]]:
+    return [(_string(key) if type(key) is str else _int(key), key) for key in keys]
+
+
+_Frame = tuple[bytes, list[tuple[bytes, Any]], bytes]
+"""What all dicts with the same keys share: the bytes before the items, each key with its bytes in
+the order in which it is written, and the bytes after the items.
+"""
+
+
+class _Frames(dict[tuple[Any, ...], _Frame]):
+    """Frames by the keys of a dict. Small dicts are mostly used as objects, so their keys recur."""
+
+    def __init__(self, *, compact: bool) -> None:
+        self._compact: Final = compact
+
+    def __missing__(self, keys: tuple[Any, ...]) -> _Frame:
+        pairs = _with_bytes(keys)
+        frame = head(_MAP, len(keys)), pairs, b""
+        if not self._compact and (ordered := sorted(pairs, key=_key_order)) != pairs:
+            places = {key: place for place, (_, key) in enumerate(ordered)}
+            order = dumps({"order": [places[key] for key in keys]})
+            frame = _ANNOTATED + _string("dict") + frame[0], ordered, order
+        if sum(len(data) for data, _ in pairs) <= _CACHED_KEYS_BYTES_MAX:
+            if len(self) >= _CACHE_MAX:
+                self.clear()
+            self[keys] = frame
+        return frame
+
+
+_GLOBALS: Final = {
+    "INTS": [head(0, number) for number in range(1024)],
+    "STRINGS": [head(_STRING, length) for length in range(256)],
+    "ARRAYS": [head(_ARRAY, length) for length in range(256)],
+    "head": head,
+    "int_bytes": _int,
+    "Unusual": Unusual,
+    "TypeMismatch": TypeMismatch,
+}
+_WRITE_ATOM: Final[dict[type, str]] = {
+    str: "b = x.encode(); n = len(b); out += STRINGS[n] if n < 256 else head(0x60, n); out += b",
+    int: "out += INTS[x] if 0 <= x < 1024 else int_bytes(x)",
+    float: "out += float_bytes(x)",
+    type(None): "out.append(0xF6)",
+    bool: "out.append(0xF5 if x else 0xF4)",
+    bytes: "out += head(0x40, len(x)); out += x",
+}
+
+
+def _by_reference(hint: Any) -> Function:
+    def write(value: Any, out: bytearray, depth: int) -> None:
+        data = dumps(to_wire(hint)(value), canonical=True)
+        if depth + count_opening_bytes(data) >= DEPTH_MAX:
+            load_one(data, depth_max=DEPTH_MAX - depth - 1)
+        out += data
+
+    return write
+
+
+def _deeper(levels: int) -> list[str]:
+    return [f"depth += {levels}", f"if depth > {SAFE_DEPTH}: raise Unusual"]
+
+
+def _unless(condition: str) -> str:
+    return f"if {condition}: return other(value, out, depth)"
+
+
+def _or_reference(levels: int, body: list[str]) -> list[str]:
+    """Lines for a class. The reference has forms for fields that are missing or of another type."""
+    return [
+        "start = len(out)",
+        *_deeper(levels),
+        "try:",
+        *indented(body),
+        "except (TypeMismatch, KeyError):",
+        f"    del out[start:]; other(value, out, depth - {levels})",
+    ]
+
+
+class _Writers:
+    """The writers of the exact form, or of the compact form. There is one method for each shape."""
+
+    def __init__(self, *, compact: bool) -> None:
+        self._compact: Final = compact
+        self._by_hint: Final = Functions(self._make)
+        self._by_class: Final = Functions(self._undeclared)
+        self.roots: Final = Functions(self._root)
+        self._globals: Final = {
+            **_GLOBALS,
+            "FRAMES": _Frames(compact=compact),
+            "BY_CLASS": self._by_class,
+            "float_bytes": _long_float if compact else _shortest_float,
+            "dumps": dumps if compact else partial(dumps, canonical=True),
+        }
+
+    def _root(self, hint: Any) -> Function:
+        """The writer of a whole value. Only this one looks for a plain tree, so that no part of a
+        value is inspected twice.
+        """
+        hint = bare(hint)
+        write, is_tree = self._by_hint[hint], tree_test(hint)
+        if is_tree is None or not self._compact:
+            return write
+        return lambda x, out, depth: out.extend(dumps(x)) if is_tree(x) else write(x, out, depth)
+
+    def _make(self, hint: Any) -> Function:
+        shape, other = shape_of(hint), _by_reference(hint)
+        if shape is None:
+            return other
+        source = Source(self._by_hint, {**self._globals, "other": other, "cls": hint})
+        return source.function("value, out, depth", getattr(self, f"_{shape.value}")(hint, source))
+
+    def _part(self, hint: Any, source: Source, otherwise: str = "") -> list[str]:
+        """Lines that write the variable ``x``."""
+        hint = bare(hint)
+        shape, atoms = shape_of(hint), atom_types(hint)
+        function = "BY_CLASS[type(x)]" if shape is Shape.ANY else otherwise or source.link(hint)
+        lines = [
+            f"elif type(x) is {cls.__name__}: {line}"
+            for cls, line in _WRITE_ATOM.items()
+            if cls in atoms
+        ]
+        call = f"{function}(x, out, depth)"
+        return [lines[0].removeprefix("el"), *lines[1:], f"else: {call}"] if lines else [call]
+
+    # -- single values ----------------------------------------------------------------------------
+
+    def _atom(self, hint: Any, source: Source) -> list[str]:
+        return ["x = value", *self._part(hint, source, "other")]
+
+    _any = _atom
+
+    def _literal(self, hint: Any, source: Source) -> list[str]:
+        known = source.name({each: dumps(each) for each in typing.get_args(hint)})
+        return [
+            _unless(f"type(value) not in {source.name(KEYS)} or value not in {known}"),
+            f"out += {known}[value]",
+        ]
+
+    def _text(self, cls: Any, source: Source) -> list[str]:
+        name, write, _ = TEXTS[cls]
+        return [
+            _unless("type(value) is not cls"),
+            f"x, rest = {source.name(write)}(value), {source.name(zone_of)}(value)",
+            f"if rest is not None: out += {_ANNOTATED + _string(name)!r}",
+            _WRITE_ATOM[str],
+            "if rest is not None: out += dumps(rest)",
+        ]
+
+    def _enum(self, cls: Any, source: Source) -> list[str]:
+        convert, known = to_wire(cls), source.name({})
+        values = source.name({member.value for member in cls.__members__.values()})
+        return [
+            _unless(f"type(value) is not cls or value._value_ not in {values}"),
+            # In a request, the reference also notes that this process has sent the class.
+            f"if value._value_ not in {known} or {source.name(CALL)}.is_request:",
+            f"    {known}[value._value_] = dumps({source.name(convert)}(value))",
+            f"out += {known}[value._value_]",
+        ]
+
+    # -- collections ------------------------------------------------------------------------------
+
+    def _list(self, hint: Any, source: Source, cls: str = "list") -> list[str]:
+        element = bare(argument(hint, 0))
+        lines = [_unless(f"type(value) is not {cls}"), *_deeper(1), "n = len(value)"]
+        if element is float and self._compact:
+            are_floats = f"{source.name({float})}.issuperset(map(type, value))"
+            write = f"out += {source.name(_long_floats)}(value)"
+            lines.append(f"if n >= {_BULK_MIN} and {are_floats}: {write}; return")
+        elif atoms := atom_types(element):
+            are_atoms = f"{source.name(atoms)}.issuperset(map(type, value))"
+            lines.append(f"if n >= {_BULK_MIN} and {are_atoms}: out += dumps(value); return")
+        return [
+            *lines,
+            "out += ARRAYS[n] if n < 256 else head(0x80, n)",
+            "for x in value:",
+            *indented(self._part(element, source)),
+        ]
+
+    def _tuple(self, hint: Any, source: Source) -> list[str]:
+        elements = typing.get_args(hint)
+        if not elements or elements[-1] is Ellipsis:
+            return self._list(hint, source, "tuple")
+        lines = [
+            _unless(f"type(value) is not tuple or len(value) != {len(elements)}"),
+            *_deeper(1),
+            f"out += {head(_ARRAY, len(elements))!r}",
+        ]
+        for index, element in enumerate(elements):
+            lines += [f"x = value[{index}]", *self._part(element, source)]
+        return lines
+
+    def _dict(self, hint: Any, source: Source) -> list[str]:
+        keys, item = source.name(key_types(hint)), bare(argument(hint, 1))
+        lines = [_unless(f"type(value) is not dict or not {keys}.issuperset(map(type, value))")]
+        if self._compact and (atoms := atom_types(item)):
+            are_atoms = f"{source.name(atoms)}.issuperset(map(type, value.values()))"
+            lines.append(f"if len(value) >= {_BULK_MIN} and {are_atoms}:")
+            lines += indented([*_deeper(DICT_DEPTH), "out += dumps(value); return"])
+        return [*lines, *self._items(self._part(item, source))]
+
+    def _typed_dict(self, hint: Any, source: Source) -> list[str]:
+        hints = {name: bare(inner) for name, inner in field_hints(hint).items()}
+        required = source.name(required_keys(origin_of(hint)))
+        writers = source.name(Functions(lambda name: self._by_hint[hints[name]]))
+        return [
+            _unless(
+                f"type(value) is not dict or not {source.name({str})} >= {{*map(type, value)}}"
+            ),
+            _unless(f"not {required} <= value.keys() <= {source.name(frozenset(hints))}"),
+            *self._items([f"{writers}[key](x, out, depth)"]),
+        ]
+
+    def _items(self, write_item: list[str]) -> list[str]:
+        return [
+            *_deeper(DICT_DEPTH),
+            "before, pairs, after = FRAMES[tuple(value)]",
+            "out += before",
+            "for data, key in pairs:",
+            *indented(["out += data", "x = value[key]", *write_item]),
+            "out += after",
+        ]
+
+    # -- classes ----------------------------------------------------------------------------------
+
+    def _fields(self, hints: dict[str, Any], getter: str, source: Source) -> list[str]:
+        lines = []
+        for data, name in sorted(_with_bytes([*hints]), key=_key_order):
+            lines += [f"out += {data!r}", f"x = {getter.format(name)}"]
+            lines += self._part(hints[name], source)
+        return lines
+
+    def _object(self, cls: Any, source: Source) -> list[str]:
+        hints = object_hints(cls) or {}
+        lines = [_unless("type(value) is not cls")]
+        if constructor_code(cls) is not None:
+            lines.append(_unless(f"{source.name(is_undeclared_in_request)}(cls)"))
+        body = [f"out += {head(_MAP, len(hints))!r}", *self._fields(hints, "value.{}", source)]
+        return [*lines, *_or_reference(1, body)]
+
+    def _model(self, cls: Any, source: Source) -> list[str]:
+        hints = model_hints(cls)
+        frame = lru_cache(_CACHE_MAX)(partial(self._model_frame, type_name(cls), frozenset(hints)))
+        usual = frame(frozenset(hints), False)
+        body = [
+            "fields, given = value.__dict__, value.__pydantic_fields_set__",
+            "extra, private = value.__pydantic_extra__, value.__pydantic_private__",
+            "has_more = extra is not None or private is not None",
+            f"if given == {source.name(set(hints))} and not has_more: before, after = {usual!r}",
+            f"else: before, after = {source.name(frame)}(frozenset(given), has_more)",
+            "out += before",
+            *self._fields(hints, "fields[{!r}]", source),
+            "out += after",
+            "if has_more:",
+            "    for x in (extra, private): BY_CLASS[type(x)](x, out, depth)",
+        ]
+        return [_unless("type(value) is not cls"), *_or_reference(4, body)]
+
+    def _model_frame(
+        self, name: str, fields: frozenset[str], given: frozenset[str], has_more: bool
+    ) -> tuple[bytes, bytes]:
+        """The bytes before and after the fields of a model. ``has_more`` is true if its extra
+        fields and private attributes will follow.
+        """
+        if self._compact and given <= fields and not has_more:
+            label = [name, *sorted(fields - given)] if given != fields else name
+            return head(_MAP, len(fields) + 1) + _UNDEFINED + dumps(label), b""
+        before = _ANNOTATED + _string(name) + _UNDEFINED + head(_ARRAY, 4) + head(_MAP, len(fields))
+        return before, dumps(sorted(given)) + (b"" if has_more else b"\xf6\xf6")
+
+    # -- values whose hint does not determine their type ------------------------------------------
+
+    def _union(self, hint: Any, source: Source) -> list[str]:
+        members, _ = members_of(hint)
+        if len(members) == 1:
+            return ["x = value", *self._part(hint, source, source.link(members[0]))]
+        origins = [origin_of(member) for member in members]
+        chosen = {
+            origin: member
+            for member, origin, is_alike in zip(members, origins, look_alikes(members), strict=True)
+            if origins.count(origin) == 1 and not is_alike and shape_of(member)
+        }
+
+        def make(cls: type) -> Function:
+            other, member = _by_reference(hint), chosen.get(cls)
+            if member is None:
+                return other
+            tag = None if shape_of(member) is Shape.MODEL else tag_of(member)
+            return _named(tag, self._by_hint[member], other)
+
+        return ["x = value", *self._part(hint, source, f"{source.name(Functions(make))}[type(x)]")]
+
+    def _undeclared(self, cls: type) -> Function:
+        """The writer for objects of exactly this class where any value is allowed."""
+        other, shape = _by_reference(Any), shape_of(cls)
+        if cls in ATOMS or cls in (list, dict):
+            return self._by_hint[cls]
+        if shape is Shape.TEXT or cls is tuple:
+            return _named(tag_of(cls), self._by_hint[cls], other)
+        if shape not in (Shape.MODEL, Shape.OBJECT, Shape.ENUM):
+            return other
+        write = _named(None if shape is Shape.MODEL else tag_of(cls), self._by_hint[cls], other)
+
+        def write_findable(value: Any, out: bytearray, depth: int) -> None:
+            findable(cls)
+            write(value, out, depth)
+
+        return write_findable
+
+
+def _named(name: str | None, write: Function, other: Function) -> Function:
+    """A writer that wraps the value in a tag with ``name``, if there is a name. It calls ``other``
+    instead if ``write`` refuses the value, or writes a tag itself.
+    """
+    before = b"" if name is None else _NAMED + _string(name)
+
+    def write_named(value: Any, out: bytearray, depth: int) -> None:
+        start = len(out)
+        out += before
+        try:
+            write(value, out, depth + 2 if before else depth)
+            if not before or out[start + len(before)] != _TAG:
+                return
+        except TypeMismatch:
+            pass  # another member of a union may accept it
+        del out[start:]
+        other(value, out, depth)
+
+    return write_named
+
+
+_WRITERS: Final[dict[bool, _Writers]] = {}
+
+
+def use_new_converters() -> None:
+    """Discard the generated code, which may not know a class's new converter."""
+    _WRITERS.update({compact: _Writers(compact=compact) for compact in (False, True)})
+
+
+def writer_of(hint: Any, compact: bool) -> Callable[[Any, bytearray, int], None]:
+    """The function that appends the bytes of a value of this type. If it raises any exception, the
+    caller must discard the bytes and use the reference.
+    """
+    return _WRITERS[compact].roots[hint]
+
+
+use_new_converters()

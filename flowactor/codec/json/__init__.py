@@ -1,0 +1,1 @@
+"""User values as JSON: for people, for the HTTP API, and in JSON Schemas."""

@@ -1,0 +1,710 @@
+"""The codec of user values: inputs, results, signals, variables, fields of exceptions.
+
+``payloads.types`` defines the wire form; ``payloads.encoder`` and ``payloads.decoder`` convert to
+and from it, and ``generated.writers`` and ``generated.readers`` do the same faster for ordinary
+values. The functions here add error messages that name the place. Equal values of one type have
+equal bytes on every node, whatever its hash seed (rule *canonical_bytes*), because standbys compare
+bytes.
+"""
+
+import json
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, TypeVar, TypeVarTuple
+
+import cbor2
+
+from flowactor.codec.blob_ids import BLOB_KEY_PREFIX, without_blob_keys
+from flowactor.codec.cbor import count_opening_bytes, load_one
+from flowactor.codec.changes.descriptions import (
+    StoredTypes,
+    description_of,
+    excess_in_description,
+    is_unchanged,
+    stored_types,
+)
+from flowactor.codec.changes.envelope import (
+    HEAD,
+    only_value,
+    split_description,
+    without_descriptions,
+)
+from flowactor.codec.changes.reader import (
+    Reading,
+    argument_types,
+    read_changed,
+    read_undescribed,
+    stored_arguments,
+)
+from flowactor.codec.generated.readers import reader_of
+from flowactor.codec.generated.writers import head, writer_of
+from flowactor.codec.json.numbers import parse_number
+from flowactor.codec.json.untyped import from_json_form, to_json_form
+from flowactor.codec.payloads import numpy_values
+from flowactor.codec.payloads.compact_form import expanded, may_have_short_models
+from flowactor.codec.payloads.context import (
+    ACTIVE,
+    CALL,
+    COMPACT_VALUES,
+    DESCRIBED_VALUES,
+    FAITHFUL_VALUES,
+    NUMPY_VALUES,
+    STEP_INFO,
+    blob_advice,
+    level_in_effect,
+)
+from flowactor.codec.payloads.context_envelope import context_of, with_context, without_context
+from flowactor.codec.payloads.declared_classes import declare
+from flowactor.codec.payloads.decoder import from_wire
+from flowactor.codec.payloads.encoder import locate, to_wire
+from flowactor.codec.payloads.forms import (
+    DEPTH_MAX,
+    EXACT_VALUES,
+    LEFT_OUT_NAME,
+    NO_FIRST_FORM,
+    Stored,
+    annotated,
+    first_form_of,
+    in_first_form,
+    is_annotated,
+    with_payloads,
+)
+from flowactor.codec.payloads.guard import from_caller
+from flowactor.codec.payloads.input_shape import excess_in_json, excess_in_payload
+from flowactor.codec.payloads.types import TypeMismatch
+from flowactor.codec.truncation import shown
+from flowactor.errors import InvalidInput, UnencodableValue, WorkflowMisuse
+from flowactor.limits import LEVEL, PAYLOAD_BYTES_MAX
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+LEFT_OUT: Final = object()
+"""An argument that was left out, although a later one is given."""
+_ARRAY: Final = 0x80
+_TAG: Final = b"\xd8"
+_LEFT_OUT_BYTES: Final = cbor2.dumps(annotated(LEFT_OUT_NAME, NO_FIRST_FORM))
+_TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
+_REFUSED_DESCRIPTION: Final = "the description of its types is refused"
+_NO_CLASSES: Final[frozenset[type]] = frozenset()
+_FLAT: Final = frozenset({str, int, bool, bytes, type(None)})
+
+
+def encode_payload(
+    value: Any,
+    hint: Any,
+    where: str,
+    *,
+    level: int = LEVEL,
+    compact: bool = True,
+    described: bool = True,
+) -> bytes:
+    """Encode ``value`` in the cheapest form that ``level`` allows. Use ``encode_exact`` for
+    anything but the arguments and results of steps, and the result of a run.
+
+    Args:
+        value: any type in the table of ``payloads.types``.
+        hint: the declared type. With None or ``Any``, type names are written where they are needed.
+        where: describes the value in error messages: ``"result of step charge_card"``.
+        level: that at which the run started. Below ``EXACT_VALUES`` the payload has the form of the
+            first release.
+        compact: use the form of ``compact_form`` if the level allows it. A request never has it.
+        described: add the description of its types if the level allows it.
+
+    Raises:
+        UnencodableValue: a part of it cannot be stored; names the type and the path.
+        InvalidInput: it does not match the hint, or is larger than ``PAYLOAD_BYTES_MAX``.
+    """
+    kind = type(value)
+    if kind in _FLAT and (hint is kind or hint is None or hint is Any):
+        return _write(value, where, level)
+    if hint is None:
+        hint = Any
+    outer, CALL.named = CALL.named, _NO_CLASSES
+    try:
+        data = _write_quickly(b"", ((value, hint),), level, compact) or _write(
+            _encode_value(value, hint, "$", where, level), where, level
+        )
+        if level_in_effect(level) < DESCRIBED_VALUES:
+            return data
+        description = description_of(hint, CALL.named)
+    finally:
+        CALL.named = outer
+    if description.risks:
+        _check_comes_back(value, hint, where, description.risks[0])
+    return _with_tail(data, description.tail) if described else data
+
+
+def _with_tail(data: bytes, tail: bytes) -> bytes:
+    """Add a description, unless the payload would no longer fit."""
+    if not tail or len(HEAD) + len(data) + len(tail) > PAYLOAD_BYTES_MAX:
+        return data
+    return b"".join((HEAD, data, tail))
+
+
+def _check_comes_back(value: Any, hint: Any, where: str, risk: str) -> None:
+    """Refuse a value unless reading and writing it again gives the same bytes."""
+    outer = CALL.named, CALL.is_request
+    CALL.is_request = False
+    try:
+        data = cbor2.dumps(to_wire(hint)(value), canonical=True)
+        copy = from_wire(load_one(data, depth_max=DEPTH_MAX), hint)
+        if cbor2.dumps(to_wire(hint)(copy), canonical=True) == data:
+            return
+    except Exception:  # noqa: BLE001, S110  # runs users' code; the risk explains it better
+        pass
+    finally:
+        CALL.named, CALL.is_request = outer
+    raise UnencodableValue(f"{where}: the value cannot be stored: {risk}")
+
+
+def encode_exact(value: Any, hint: Any, where: str, *, level: int = LEVEL) -> bytes:
+    """Like ``encode_payload``, but never in the compact form. This is for bytes that are hashed or
+    compared, that a node checks as input, or that an older node may have to read.
+    """
+    return encode_payload(value, hint, where, level=level, compact=False)
+
+
+def encode_bare(value: Any, hint: Any, where: str) -> bytes:
+    """Like ``encode_exact``, without a description. The bytes depend only on the value, and every
+    version since level 6 can read them.
+    """
+    return encode_payload(value, hint, where, compact=False, described=False)
+
+
+def encode_unlimited(value: Any, where: str) -> bytes:
+    """Like ``encode_exact`` without a hint, for a value of any size that never enters the log. It
+    has no description if the caller is a step of a cluster that may have older nodes.
+    """
+    outer, CALL.named = CALL.named, _NO_CLASSES
+    try:
+        data = _write(_encode_value(value, Any, "$", where, LEVEL), where, is_limited=False)
+        description = description_of(Any, CALL.named)
+    finally:
+        CALL.named = outer
+    if description.risks:
+        _check_comes_back(value, Any, where, description.risks[0])
+    step = STEP_INFO.get(None)
+    if not description.tail or (step is not None and step.level < DESCRIBED_VALUES):
+        return data
+    return b"".join((HEAD, data, description.tail))
+
+
+def for_request(encode: Callable[[*Ts], T], /, *args: *Ts) -> T:
+    """Call ``encode`` for a client. Objects of undeclared classes get a form that the node can read
+    without running their code. In workflow code it changes nothing.
+    """
+    before, CALL.is_request = CALL.is_request, ACTIVE.scheduler is None
+    try:
+        return encode(*args)
+    finally:
+        CALL.is_request = before
+
+
+def decode_payload(
+    data: bytes, hint: Any, where: str, *, is_from_caller: bool = False, keeps_type: bool = False
+) -> Any:
+    """Decode ``data`` to a new value that is not shared.
+
+    ``is_from_caller`` adds the checks of ``payloads.guard``. Set ``keeps_type`` if ``hint`` comes
+    from the declaration that wrote the value: it then keeps its type if that hint was removed.
+    Other readers without a hint get a dataclass as a dict, and a ``Decimal`` as a string.
+
+    Raises:
+        InvalidInput: the bytes are not a payload, or the value does not match the hint; names the
+            path of the field. No type is converted, except int to float.
+    """
+    if is_from_caller:
+        check_collections(data, where)
+    data, tail = split_description(data)
+    plain = _read(data, where)
+    kind = type(plain)
+    if kind in _FLAT and (hint is kind or hint is None or hint is Any) and not tail:
+        return plain
+    hint, source = Any if hint is None else hint, "cbor" if is_from_caller else ""
+    short = not source and _allows_short_models(data)
+    if not tail:
+        return _decode_value(plain, hint, "$", where, source, short=short, undescribed=True)
+    try:
+        if types := _changed_types(tail, hint, where):
+            plain = expanded(plain) if short else plain
+            plain = Stored(plain, types.root, Reading(types), keeps_type or is_from_caller)
+        return _decode_value(plain, hint, "$", where, source, short=short)
+    except InvalidInput as error:
+        raise _unreadable(error, source) from error.__cause__
+
+
+def _changed_types(tail: bytes, hint: Any, where: str) -> StoredTypes | None:
+    """The types that a value was written with, or None if they are the current ones."""
+    if CALL.work and (reason := excess_in_description(tail)):
+        raise InvalidInput(f"{where}: {_REFUSED_DESCRIPTION}: {reason}")
+    try:
+        return None if is_unchanged(tail, hint) else stored_types(tail)
+    except TypeMismatch as error:
+        raise InvalidInput(f"{where}: {error.text}") from None
+
+
+def _unreadable(error: InvalidInput, source: str) -> InvalidInput:
+    """Workflow code must not continue without a described value, not even by catching the error.
+    The value could be read when it was recorded, so its classes have changed.
+    """
+    scheduler = ACTIVE.scheduler
+    if scheduler is not None and not source:
+        scheduler.unreadable = scheduler.unreadable or str(error)
+    return error
+
+
+def decode_untyped(data: bytes) -> Any:
+    """Decode a recorded payload without its type hints. A value or an argument whose class this
+    process lacks is returned as JSON, and an argument that was left out is ``...``.
+
+    Raises:
+        InvalidInput: the bytes are not a payload.
+    """
+    return _untyped(_read_expanded(data, "payload"))
+
+
+def _untyped(plain: Any) -> Any:
+    if type(plain) is list:
+        return list(map(_untyped, plain))
+    if is_annotated(plain) and plain.value[0] == LEFT_OUT_NAME:
+        return ...
+    try:
+        return from_wire(plain, Any)
+    except TypeMismatch:
+        return _to_json(plain)
+
+
+def decode_fields(data: bytes, where: str) -> dict[str, Any]:
+    """Decode the fields of an exception. A field that this process cannot read, because it lacks
+    the class for example, is replaced by a description.
+
+    Raises:
+        InvalidInput: the bytes are not a payload of fields.
+    """
+    plain = _read_expanded(data, where)
+    reading = Reading(None)
+    with suppress(TypeMismatch):
+        if tail := split_description(data)[1]:
+            reading = Reading(stored_types(tail))
+        stored = Stored(plain, None, reading, keeps_type=False)
+        fields: dict[str, Any] = read_changed(stored, dict[str, Any], strict=False)
+        return fields
+    plain = plain.value[1] if is_annotated(plain) else plain
+    if not isinstance(plain, Mapping):
+        raise InvalidInput(f"{where}: expected a map, got {shown(plain)}")
+    return {
+        name: [_readable(each, reading.types) for each in item]
+        if isinstance(item, list | tuple)
+        else _readable(item, reading.types)
+        for name, item in plain.items()
+    }
+
+
+def _readable(plain: Any, types: StoredTypes | None) -> Any:
+    try:
+        return read_changed(Stored(plain, None, Reading(types), False), Any, strict=False)
+    except TypeMismatch as error:
+        return f"<{error.text}>"
+
+
+def encode_arguments(
+    values: Sequence[Any],
+    hints: Mapping[str, Any],
+    where: str,
+    *,
+    level: int = LEVEL,
+    compact: bool = False,
+) -> bytes:
+    """Encode the arguments of a call as an array. ``hints`` are the types by parameter name, in
+    order; there may be fewer values than parameters. For ``level`` and ``compact`` see
+    ``encode_payload``.
+    """
+    if _are_flat(values, hints):
+        return _write(list(values), where, level)
+    outer, CALL.named = CALL.named, _NO_CLASSES
+    try:
+        data = _arguments_bytes(values, hints, where, level, compact)
+        if level_in_effect(level) < DESCRIBED_VALUES:
+            return data
+        description = description_of((*hints.values(),), CALL.named)
+    finally:
+        CALL.named = outer
+    for value, (name, hint) in (
+        zip(values, hints.items(), strict=False) if description.risks else ()
+    ):
+        if value is not LEFT_OUT:
+            _check_comes_back(value, hint, f"{where}: $.{name}", description.risks[0])
+    return _with_tail(data, description.tail)
+
+
+def _arguments_bytes(
+    values: Sequence[Any], hints: Mapping[str, Any], where: str, level: int, compact: bool
+) -> bytes:
+    if not _FLAT.issuperset(map(type, values)):
+        before = head(_ARRAY, min(len(values), len(hints)))
+        if data := _write_quickly(
+            before, zip(values, hints.values(), strict=False), level, compact
+        ):
+            return data
+    plain: list[Any] = []
+    for value, (name, hint) in zip(values, hints.items(), strict=False):
+        if type(value) in _FLAT and hint is type(value):
+            plain.append(value)
+        elif value is LEFT_OUT:
+            plain.append(annotated(LEFT_OUT_NAME, NO_FIRST_FORM))
+        else:
+            plain.append(_encode_value(value, hint, f"$.{name}", where, level))
+    return _write(plain, where, level)
+
+
+def decode_arguments(
+    data: bytes, hints: Mapping[str, Any], required: int, where: str, *, strict: bool = False
+) -> tuple[Any, ...]:
+    """Decode arguments that ``encode_arguments`` encoded. ``strict`` is for arguments from a
+    caller. It adds the checks of ``payloads.guard``, and refuses fields that their class does not
+    have. Recorded values drop such fields. A context is validated and left out.
+
+    Raises:
+        InvalidInput: there are too few or too many, or one does not match its type; names the path,
+            ``$.order.amount``.
+    """
+    if strict:
+        check_collections(data, where)
+    tail = b""
+    if data[:1] == _TAG:
+        context_of(data)  # whoever reads the context later can rely on this check
+        data, tail = split_description(without_context(data))
+    plain = _read(data, where)
+    if not tail and type(plain) is list and _are_flat(plain, hints):
+        return tuple(plain)
+    short = not strict and _allows_short_models(data)
+    if not tail:
+        return _arguments(
+            plain, hints, required, where, strict=strict, short=short, undescribed=True
+        )
+    try:
+        if (types := _changed_types(tail, (*hints.values(),), where)) and type(plain) is list:
+            plain = stored_arguments(expanded(plain) if short else plain, types)
+        return _arguments(plain, hints, required, where, strict=strict, short=short)
+    except InvalidInput as error:
+        raise _unreadable(error, "cbor" * strict) from error.__cause__
+
+
+def with_description(data: bytes, hint: Any) -> bytes:
+    """Add a description to a payload that has none, once it has been read as the type ``hint``. For
+    arguments, pass the tuple of their hints.
+    """
+    value = without_context(data)
+    if value.startswith(HEAD) or not (tail := description_of(hint).tail):
+        return data
+    try:
+        return with_context(_with_tail(value, tail), context_of(data))
+    except InvalidInput:  # it would no longer fit
+        return data
+
+
+def without_extra_hints(data: bytes, hints: Mapping[str, Any]) -> bytes:
+    """Remove the description from a caller's arguments if it has a type for a parameter that is
+    plain here. That caller has its own copy of the function, and the node may lack its classes.
+    """
+    value, tail = split_description(without_context(data))
+    if not tail or tail == description_of((*hints.values(),)).tail:
+        return data
+    with suppress(TypeMismatch, InvalidInput):  # decoding reports it
+        check_description(data, "")
+        written = zip(argument_types(stored_types(tail)), hints.values(), strict=False)
+        if any(old is not None and not description_of(hint).tail for old, hint in written):
+            return with_context(value, context_of(data))
+    return data
+
+
+def check_collections(data: bytes, where: str) -> None:
+    """Raise ``InvalidInput`` if decoding a caller's payload would take too much memory or time."""
+    if reason := excess_in_payload(data):
+        raise InvalidInput(f"{where}: {reason}")
+    check_description(data, where)
+
+
+def check_description(data: bytes, where: str) -> None:
+    """Like ``check_collections``, for only the description of a payload."""
+    tail = split_description(without_context(data))[1] if data[:1] == _TAG else b""
+    if tail and (reason := excess_in_description(tail)):
+        raise InvalidInput(f"{where}: {_REFUSED_DESCRIPTION}: {reason}")
+
+
+def payload_from_json(
+    source: Any, hints: Mapping[str, Any], where: str, *, required: int | None = None
+) -> bytes:
+    """Encode the arguments of a call that are given as JSON.
+
+    An array contains the arguments in order. Any other value is the only argument.
+
+    Args:
+        source: a JSON text, or the parsed value.
+        hints: types by parameter name, in order.
+        where: describes the arguments in error messages.
+        required: the number of mandatory arguments; None means all.
+
+    Raises:
+        InvalidInput: the text is not JSON, or a value does not match its type; names the path of
+            the field.
+    """
+    if isinstance(source, str):
+        source = parse_json(source, where)
+    try:
+        plain = from_json_form(source if isinstance(source, list) else [source])
+    except RecursionError:
+        raise InvalidInput(f"{where}: {_TOO_DEEP}") from None
+    count = len(hints) if required is None else required
+    return encode_arguments(_arguments(plain, hints, count, where, from_json=True), hints, where)
+
+
+def parse_json(text: str, where: str) -> Any:
+    """Parse JSON from a caller. A number keeps its digits; see ``json.numbers``.
+
+    Raises:
+        InvalidInput: it is not JSON, is nested too deeply, or has too many collections.
+    """
+    if reason := excess_in_json(text):
+        raise InvalidInput(f"{where}: {reason}")
+    try:
+        return json.loads(text, parse_float=parse_number)
+    except ValueError as error:
+        raise InvalidInput(f"{where}: not JSON: {error}") from None
+    except RecursionError:
+        raise InvalidInput(f"{where}: {_TOO_DEEP}") from None
+
+
+def payload_to_json(data: bytes) -> Any:
+    """Convert a payload to JSON without knowing its types: times become ISO 8601 text, bytes become
+    base64, and objects of a union have their type name as ``"$type"``. The result is for display,
+    so the keys of blobs are hidden.
+
+    Raises:
+        InvalidInput: the bytes are not a payload.
+    """
+    value = _to_json(_read_expanded(data, "payload"))
+    return without_blob_keys(value) if BLOB_KEY_PREFIX.encode() in data else value
+
+
+def _to_json(plain: Any) -> Any:
+    try:
+        return to_json_form(plain)
+    except (ValueError, TypeError, LookupError, AttributeError, ArithmeticError) as error:
+        raise InvalidInput(f"payload: it is malformed: {error}") from error
+
+
+def at_level(value: T, level: int) -> T:
+    """A record of flowactor's own, or a payload, in the form that all nodes of a group at ``level``
+    can read.
+
+    Raises:
+        UnencodableValue: it contains a value that nodes of that level cannot read.
+    """
+    if level >= DESCRIBED_VALUES:
+        return value
+    value = with_payloads(value, without_descriptions)
+    if level >= NUMPY_VALUES:
+        return value
+    try:
+        return in_first_form(value) if level < EXACT_VALUES else with_payloads(value, _no_numpy)
+    except LookupError as error:
+        raise UnencodableValue(
+            f"a value of type {error.args[0]} can be stored once all nodes are upgraded"
+        ) from None
+
+
+def _no_numpy(data: bytes) -> bytes:
+    if name := numpy_values.name_in(data):
+        raise LookupError(name)
+    return data
+
+
+def _are_flat(values: Sequence[Any], hints: Mapping[str, Any]) -> bool:
+    """True if there is a value for each hint, of just that type, which needs no conversion."""
+    kinds = [*map(type, values)]
+    return _FLAT.issuperset(kinds) and kinds == [*hints.values()]
+
+
+def _arguments(
+    plain: Any,
+    hints: Mapping[str, Any],
+    required: int,
+    where: str,
+    *,
+    from_json: bool = False,
+    strict: bool = False,
+    short: bool = False,
+    undescribed: bool = False,
+) -> tuple[Any, ...]:
+    if not isinstance(plain, list | tuple):
+        raise InvalidInput(f"{where}: expected an array of arguments, got {shown(plain)}")
+    if plain and not hints:
+        raise InvalidInput(f"{where}: it takes no arguments, {len(plain)} given")
+    if not required <= len(plain) <= len(hints):
+        listed = ", ".join(hints)
+        given = f"{len(plain)} argument{'s' * (len(plain) != 1)} given"
+        raise InvalidInput(f"{where}: {given}, the parameters are: {listed}")
+    source = "json" if from_json else "cbor" if strict else ""
+    return tuple(
+        item
+        if type(item) in _FLAT and hint is type(item) and not from_json
+        else LEFT_OUT
+        if is_annotated(item) and item.value[0] == LEFT_OUT_NAME
+        else _decode_value(item, hint, f"$.{name}", where, source, strict, short, undescribed)
+        for item, (name, hint) in zip(plain, hints.items(), strict=False)
+    )
+
+
+def _write_quickly(
+    before: bytes, values: Iterable[tuple[Any, Any]], level: int, compact: bool
+) -> bytes | None:
+    """Encode values with their hints by generated code. None if the reference has to do it."""
+    if level < EXACT_VALUES:
+        return None
+    out, depth, outer = bytearray(before), 1 if before else 0, CALL.level
+    compact = compact and level >= COMPACT_VALUES and not CALL.is_request
+    if level < DESCRIBED_VALUES:
+        CALL.level = level
+    try:
+        for value, hint in values:
+            if value is LEFT_OUT and before:
+                out += _LEFT_OUT_BYTES
+            else:
+                writer_of(hint, compact)(value, out, depth)
+    except WorkflowMisuse:  # a call that was not awaited reports itself only once
+        raise
+    except Exception:  # noqa: BLE001  # the reference finds the message and the path
+        return None
+    finally:
+        CALL.level = outer
+    return bytes(out) if len(out) <= PAYLOAD_BYTES_MAX else None
+
+
+def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> Any:
+    if level < DESCRIBED_VALUES:
+        before, CALL.level = CALL.level, level
+        try:
+            return _encode_value(value, hint, root, where, LEVEL)
+        finally:
+            CALL.level = before
+    try:
+        return to_wire(hint)(value)
+    except TypeMismatch as error:
+        found = locate(value, hint, error)
+    except RecursionError:
+        found = TypeMismatch(
+            f"a value that contains itself, or is nested more than {DEPTH_MAX} levels deep,"
+            " cannot be stored",
+            unencodable=True,
+        )
+    except (cbor2.CBORError, AttributeError, TypeError, ValueError) as error:
+        found = TypeMismatch(f"{type(error).__name__}: {error}")
+    path = "" if root == "$" and not found.path else f"{root}{found.path}: "
+    cls = UnencodableValue if found.unencodable else InvalidInput
+    raise cls(f"{where}: {path}{found.text}")
+
+
+def _decode_value(
+    plain: Any,
+    hint: Any,
+    root: str,
+    where: str,
+    source: str,
+    strict: bool = False,
+    short: bool = False,
+    undescribed: bool = False,
+) -> Any:
+    """Decode a wire form. ``source`` is as in ``from_caller``, or empty for a recorded value.
+    ``short`` is true if it may contain short models, and ``undescribed`` if it had no description.
+    """
+    if source:
+        declare(hint)
+    try:
+        if type(plain) is Stored:
+            pass
+        elif not source:
+            return reader_of(hint, False, short, undescribed)(plain)
+        elif source == "cbor":
+            return from_caller(source, reader_of(hint, strict, False), plain)
+    except Exception:  # noqa: BLE001, S110  # the reference finds the message and the path
+        pass
+    try:
+        if type(plain) is Stored:
+            if source:
+                return from_caller(source, read_changed, plain, hint, strict)
+            return read_changed(plain, hint, strict)
+        if not source:
+            return (read_undescribed if undescribed else from_wire)(
+                expanded(plain) if short else plain, hint
+            )
+        return from_caller(source, from_wire, plain, hint, source == "json", strict)
+    except TypeMismatch as error:
+        raise InvalidInput(f"{where}: {root}{error.path}: {error.text}") from error.__cause__
+
+
+def _write(plain: Any, where: str, level: int = LEVEL, *, is_limited: bool = True) -> bytes:
+    try:
+        if level < EXACT_VALUES:
+            plain = first_form_of(plain)
+        data = cbor2.dumps(plain, canonical=True)
+    except (cbor2.CBORError, ValueError, TypeError, RecursionError) as error:
+        path = _path_to_text(plain, level) if isinstance(error, UnicodeEncodeError) else ""
+        at = f"${path}: " if path else ""
+        raise UnencodableValue(f"{where}: {at}cannot be stored: {error}") from error
+    except LookupError as error:
+        raise UnencodableValue(
+            f"{where}: a value of type {error.args[0]} cannot be stored by a run that started"
+            " before all nodes were upgraded"
+        ) from None
+    if len(data) > PAYLOAD_BYTES_MAX and is_limited:
+        raise InvalidInput(
+            f"{where}: {len(data)} bytes are more than the {PAYLOAD_BYTES_MAX} allowed"
+            + blob_advice(level)
+        )
+    if len(data) > DEPTH_MAX and type(plain) not in _FLAT and _may_be_too_deep(data):
+        try:
+            load_one(data, depth_max=DEPTH_MAX)
+        except Exception:  # noqa: BLE001  # cbor2 raises errors of several types
+            raise UnencodableValue(f"{where}: {_TOO_DEEP}") from None
+    return data
+
+
+def _may_be_too_deep(data: bytes) -> bool:
+    """Each level begins with the first byte of an array, a map or a tag."""
+    return count_opening_bytes(data) >= DEPTH_MAX
+
+
+def _path_to_text(plain: Any, level: int) -> str | None:
+    """The path of the first text that has no UTF-8 form; None if there is none."""
+    if isinstance(plain, str):
+        return None if plain.encode("utf-8", "ignore").decode() == plain else ""
+    if isinstance(plain, cbor2.CBORTag):
+        return _path_to_text(plain.value[1], level)
+    if level >= FAITHFUL_VALUES and not isinstance(plain, Mapping | list | tuple):
+        return None  # older runs get the ``TypeError`` of ``enumerate``
+    items = plain.items() if isinstance(plain, Mapping) else enumerate(plain)
+    for key, item in items if isinstance(plain, Mapping | list | tuple) else ():
+        if (path := _path_to_text(item, level)) is not None:
+            return f"[{key!r}]{path}"
+    return None
+
+
+def _allows_short_models(data: bytes) -> bool:
+    """Callers never send short models, which would evade the limit on the number of collections."""
+    return may_have_short_models(data) and not CALL.source
+
+
+def _read_expanded(data: bytes, where: str) -> Any:
+    data = only_value(data)
+    plain = _read(data, where)
+    return expanded(plain) if _allows_short_models(data) else plain
+
+
+def _read(data: bytes, where: str) -> Any:
+    try:
+        return load_one(data, depth_max=DEPTH_MAX)
+    except Exception as error:
+        # cbor2 raises its own errors, and ValueError, EOFError or RecursionError on hostile input.
+        raise InvalidInput(f"{where}: undecodable bytes: {error}") from error

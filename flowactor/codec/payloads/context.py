@@ -1,0 +1,99 @@
+"""What the codec knows about the call in progress.
+
+Hooks are built once for each type and take only a value. The few that depend on the caller look
+here, and only for unusual values, so that ordinary ones pay nothing.
+"""
+
+import threading
+from contextvars import ContextVar
+from typing import Any, Final
+
+from flowactor.limits import LEVEL
+
+FAITHFUL_VALUES: Final = 6
+"""In runs that start at this level or a later one, an object of a subclass of a supported type
+comes back equal or is refused, an exception keeps its type and the fields that can be stored, and a
+duration that ends after the year 9999 never ends. A model with ``use_enum_values`` keeps its plain
+values. Older runs may get a changed value, ``StepFailed`` or ``OverflowError``.
+"""
+
+CONVERTER_ADVICE: Final = 6
+"""In runs that start at this level or a later one, the error for a value that cannot be stored
+suggests a converter. Workflow code can observe that message, so older runs keep the earlier text.
+"""
+
+BLOB_ADVICE: Final = 6
+"""In runs that start at this level or a later one, the error for a value that is too large suggests
+a blob. Older runs keep the earlier text, for the same reason.
+"""
+
+COMPACT_VALUES: Final = 6
+"""Runs that start at this level or a later one record the arguments and results of their steps, and
+their own result, in the form of ``compact_form``.
+"""
+
+NUMPY_VALUES: Final = 6
+"""Runs that start at this level or a later one can store NumPy arrays and scalars. A group below it
+refuses them in requests and results of steps, because older nodes could not read them.
+"""
+
+DESCRIBED_VALUES: Final = 7
+"""Runs and messages that begin at this level or a later one record each value with a description of
+its types (``descriptions``), and are parked if it could have another meaning today. They refuse
+values that would not come back equal, and keep the attributes that a constructor has set.
+"""
+
+
+class _Active(threading.local):
+    scheduler: Any = None
+
+
+ACTIVE: Final = _Active()
+"""The scheduler of the run whose code this thread executes. See ``workflow.engine.context``."""
+
+STEP_INFO: Final[ContextVar[Any]] = ContextVar("flowactor_step_info")
+"""The step whose body is executing. See ``workflow.step_calls``."""
+
+
+class _Call(threading.local):
+    """The encoding or decoding that this thread is doing.
+
+    Attributes:
+        level: the level that was given to the encoder.
+        is_request: a client encodes the value, and a node will check it.
+        source: ``"cbor"`` or ``"json"`` while a node checks a value from a caller, else empty.
+        refusal: why that value must be refused, even if the error was caught on the way, as a union
+            does when it tries its next member.
+        elements: how many elements the ranges and networks in that value stand for.
+        work: the ``input_work.Work`` of a value that has limits, else None.
+        named: the classes whose names the encoder has written, because no hint names them.
+        doubts: see ``changes.classes.collecting_doubts``.
+        in_attributes: the encoder is inside an attribute that is not a field.
+    """
+
+    level = LEVEL
+    is_request = False
+    source = ""
+    refusal = ""
+    elements = 0
+    work: Any = None
+    named: frozenset[type] = frozenset()
+    doubts: list[str] | None = None
+    in_attributes = False
+
+
+CALL: Final = _Call()
+
+
+def level_in_effect(otherwise: int) -> int:
+    """The level of the run whose code is executing, or ``otherwise`` outside workflow code."""
+    scheduler = ACTIVE.scheduler
+    level: int = otherwise if scheduler is None else scheduler.level
+    return level
+
+
+def blob_advice(level: int = LEVEL) -> str:
+    """The end of the message for a value that is too large."""
+    if min(level, level_in_effect(level)) < BLOB_ADVICE:
+        return ""
+    return ". Store large values with fa.Blobs, and pass the reference instead"

@@ -1,0 +1,237 @@
+"""The two forms of a payload: exact, and the first release's form.
+
+The form of the first release loses parts of some values: the zone of a ``datetime``, the order of a
+``dict``, fields that are no parameters. The exact form annotates such a value instead of replacing
+its first form: ``27([type name, first form, rest])``. Without annotations both forms are the same
+bytes. So the first form of any payload is found without knowing its types.
+"""
+
+import operator
+import re
+from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
+from typing import Any, Final, TypeVar
+
+import attrs
+import cbor2
+from cbor2 import CBORTag
+
+from flowactor.codec.cbor import FrozenMap, load_one
+from flowactor.codec.changes.envelope import without_description
+
+T = TypeVar("T")
+
+EXACT_VALUES: Final = 3
+"""From this level on payloads have the exact form. A run keeps the form of the level at which it
+started.
+"""
+
+OBJECT_TAG: Final = 27
+"""Registered as "object with a type name and arguments"."""
+
+DEPTH_MAX: Final = 100
+"""Maximum nesting of a payload. Anything deeper is a cycle, or an attack on the decoder's stack."""
+
+NO_FIRST_FORM: Final = cbor2.undefined
+"""In place of the first form of a value that the first release could not store."""
+
+UNDECLARED: Final = "typing.Any"
+"""Marks a field of a model whose value does not have its declared type. Pydantic does not validate
+defaults, and types such as ``PastDate`` exist only for validation.
+"""
+
+LEFT_OUT_NAME: Final = "default"
+"""Marks an argument that was left out, although a later one is given."""
+
+ARRAYS: Final = (tuple, list)
+"""For ``isinstance``, where ``tuple | list`` would build a union at every call."""
+
+_ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
+_ANNOTATION: Final = b"\xd8\x1b\x83"
+"""Tag 27 of an array of three. Plain objects with a type name have two."""
+_FIRST_NAME: Final = re.compile(rb"[\x81-\x97]{1,9}\xd8\x1b\x83([\x61-\x77]|\x78.)", re.DOTALL)
+"""Short arrays that begin with an annotation, and the length of its type name."""
+
+
+@attrs.define(eq=False, repr=False)
+class Stored:
+    """A part of a wire form together with the type that it was written with (``changes.reader``).
+
+    Attributes:
+        reading: the state that all parts of the payload share.
+        keeps_type: the value keeps its type even if the reader's hint does not name it.
+    """
+
+    plain: Any
+    type: Any
+    reading: Any
+    keeps_type: bool
+
+    def __repr__(self) -> str:
+        return repr(self.plain)
+
+
+def annotated(name: str, first: Any, rest: Any = None) -> CBORTag:
+    """The exact form of a value of the type ``name``."""
+    return CBORTag(OBJECT_TAG, (name, first, rest))
+
+
+def is_annotated(plain: Any) -> bool:
+    if type(plain) is not CBORTag or plain.tag != OBJECT_TAG:
+        return False
+    parts = plain.value
+    return isinstance(parts, ARRAYS) and len(parts) == 3 and isinstance(parts[0], str)
+
+
+def may_be_annotated(data: bytes) -> bool:
+    """False if a payload has no annotation. Bytes and texts in it can look like one."""
+    return _ANNOTATION in data
+
+
+def first_form_of(plain: Any) -> Any:
+    """Remove the annotations from a wire form.
+
+    Raises:
+        LookupError: a value has no first form; the argument is the name of its type.
+    """
+    if type(plain) in _ATOMS:
+        return plain
+    if type(plain) is CBORTag:
+        if is_annotated(plain):
+            name, first, _ = plain.value
+            if first is NO_FIRST_FORM:
+                raise LookupError(name)
+            return first_form_of(first)
+        return CBORTag(plain.tag, first_form_of(plain.value))
+    if isinstance(plain, ARRAYS):
+        return type(plain)(map(first_form_of, plain))
+    if type(plain) is FrozenMap or isinstance(plain, Mapping):
+        return {
+            key if type(key) is str else freeze(first_form_of(key)): (
+                item if type(item) in _ATOMS else first_form_of(item)
+            )
+            for key, item in plain.items()
+        }
+    return plain
+
+
+def first_form(data: bytes) -> bytes:
+    """The bytes that the first release writes for this payload. A payload with a value that it
+    could not store, or that is malformed, only loses its description.
+    """
+    data = without_description(data)
+    if not may_be_annotated(data) or _begins_without_first_form(data):
+        return data
+    try:
+        plain = load_one(data, depth_max=DEPTH_MAX, immutable=True)
+        return cbor2.dumps(first_form_of(plain), canonical=True)
+    except Exception:  # noqa: BLE001  # cbor2 raises errors of many types on malformed input
+        return data
+
+
+def _begins_without_first_form(data: bytes) -> bool:
+    """A shortcut for arguments whose first one is a model, for example: they need no parsing."""
+    found = _FIRST_NAME.match(data)
+    if found is None:
+        return False
+    end = found.end() + (found[1][0] - 0x60 if len(found[1]) == 1 else found[1][1])
+    return data[end : end + 1] == b"\xf7"
+
+
+def in_first_form(value: T) -> T:
+    """A record of flowactor's own, or a payload, with all its payloads in their first form.
+
+    Raises:
+        LookupError: a payload has none; the argument is the name of the type.
+    """
+    return with_payloads(value, _checked_first_form)
+
+
+def _checked_first_form(data: bytes) -> bytes:
+    if may_be_annotated(data):
+        first_form_of(load_one(data, depth_max=DEPTH_MAX, immutable=True))
+    return first_form(data)
+
+
+def with_payloads(value: T, convert: Callable[[bytes], bytes]) -> T:
+    """A record of flowactor's own, or a payload, with ``convert`` applied to all its bytes. Parts
+    in which nothing changes are not copied.
+    """
+    kind: Any = type(value)
+    if isinstance(value, bytes):
+        return convert(value)  # type: ignore[return-value]
+    if isinstance(value, tuple) and kind is tuple:
+        items = tuple(with_payloads(item, convert) for item in value)
+        return value if all(map(operator.is_, items, value)) else items  # type: ignore[return-value]
+    if attrs.has(kind):
+        changed = {
+            field.name: new
+            for field in attrs.fields(kind)
+            if (new := with_payloads(old := getattr(value, field.name), convert)) is not old
+        }
+        return attrs.evolve(value, **changed) if changed else value  # type: ignore[misc]  # a record
+    return value
+
+
+def freeze(plain: Any) -> Any:
+    """The same wire form in hashable types, for use as a key."""
+    if type(plain) is str:
+        return plain
+    if isinstance(plain, list | tuple):
+        return tuple(map(freeze, plain))
+    if isinstance(plain, dict):
+        return FrozenMap({key: freeze(item) for key, item in plain.items()})
+    if isinstance(plain, CBORTag):
+        return CBORTag(plain.tag, freeze(plain.value))
+    return plain
+
+
+def sort_key(item: Any) -> tuple[bytes, bytes]:
+    """Orders the elements of a set: by their first form, so that both forms have one order."""
+    data = cbor2.dumps(item, canonical=True)
+    return (first_form(data), data)
+
+
+def in_order(plain: dict[Any, Any]) -> list[int] | None:
+    """The place of each key in the canonical order, or None if the keys are in that order."""
+    if len(plain) < 2:
+        return None
+    keys = tuple(plain)
+    if set(map(type, keys)) != {str}:
+        places = _places(keys, _key_order)
+    elif sum(map(len, keys)) <= _RECURRING_LETTERS_MAX:
+        places = _recurring_places(keys, _text_order)
+    else:
+        places = _places(keys, _text_order)
+    return list(places) or None
+
+
+def _places(keys: tuple[Any, ...], order: Callable[[Any], Any]) -> tuple[int, ...]:
+    ordered = tuple(sorted(keys, key=order))
+    if keys == ordered:
+        return ()
+    places = {key: place for place, key in enumerate(ordered)}
+    return tuple(map(places.__getitem__, keys))
+
+
+_RECURRING_LETTERS_MAX: Final = 256
+_recurring_places: Final = lru_cache(512)(_places)
+"""Small dicts are mostly used as objects, with the same keys each time."""
+
+
+def reordered(plain: Mapping[Any, Any], places: Sequence[int]) -> dict[Any, Any]:
+    """Undo the sorting of the keys: the inverse of ``in_order``."""
+    items = list(plain.items())
+    return dict([items[place] for place in places])
+
+
+def _key_order(key: Any) -> tuple[int, bytes]:
+    """Canonical CBOR sorts keys by the length of their bytes, then by the bytes."""
+    data = cbor2.dumps(key, canonical=True)
+    return len(data), data
+
+
+def _text_order(key: str) -> tuple[int, bytes]:
+    """The same order among texts, three times as fast."""
+    data = key.encode("utf-8", "surrogatepass")
+    return len(data), data

@@ -1,0 +1,106 @@
+"""Limits the work of converting a caller's value to its type.
+
+``input_shape`` bounds the value itself. But a union reads a part again for each member, an empty
+object may stand for many defaults, and a description of types applies to every item. So the readers
+count what they do in ``CALL.work``, which is None for a recorded value. A unit is about the work
+of reading one item.
+"""
+
+from typing import Any, Final
+
+from cbor2 import CBORTag
+
+from flowactor.codec.cbor import FrozenMap
+from flowactor.codec.payloads.forms import Stored
+from flowactor.codec.payloads.input_shape import EQUAL_HASHES, excess_in_payload
+from flowactor.limits import EQUAL_HASHES_MAX, FIELDS_MAX, WORK_MAX, WORK_MIN, WORK_PER_ITEM
+
+FAILED_ATTEMPT: Final = 20
+"""The units for trying a member of a union that does not fit."""
+MODEL_FIELDS: Final = 10
+"""A model takes as much memory and time as this many further fields."""
+
+_TOO_MUCH_WORK: Final = (
+    "it takes too much work to read for its size. If its type has nested unions, give each object"
+    ' its "$type", or give the union a discriminator'
+)
+_TOO_MANY_FIELDS: Final = (
+    f"its objects have more than {FIELDS_MAX} fields in total, including their defaults: store it"
+    " with fa.Blobs and pass the reference"
+)
+_FEW: Final = 16
+_NUMBERS: Final = frozenset({int, float, bool, type(None)})
+_OWN_HASH: Final = 2**60
+"""A smaller integer is its own hash."""
+
+
+class WorkExceeded(BaseException):
+    """Ends the reading at once. A union or a validator would continue after an ``Exception``."""
+
+
+class Work:
+    """What reading ``given`` has cost so far. Its methods raise ``WorkExceeded`` beyond a limit."""
+
+    __slots__ = ("_fields", "_given", "_keys", "_left")
+
+    def __init__(self, given: Any) -> None:
+        self._given = given
+        self._left = WORK_MIN
+        self._fields = 0
+        self._keys: dict[int, list[Any]] = {}
+
+    def spend(self, units: int) -> None:
+        """Count work. The input is measured only once the allowance for any input is used up."""
+        self._left -= units
+        if self._left < 0:
+            if self._given is not None:
+                self._left += min(WORK_PER_ITEM * size_of(self._given), WORK_MAX - WORK_MIN)
+                self._given = None
+            if self._left < 0:
+                raise WorkExceeded(_TOO_MUCH_WORK)
+
+    def check_bytes(self, data: bytes) -> None:
+        """Check CBOR before it is decoded. Exceptions and schedules contain further payloads."""
+        self.spend(len(data) >> 3)
+        if reason := excess_in_payload(data):
+            raise WorkExceeded(reason)
+
+    def count_fields(self, count: int) -> None:
+        """Count an object that has been built."""
+        self._fields += count
+        if self._fields > FIELDS_MAX:
+            raise WorkExceeded(_TOO_MANY_FIELDS)
+
+    def count_key(self, key: Any) -> Any:
+        """Return a key of a dict or an item of a set, unless too many others have its hash."""
+        kind = type(key)
+        if kind is not str and kind is not bytes and (kind is not int or abs(key) > _OWN_HASH):
+            others = self._keys.setdefault(hash(key), [])
+            if key not in others:
+                others.append(key)
+            if len(others) > EQUAL_HASHES_MAX:
+                raise WorkExceeded(EQUAL_HASHES)
+        return key
+
+
+def size_of(value: Any) -> int:
+    """The number of items in a wire form. A long string counts as several."""
+    size, waiting = 0, [(value,)]
+    while waiting:
+        items = waiting.pop()
+        size += len(items)
+        if len(items) > _FEW and _NUMBERS.issuperset(map(type, items)):
+            continue
+        for item in items:
+            kind = type(item)
+            if kind is str:
+                size += len(item) >> 3
+            elif kind is bytes:  # it may be a payload
+                size += len(item) >> 1
+            elif kind is list or kind is tuple:
+                waiting.append(item)
+            elif kind is CBORTag or kind is Stored:
+                waiting.append((item.value if kind is CBORTag else item.plain,))
+            elif kind is dict or kind is FrozenMap:
+                waiting.append((*item, *item.values()))
+    return size

@@ -1,0 +1,75 @@
+"""The request for an action on all runs of a selection."""
+
+from typing import Final
+
+from attrs import evolve, frozen
+
+from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.record_layouts import record
+from flowactor.errors import InvalidInput
+from flowactor.identity import RunId
+from flowactor.machine.level import REPAIR
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.requests import CONTROLS, DiscardMessages, RedeliverMessages
+from flowactor.protocol.selection import Criteria
+from flowactor.security import Role
+
+BULK_TYPE: Final = "flowactor.Bulk"
+BULK_SESSION: Final = "bulk "
+"""With the run id of an operation, the session of its requests."""
+_ACTIONS: Final = ("fork", "signal", "update", *(control.command for control in CONTROLS))
+assert {control.needs for control in CONTROLS} == {Role.OPERATOR}, "StartBulk would widen a role"
+
+
+@record(750)
+@frozen
+class StartBulk:
+    """Start the run that carries out the action.
+
+    Attributes:
+        action: the name of its command.
+        name: of the signal or update, or of the step before which to fork.
+        payload: the encoded arguments; if it is empty, ``arguments`` has them as JSON.
+        version: of the forks.
+    """
+
+    needs = Role.OPERATOR
+
+    workflow_id: str
+    run_id: RunId
+    criteria: Criteria
+    action: str
+    reason: str = ""
+    name: str = ""
+    payload: Payload = b""
+    arguments: str = "[]"
+    version: int = 0
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group whose nodes can all carry out the action."""
+        controls = (each.level for each in CONTROLS if each.command == self.action)
+        return max(REPAIR, self.criteria.level, *controls)
+
+    @property
+    def feature(self) -> str:
+        return self.criteria.feature
+
+    def check(self) -> None:
+        """Raise ``InvalidInput`` if no run could accept the action."""
+        if self.workflow_id != f"bulk-{self.run_id}":  # or two could share a session
+            raise InvalidInput("the id of a bulk operation is 'bulk-' and its run id")
+        if self.action not in _ACTIONS:
+            raise InvalidInput(f"no action {self.action!r}; there are: {', '.join(_ACTIONS)}")
+        if self.action in ("signal", "update") and not self.name:
+            raise InvalidInput(f"name the {self.action}")
+
+
+def reached_by(criteria: Criteria, action: str) -> Criteria:
+    """Unless the criteria name statuses, narrow them to those that the action is for."""
+    statuses = [each for each in RunStatus if each.is_open != (action in ("fork", "delete"))]
+    if action == "fork":
+        statuses = [RunStatus.FAILED]  # others have ended as somebody wanted
+    if action in (RedeliverMessages.command, DiscardMessages.command):
+        criteria = evolve(criteria, failing=True)  # this includes deleted actors
+    return evolve(criteria, statuses=criteria.statuses or tuple(each.value for each in statuses))

@@ -1,0 +1,273 @@
+"""Requests and answers about updates, promises and streams that do not enter the log."""
+
+from typing import Any
+
+from attrs import frozen
+
+from flowactor.codec.payloads.api import payload_to_json
+from flowactor.codec.payloads.marks import NotPayload, Payload, StateRows
+from flowactor.codec.record_layouts import record
+from flowactor.identity import RunId
+from flowactor.machine.commands import AnswerUpdate
+from flowactor.machine.failures import Failure
+from flowactor.machine.level import CHECKED_CALLS, FAILED_MESSAGES, FAITHFUL_FORKS, UPDATES
+from flowactor.security import Role
+
+
+@record(554)
+@frozen
+class UpdateRunJson:
+    span = "update {0.name}"
+    needs = Role.OPERATOR
+    level = UPDATES
+    fingerprint = b""
+
+    workflow_id: str
+    run_id: str
+    id: str
+    name: str
+    arguments: str
+
+
+@record(555)
+@frozen
+class GetUpdate:
+    """Answered with ``UpdateState`` once the update has an answer, or after ``wait_ms``."""
+
+    needs = Role.READER
+    level = UPDATES
+
+    workflow_id: str
+    run_id: str
+    id: str
+    wait_ms: int
+
+
+@record(556)
+@frozen
+class UpdateState:
+    """An accepted update. ``answer`` is None while it is pending."""
+
+    run_id: RunId
+    name: str
+    answer: AnswerUpdate | None
+
+
+@record(564)
+@frozen
+class SettlePromiseJson:
+    """``arguments`` is the value as a JSON text."""
+
+    span = "settle promise"
+    needs = Role.OPERATOR
+    level = UPDATES
+
+    workflow_id: str
+    run_id: str
+    key: str
+    arguments: str
+
+
+@record(557)
+@frozen
+class UpdateView:
+    """An update without an answer."""
+
+    id: str
+    name: str
+    accepted_ns: int
+
+
+@record(565)
+@frozen
+class PromiseView:
+    """A promise without an answer. ``expects`` names the type of its value, and ``site`` the line
+    that created it.
+    """
+
+    token: str
+    expects: str
+    created_ns: int
+    site: str
+
+
+@record(574)
+@frozen
+class ReadStream:
+    """The values after offset ``after``. If there are none yet and the run is open, the answer
+    waits up to ``wait_ms``.
+    """
+
+    needs = Role.READER
+    level = UPDATES
+
+    workflow_id: str
+    run_id: str
+    name: str
+    after: int
+    wait_ms: int
+
+
+@record(575)
+@frozen
+class StreamPage:
+    """Payloads in their order. ``is_last``: the run has ended, and no more follow."""
+
+    run_id: RunId
+    values: tuple[Payload, ...]
+    is_last: bool
+
+
+@record(576)
+@frozen
+class StreamView:
+    """A stream has the values after offset ``dropped``, up to ``last``."""
+
+    name: str
+    dropped: int
+    last: int
+
+
+@record(582)
+@frozen
+class HeartbeatView:
+    """The last recorded details of a pending step, and the time of its last report."""
+
+    step: str
+    details: Payload
+    reported_ns: int
+
+
+@record(559)
+@frozen
+class CallsView:
+    """What a run exchanges with the outside world. Of many items it has the oldest ones."""
+
+    updates: tuple[UpdateView, ...] = ()
+    promises: tuple[PromiseView, ...] = ()
+    streams: tuple[StreamView, ...] = ()
+    heartbeats: tuple[HeartbeatView, ...] = ()
+
+
+@record(792)
+@frozen
+class ReadActorRows:
+    """The stored state of a keyed actor, from the key ``first`` on. It does not wake the actor."""
+
+    needs = Role.READER
+    level = UPDATES
+
+    workflow_id: str
+    run_id: str
+    first: NotPayload
+
+
+@record(793)
+@frozen
+class ActorRowsPage:
+    """The fields of a ``StatePage``."""
+
+    rows: StateRows
+    end: NotPayload
+
+
+@record(915)
+@frozen
+class ReadFailedMessages:
+    """At most ``limit`` failed messages of a keyed actor after number ``after``. It does not wake
+    the actor.
+    """
+
+    needs = Role.READER
+    level = FAILED_MESSAGES
+
+    workflow_id: str
+    run_id: str
+    after: int
+    limit: int
+
+
+@record(916)
+@frozen
+class FailedMessage:
+    """A message to a keyed actor whose handler raised an exception.
+
+    Attributes:
+        number: identifies it for ``redeliver`` and ``discard``. It changes with each delivery.
+        kind: ``"signal"``, ``"reminder"``, or ``"child"`` for the notification that a child has
+            ended.
+        name: the name of its handler.
+        key: the key of a reminder, or the workflow id of a child.
+        payload: its encoded arguments.
+        failure: the error, with its type, message and traceback.
+        failed_ns: when it failed, in nanoseconds since the epoch.
+    """
+
+    number: int
+    kind: str
+    name: str
+    key: str
+    payload: Payload
+    failure: Failure
+    failed_ns: int
+
+    @property
+    def arguments(self) -> list[Any]:
+        """The message's arguments as JSON values, which you can read without the app's classes."""
+        values = payload_to_json(self.payload) if self.payload else []
+        return values if isinstance(values, list) else [values]
+
+    def __repr__(self) -> str:
+        error = f"{self.failure.error_type.removeprefix('builtins.')}: {self.failure.message}"
+        call = f"{self.kind} {self.name} {self.arguments!r:.200}"
+        return f"<FailedMessage {self.number}: {call}, {error:.200}>"
+
+
+@record(917)
+@frozen
+class FailedMessagePage:
+    """Oldest first. It is empty only if there are no more."""
+
+    messages: tuple[FailedMessage, ...]
+
+
+@record(850)
+@frozen
+class CheckCall:
+    """The arguments for a later start, as a ``payload`` or else as a JSON text. Answered with their
+    payload, if they fit the workflow.
+    """
+
+    needs = Role.READER
+    level = CHECKED_CALLS
+
+    workflow_type: str
+    version: int
+    payload: Payload = b""
+    arguments: str = ""
+
+
+@record(934)
+@frozen
+class ReadAnswers:
+    """The stored answers of a run's updates, from the id ``first`` on. A fork inherits them."""
+
+    needs = Role.OPERATOR
+    level = FAITHFUL_FORKS
+
+    workflow_id: str
+    run_id: str
+    first: str
+
+
+@record(935)
+@frozen
+class AnswersPage:
+    """Answers in the order of their ids. ``following`` is the first id of the next page, if any."""
+
+    answers: tuple[AnswerUpdate, ...]
+    following: str = ""
+
+
+CallRead = ReadAnswers | CheckCall | GetUpdate | ReadStream | ReadActorRows | ReadFailedMessages
+CallAnswer = AnswersPage | UpdateState | StreamPage | ActorRowsPage | FailedMessagePage

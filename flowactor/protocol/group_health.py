@@ -1,0 +1,128 @@
+"""The fault tolerance of groups: which voters are available, and how many more may fail."""
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from attrs import frozen
+
+from flowactor.placement import Liveness, NodeState
+from flowactor.protocol.views import ClusterView, NodeView
+
+
+@frozen
+class GroupHealth:
+    """The voters of a group and their availability.
+
+    Attributes:
+        voters: all voters; empty if no node reported them.
+        removed: voters that were removed from the cluster and will never return.
+        silent: voters that do not answer.
+    """
+
+    group: int
+    voters: tuple[int, ...]
+    removed: tuple[int, ...] = ()
+    silent: tuple[int, ...] = ()
+
+    @property
+    def spare(self) -> int:
+        """How many more voters may fail. Negative if the majority is lost."""
+        majority = len(self.voters) // 2 + 1
+        return len(self.voters) - len(self.removed) - len(self.silent) - majority
+
+    @property
+    def has_majority(self) -> bool:
+        """True if the group can commit now."""
+        return bool(self.voters) and self.spare >= 0
+
+    @property
+    def has_lost_majority(self) -> bool:
+        """True if it is known that the group cannot commit now."""
+        return bool(self.voters) and self.spare < 0
+
+    @property
+    def is_fault_tolerant(self) -> bool:
+        """True if the group still has a majority after one more failure."""
+        return bool(self.voters) and self.spare >= 1
+
+    @property
+    def warning(self) -> str:
+        """The problem and its consequence; empty if there is none."""
+        name = f"group {self.group}"
+        if self.is_fault_tolerant:
+            return ""
+        if not self.voters:
+            return f"{name}: no node reported its voters"
+        if not self.has_majority:
+            back = "it continues when enough of them are back"
+            if len(self.removed) * 2 >= len(self.voters):
+                back = "it cannot continue, because removed nodes do not return"
+            return f"{name} has lost its majority: {self._missing}; {back}"
+        if self.removed or self.silent:
+            return f"{name} is not fault tolerant: {self._missing}; one more failure stops it"
+        count = f"{len(self.voters)} voter" + ("s" if len(self.voters) != 1 else "")
+        return f"{name} is not fault tolerant: it has {count}, and needs 3 to survive a failure"
+
+    @property
+    def _missing(self) -> str:
+        parts = [f"{named(nodes)} {verb}" for nodes, verb in self._gone() if nodes]
+        return f"of its {len(self.voters)} voters {' and '.join(parts)}"
+
+    def _gone(self) -> Iterator[tuple[tuple[int, ...], str]]:
+        yield self.removed, "was removed" if len(self.removed) == 1 else "were removed"
+        yield self.silent, "is silent" if len(self.silent) == 1 else "are silent"
+
+
+def named(nodes: Sequence[int]) -> str:
+    """``node 3``, or ``nodes 3, 5``."""
+    return ("node " if len(nodes) == 1 else "nodes ") + ", ".join(map(str, nodes))
+
+
+def health_of_groups(view: ClusterView) -> dict[int, GroupHealth]:
+    """The health of each group by id, from its own report or else its leader's last report."""
+    voters = {each.group: each.voters for each in view.placements}
+    voters |= {each.group: each.voters for each in view.groups if each.voters}
+    nodes: dict[int, NodeView] = {each.node: each for each in view.nodes}
+    return {group: _health(group, voters[group], nodes) for group in sorted(voters)}
+
+
+def _health(group: int, voters: Iterable[int], nodes: dict[int, NodeView]) -> GroupHealth:
+    chosen = tuple(voters)
+    return GroupHealth(
+        group,
+        chosen,
+        tuple(node for node in chosen if node not in nodes),
+        tuple(node for node in chosen if node in nodes and is_silent(nodes[node])),
+    )
+
+
+def is_silent(view: NodeView) -> bool:
+    """True if neither the contacted node nor the leader of the management group can reach it."""
+    return not view.reachable or view.liveness not in {"", Liveness.ALIVE.value}
+
+
+def node_state(view: NodeView) -> str:
+    """``up``, or everything that is wrong with the node."""
+    words = []
+    if view.state not in {"", NodeState.MEMBER.value}:
+        words.append(view.state)
+    if view.liveness not in {"", Liveness.ALIVE.value}:
+        words.append(view.liveness)
+    elif not view.reachable:
+        words.append("unreachable")
+    return ", ".join(words) or "up"
+
+
+def warnings(view: ClusterView) -> Iterator[str]:
+    """One line for each group that has lost its majority, or would with one more failure."""
+    return (each.warning for each in health_of_groups(view).values() if each.warning)
+
+
+def undelivered(view: ClusterView, least_seconds: float = 0) -> Iterator[str]:
+    """One line for each group with a message that has waited at least ``least_seconds``."""
+    for each in view.groups:
+        if each.undelivered and each.waited_ms >= least_seconds * 1000:
+            noun = "message" if each.undelivered == 1 else "messages"
+            yield (
+                f"group {each.group} has {each.undelivered} undelivered {noun}; the oldest has"
+                f" waited {each.waited_ms / 1000:.1f} s"
+            )

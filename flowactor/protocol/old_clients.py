@@ -1,0 +1,193 @@
+"""Answers for clients below level 6, which cannot decode what ordinary runs record from then on:
+short models, the marks of sagas, the scheduled time, and how attempts are counted.
+
+Clients of level 6 lack only the identities of calls, which are in histories since level 7.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final, TypeVar, cast
+
+from attrs import evolve
+
+from flowactor.codec import records
+from flowactor.codec.changes.envelope import without_descriptions
+from flowactor.codec.payloads.compact_form import without_short_models
+from flowactor.codec.payloads.forms import with_payloads
+from flowactor.codec.record_layouts import without_later_fields
+from flowactor.errors import NotFound, Refused
+from flowactor.identity import RunId, StepKey
+from flowactor.limits import PAGE_BYTES_MAX
+from flowactor.machine.call_identities import STABLE_KEYS, key_prefix_of
+from flowactor.machine.commands import BeginMessage, Command, MarkUndo, ScheduleStep, Send
+from flowactor.machine.events import Forked, RunStarted
+from flowactor.machine.forks.plan import ForkPlan
+from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
+from flowactor.machine.level import FAITHFUL_FORKS, SCHEDULED_TIMES
+from flowactor.machine.messages.kinds import Postpone, StartChild
+from flowactor.machine.operations import Advance
+from flowactor.machine.replies import Rejected
+from flowactor.machine.requests import ForkRun
+from flowactor.protocol.requests import Answer, ExportHistory, HistoryPart, Request
+
+_Serve = Callable[[Request], Awaitable[Answer]]
+T = TypeVar("T")
+
+_HIDDEN_OF_START: Final = ("scheduled", "identity", "generation")
+
+
+async def serve_old_client(serve: _Serve, request: Request) -> Answer:
+    """Answer a request of such a client."""
+    match request.body:
+        case ExportHistory() as asked:  # it can neither replay nor fork a sealed history
+            return await _export(serve, request, evolve(asked, opened=True), FAITHFUL_FORKS - 1)
+        case ForkRun() as fork:
+            return await _fork(serve, request, fork)
+        case _:
+            return with_payloads(await serve(request), _readable)
+
+
+async def serve_level_6_client(serve: _Serve, request: Request) -> Answer:
+    """Answer a request of a client of that level."""
+    match request.body:
+        case ExportHistory() as asked:
+            return await _export(serve, request, asked, FAITHFUL_FORKS)
+        case ForkRun() as fork:
+            return await _fork(serve, request, fork)
+        case _:
+            return await serve(request)
+
+
+def _readable(data: bytes) -> bytes:
+    return without_short_models(without_descriptions(data))
+
+
+async def _export(serve: _Serve, request: Request, asked: ExportHistory, level: int) -> Answer:
+    """The client's offsets count the bytes of the converted rows."""
+    part = await _whole_rows(serve, request, asked)
+    if not isinstance(part, HistoryPart) or not part.pieces:
+        return part
+    rows = [_without_identities(records.decode(piece)) for piece in part.pieces]
+    if level >= FAITHFUL_FORKS:
+        return _part_of(part, rows, asked)
+    rows = [with_payloads(_row(row), _readable) for row in rows]
+    commands = (each for row in rows if isinstance(row, Advance) for each in row.commands)
+    # Without these options, the client's forks would run differently from their origin.
+    if any(getattr(each, "level", 1) >= FAITHFUL_FORKS for each in commands):
+        return Rejected(
+            Refused.__name__,
+            f"the history of {asked.workflow_id!r} has an at-most-once step or a child with"
+            " if_closed, which this client does not know: upgrade flowactor on the client",
+        )
+    if any(isinstance(row, Checkpoint) for row in rows):  # its forks would repeat these calls
+        return Rejected(
+            Refused.__name__,
+            f"the history of {asked.workflow_id!r} has results of fa.compute inside a step, which"
+            " this client does not know: upgrade flowactor on the client",
+        )
+    return _part_of(part, rows, asked)
+
+
+def _part_of(part: HistoryPart, rows: list[HistoryRecord], asked: ExportHistory) -> HistoryPart:
+    first, *rest = map(records.encode, rows)
+    start = max(asked.offset, 0)
+    end = start + PAGE_BYTES_MAX
+    if len(first) <= end:
+        return evolve(part, pieces=(first[start:], *rest))
+    piece = first[start:end]
+    return evolve(part, pieces=(piece,), next_after=asked.after, next_offset=end, stamps=())
+
+
+async def _whole_rows(serve: _Serve, request: Request, asked: ExportHistory) -> Answer:
+    """The rows after ``asked.after``, none of them cut. A long one is read in several parts."""
+    begun, asked = b"", evolve(asked, offset=0)
+    while True:
+        part = await serve(evolve(request, body=asked))
+        if not isinstance(part, HistoryPart) or not part.pieces:
+            return part
+        pieces = (begun + part.pieces[0], *part.pieces[1:])
+        if whole := pieces[: len(pieces) - bool(part.next_offset)]:
+            return evolve(part, pieces=whole, next_offset=0)
+        begun, asked = pieces[0], evolve(asked, run_id=part.run_id, offset=part.next_offset)
+
+
+def _without_identities(record: T) -> T:
+    """A row, a command or an event without the fields of level 7."""
+    level, given = STABLE_KEYS - 1, cast("Any", record)
+    if isinstance(given, Advance):
+        given = evolve(given, commands=tuple(map(_without_identities, given.commands)))
+    elif isinstance(given, Arrived | BeginMessage):
+        given = evolve(given, event=_without_identities(given.event))
+    return cast("T", without_later_fields(given, level))
+
+
+def _row(row: HistoryRecord) -> HistoryRecord:
+    match row:
+        case Advance(commands=commands):
+            kept = tuple(_command(each) for each in commands if not isinstance(each, MarkUndo))
+            return evolve(row, commands=kept)
+        case Arrived(event=RunStarted() as started):
+            return evolve(row, event=evolve(started, scheduled="", earlier_signals=()))
+        case Arrived(event=Forked() as forked):
+            return evolve(row, event=evolve(forked, resumed=()))
+        case _:
+            return row
+
+
+def _command(command: Command) -> Command:
+    if isinstance(command, Send) and isinstance(command.message, StartChild | Postpone):
+        return evolve(command, message=evolve(command.message, digest=b""))
+    if not isinstance(command, ScheduleStep):
+        return command
+    return evolve(command, retry=evolve(command.retry, counts_only_failures=False))
+
+
+async def _fork(serve: _Serve, request: Request, fork: ForkRun) -> Answer:
+    """Restore what was missing in the history that the client has read."""
+    first = None if fork.malformed() else fork.plan.events[0]
+    if not isinstance(first, RunStarted) or first.level < SCHEDULED_TIMES:
+        return await serve(request)
+    plan, origin = fork.plan, fork.plan.origin
+    asked = ExportHistory(origin.workflow_id, origin.run_id, after=1, offset=0, opened=True)
+    prefixes: dict[StepKey, RunId] = {}
+    inherited: dict[StepKey, RunId] = {}
+    with suppress(NotFound):  # a repeated request may find its origin deleted
+        while True:
+            part = await _whole_rows(serve, evolve(request, group=0), asked)
+            if isinstance(part, Rejected) and part.code != NotFound.__name__:
+                return part
+            if not isinstance(part, HistoryPart) or not part.pieces:
+                break
+            for row in map(records.decode, part.pieces):
+                if isinstance(row, Arrived) and isinstance(recorded := row.event, RunStarted):
+                    known = {name: getattr(recorded, name) for name in _HIDDEN_OF_START}
+                    plan = _with_start(plan, evolve(first, **known))
+                elif isinstance(row, Arrived) and isinstance(earlier := row.event, Forked):
+                    inherited = dict(earlier.resumed) if earlier.run_id == origin.run_id else {}
+                for call in row.commands if isinstance(row, Advance) else ():
+                    if isinstance(call, ScheduleStep):
+                        prefixes[call.step] = key_prefix_of(origin.run_id, first.level, call)
+            if part.next_after >= part.rows or first.level < STABLE_KEYS:
+                break
+            asked = evolve(asked, after=part.next_after)
+    if first.level >= STABLE_KEYS:
+        plan = _with_prefixes(plan, prefixes | inherited)
+    return await serve(evolve(request, body=evolve(fork, plan=plan)))
+
+
+def _with_prefixes(plan: ForkPlan, prefixes: dict[StepKey, RunId]) -> ForkPlan:
+    """The client takes the origin's run id for the prefix of its idempotency keys."""
+
+    def corrected(forked: Forked) -> Forked:
+        resumed = ((step, prefixes.get(step, prefix)) for step, prefix in forked.resumed)
+        return evolve(forked, resumed=tuple(resumed))
+
+    inbox = (corrected(each) if isinstance(each, Forked) else each for each in plan.inbox)
+    return evolve(plan, inbox=tuple(inbox))
+
+
+def _with_start(plan: ForkPlan, started: RunStarted) -> ForkPlan:
+    if not plan.kept:
+        return evolve(plan, inbox=(started, *plan.inbox[1:]))
+    first, *rest = plan.kept
+    return evolve(plan, kept=(evolve(first, events=(started, *first.events[1:])), *rest))

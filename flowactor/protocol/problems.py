@@ -1,0 +1,276 @@
+"""The problems of a cluster, each with what to do about it.
+
+This is the list that ``flowactor status`` and ``client.status().problems`` show.
+"""
+
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, Literal, assert_never
+
+from attrs import evolve, frozen
+
+from flowactor.identity import NodeId
+from flowactor.protocol.findings import Cause, Finding
+from flowactor.protocol.group_health import GroupHealth, health_of_groups, named
+from flowactor.protocol.key_views import KeysView, NodeKeys
+from flowactor.protocol.views import ClusterView
+from flowactor.protocol.worker_views import WorkersView
+
+_OUTBOX_DELAY_MS_MAX: Final = 60_000
+
+
+@frozen
+class Problem:
+    """Something in a cluster that needs attention. See ``client.status().problems``.
+
+    Attributes:
+        kind: what is wrong.
+        name: the group's number, or the name of the schedule, queue, actor type, label, key or
+            outbox. It is empty for parked runs, and for problems of whole key files.
+        count: the number of parked runs, waiting runs, waiting steps, failed messages or refused
+            rows. Otherwise it is 1.
+        summary: what is wrong, as a sentence.
+        advice: what to do next.
+    """
+
+    kind: Literal[
+        "group_stopped",
+        "group_at_risk",
+        "group_unchecked",
+        "parked_runs",
+        "schedule_failing",
+        "queue_stalled",
+        "failed_messages",
+        "no_worker",
+        "keys_differ",
+        "key_missing",
+        "key_file",
+        "not_encrypting",
+        "outbox_refused",
+        "outbox_stalled",
+    ]
+    name: str
+    count: int
+    summary: str
+    advice: str
+
+
+def problems_of(view: ClusterView) -> tuple[Problem, ...]:
+    """All problems in a view. Problems with the groups themselves come first."""
+    view = evolve(view, groups=(*view.groups, *view.remote_groups))
+    of_workers = () if view.workers is None else problems_of_workers(view.workers)
+    of_keys = () if view.keys is None else problems_of_keys(view.keys)
+    found = map(_problem, _combined(view))
+    return (
+        *_of_groups(view),
+        *_unchecked(view),
+        *of_keys,
+        *found,
+        *of_workers,
+        *_of_outboxes(view),
+    )
+
+
+def problems_of_keys(view: KeysView) -> Iterator[Problem]:
+    """Keys that are missing, unusable or not the same on all nodes that answered."""
+    for key_id in sorted({key_id for each in view.nodes for key_id in each.missing}):
+        nodes = named([each.node for each in view.nodes if key_id in each.missing])
+        summary = f"stored values need the key {key_id}, which is missing on {nodes}"
+        advice = (
+            "Add it with `flowactor keys import`, and start every node with --keys. Parked runs"
+            " then continue by themselves."
+        )
+        yield Problem("key_missing", key_id, 1, summary, advice)
+    for each in view.nodes:
+        if each.problem:
+            advice = "Fix the file before the node restarts. It still uses the last good keys."
+            yield Problem("key_file", "", 1, f"node {each.node}: {each.problem}", advice)
+    with_file = [each for each in view.nodes if each.family]
+    if with_file and (without := [each.node for each in view.nodes if not each.family]):
+        summary = f"{named(without)} {'has' if len(without) == 1 else 'have'} no key file"
+        advice = "Copy the file with `flowactor keys import`, and restart with --keys."
+        yield Problem("keys_differ", "", 1, summary, advice)
+    yield from _differences(with_file)
+    if unused := [each.node for each in with_file if not each.in_use]:
+        summary = f"no key is in use on {named(unused)}"
+        if len(unused) == len(with_file):
+            summary += ", so new values are stored unencrypted"
+        advice = "Once all nodes have the key file, run `flowactor keys use` on each of them."
+        yield Problem("not_encrypting", "", 1, summary, advice)
+
+
+def _differences(nodes: Sequence[NodeKeys]) -> Iterator[Problem]:
+    if found := _disagreement((each.family, each.node) for each in nodes):
+        summary = f"the key files of the nodes were created separately ({found})"
+        advice = (
+            "Choose one file, add the keys of the others with `flowactor keys import --foreign`,"
+            " copy it to all nodes, and restart them."
+        )
+        yield Problem("keys_differ", "", 1, summary, advice)
+    for key_id in sorted({key_id for each in nodes for key_id, _ in each.keys}):
+        prints = [(dict(each.keys).get(key_id, ""), each.node) for each in nodes]
+        if found := _disagreement(prints):
+            summary = f"the nodes have different keys with the id {key_id} ({found})"
+            advice = (
+                "Do not use this key. If it has never been in use, remove it on all nodes, add it"
+                " on one, and bring it to the others with `flowactor keys import`."
+            )
+            yield Problem("keys_differ", key_id, 1, summary, advice)
+        if lacking := [node for each, node in prints if not each]:
+            summary = f"the key {key_id} is missing on {named(lacking)}"
+            advice = "Add it with `flowactor keys import` before any node uses it."
+            yield Problem("keys_differ", key_id, 1, summary, advice)
+    if found := _disagreement((each.in_use, each.node) for each in nodes):
+        summary = f"the nodes encrypt with different keys ({found})"
+        advice = "Finish the rotation with `flowactor keys use` on each node."
+        yield Problem("keys_differ", "", 1, summary, advice)
+
+
+def _disagreement(values: Iterable[tuple[str, NodeId]]) -> str:
+    """Say which nodes have which value, unless all values that are not empty are equal."""
+    nodes: dict[str, list[NodeId]] = {}
+    for value, node in values:
+        if value:
+            nodes.setdefault(value, []).append(node)
+    if len(nodes) < 2:
+        return ""
+    return "; ".join(f"{value} on {named(each)}" for value, each in nodes.items())
+
+
+def problems_of_workers(view: WorkersView) -> Iterator[Problem]:
+    """Steps that no connected worker can execute. Waiting for a busy worker is not a problem."""
+    for label in view.labels:
+        if count := label.unserved:
+            summary = (
+                f"{'1 step is' if count == 1 else f'{count} steps are'} waiting for a worker with"
+                f" the label {label.label}, and no connected worker can execute"
+                f" {', '.join(label.unserved_steps)}"
+            )
+            advice = f"Start one with `flowactor worker --app MODULE:APP --label {label.label}`."
+            if label.workers:
+                advice = (
+                    "See `flowactor workers`. A worker needs the step in its app, a connection to"
+                    " every node, and the right to the run's workflow type."
+                )
+            yield Problem("no_worker", label.label, count, summary, advice)
+
+
+def _of_outboxes(view: ClusterView) -> Iterator[Problem]:
+    for each in view.outboxes:
+        name = each.name
+        if each.trouble:
+            summary = f"the outbox {name!r} needs attention: {each.trouble}"
+            yield Problem("outbox_stalled", name, 1, summary, each.advice)
+        if count := each.refused:
+            rows = "1 row" if count == 1 else f"{count} rows"
+            summary = f"the outbox {name!r} cannot deliver {rows}, for example to {each.example}"
+            advice = (
+                "The column `error` of flowactor's tables in your database has the reasons. Fix the"
+                " cause and set a row's `due` to 0, or delete the row."
+            )
+            yield Problem("outbox_refused", name, count, summary, advice)
+        elif each.waited_ms >= _OUTBOX_DELAY_MS_MAX and not each.trouble:
+            summary = (
+                f"the outbox {name!r} is behind: its oldest row has waited"
+                f" {each.waited_ms // 1000} s"
+            )
+            advice = f"See `flowactor schedules show {shlex.quote(name)}`, and the nodes' load."
+            yield Problem("outbox_stalled", name, 1, summary, advice)
+
+
+def _of_groups(view: ClusterView) -> Iterator[Problem]:
+    """A cluster of a single node is not meant to survive a failure, so that is not a problem."""
+    for health in health_of_groups(view).values():
+        name = str(health.group)
+        if health.has_lost_majority:
+            advice = _repair(health) + " If a majority is lost for good, see `flowactor restore`."
+            yield Problem("group_stopped", name, 1, health.warning, advice)
+        elif health.voters and not health.is_fault_tolerant and len(view.nodes) > 1:
+            yield Problem("group_at_risk", name, 1, health.warning, _repair(health))
+
+
+def _unchecked(view: ClusterView) -> Iterator[Problem]:
+    """The groups that seem to work, but whose problems the view does not have."""
+    reported = {each.group for each in view.groups}
+    for health in health_of_groups(view).values():
+        if health.has_majority and health.group not in reported:
+            summary = f"group {health.group} did not report, so its problems are unknown"
+            advice = "Run `flowactor status` again, or connect to a node of that group."
+            yield Problem("group_unchecked", str(health.group), 1, summary, advice)
+
+
+def _repair(health: GroupHealth) -> str:
+    if not health.silent:
+        return "Add nodes with `flowactor node --join`, until the group has at least 3 voters."
+    advice = f"Start or reconnect {named(health.silent)}."
+    if health.has_majority:
+        advice += (
+            " To replace a lost node, use `flowactor members remove` and add a new one. Until then,"
+            " do not stop another node."
+        )
+    return advice
+
+
+def _combined(view: ClusterView) -> list[Finding]:
+    """Add up what several groups, or several shards of a queue, have found."""
+    totals: dict[tuple[Cause, str], Finding] = {}
+    for finding in (each for group in view.groups for each in group.findings):
+        key = (finding.cause, finding.name)
+        known = totals.get(key)
+        totals[key] = finding if known is None else evolve(known, count=known.count + finding.count)
+    return sorted(totals.values(), key=lambda each: (list(Cause).index(each.cause), each.name))
+
+
+def _problem(found: Finding) -> Problem:
+    name, count, detail = found.name, found.count, found.detail
+    word = shlex.quote(name)
+    match found.cause:
+        case Cause.PARKED:
+            summary = f"{_runs(count)} parked{', for example' if count > 1 else ':'} {detail}"
+            advice = (
+                "See `flowactor list --status parked`, and `flowactor show ID` for the reason."
+                " Deploy code that matches the runs, or add the encryption key that they need."
+                " If they stay parked, use `flowactor resume`."
+            )
+            return Problem("parked_runs", name, count, summary, advice)
+        case Cause.REFUSED:
+            summary = f"schedule {name} cannot start its runs: {detail}"
+            advice = (
+                f"See `flowactor schedules show {word}`. Deploy the workflow or fix the schedule,"
+                " then use `flowactor schedules backfill` for the runs that it has missed."
+            )
+            return Problem("schedule_failing", name, count, summary, advice)
+        case Cause.FAILED_MESSAGES:
+            noun = "message" if count == 1 else "messages"
+            summary = f"actors of type {name} have {count} failed {noun}"
+            advice = (
+                "See `flowactor list --failing`. Fix the cause, then use `flowactor redeliver ID`"
+                " or `flowactor discard ID`."
+            )
+            return Problem("failed_messages", name, count, summary, advice)
+        case Cause.QUEUE_PAUSED:
+            why = f"it is paused ({detail})" if detail else "it is paused"
+            advice = f"Resume it with `flowactor queues resume {word}`."
+        case Cause.QUEUE_DEADLOCKED:
+            why = f"{detail} holds a slot while it waits for a child that cannot get one"
+            advice = (
+                f"Raise the limit with `flowactor queues change {word}`, or cancel the parent. To"
+                " prevent this, give the children a queue of their own."
+            )
+        case Cause.QUEUE_HELD_BY_PARKED:
+            why = "its slots are held by parked runs"
+            advice = "Resume or terminate them. See `flowactor list --status parked`."
+        case Cause.QUEUE_IDLE:
+            why, term = f"no run has begun for {detail}", shlex.quote(f"queue={name}")
+            advice = (
+                f"Find the runs that hold its slots with `flowactor list {term}`. Cancel"
+                f" those that hang, or raise the limit with `flowactor queues change {word}`."
+            )
+        case _:
+            assert_never(found.cause)
+    summary = f"queue {name} does not move, and {_runs(count)} waiting: {why}"
+    return Problem("queue_stalled", name, count, summary, advice)
+
+
+def _runs(count: int) -> str:
+    return "1 run is" if count == 1 else f"{count} runs are"

@@ -1,0 +1,126 @@
+"""Runs as clients see them, alone and in lists."""
+
+from typing import Final
+
+from attrs import frozen
+
+from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.record_layouts import record, since
+from flowactor.identity import NodeId, RunId
+from flowactor.machine.failures import Failure
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.retention.attributes import Attribute, Filing, decode_attributes
+from flowactor.protocol.calls import (
+    CallsView,
+)
+from flowactor.protocol.family import FamilyView
+from flowactor.protocol.repair_views import RepairView
+from flowactor.protocol.selection import VersionCount
+
+WAITING_FOR_A_WORKER: Final = "waiting for a worker"
+FORK_STATUSES: Final = 7
+"""From this level on, every node can read a ``fork_status`` in the lists that it merges."""
+
+
+@record(232)
+@frozen
+class StepView:
+    """A pending step. ``state`` is ``running``, ``backing off`` or ``waiting for a worker``;
+    ``due_ns`` is the time of the next retry.
+
+    While an attempt waits for a worker or runs on one, ``label`` is the label of the step, and
+    ``worker`` is the name of the worker, if it has one. Only the view of a single run has them.
+    """
+
+    key: str
+    name: str
+    attempt: int
+    state: str
+    due_ns: int
+    last_failure: Failure | None = None
+    label: str = since(6, default="")
+    worker: str = since(6, default="")
+
+
+@record(233)
+@frozen
+class RunView:
+    """A run. Times are nanoseconds since the epoch, 0 if not reached yet.
+
+    Attributes:
+        reason: why the run is parked, cancelled or terminated.
+        large: variables whose values do not fit into this answer, with their sizes in bytes. Each
+            can be read on its own.
+        replayed, replay_total: history rows, while the run is being replayed.
+        failed_messages: how many failed messages a keyed actor has.
+        fork_status: the status of the fork that has taken over the workflow id of a run that did
+            not complete. If that fork was forked in turn, it is the status of the latest fork.
+            It is empty if there is no such fork.
+    """
+
+    workflow_id: str
+    run_id: RunId
+    workflow_type: str
+    version: int
+    status: RunStatus
+    owner: NodeId
+    epoch: int
+    position: int
+    started_ns: int
+    closed_ns: int
+    reason: str
+    variables: tuple[tuple[str, Payload], ...] = ()
+    steps: tuple[StepView, ...] = ()
+    timers: tuple[tuple[str, int], ...] = ()
+    inbox: int = 0
+    diverged: str = ""
+    large: tuple[tuple[str, int], ...] = ()
+    calls: CallsView = since(4, default=CallsView())  # noqa: RUF009  # a field
+    family: FamilyView = since(4, default=FamilyView())  # noqa: RUF009  # a field
+    repair: RepairView = since(4, default=RepairView())  # noqa: RUF009  # a field
+    filing: Filing | None = since(4, default=None)  # noqa: RUF009  # a field
+    replayed: int = since(4, default=0)
+    replay_total: int = since(4, default=0)
+    failed_messages: int = since(6, default=0)
+    fork_status: str = since(FORK_STATUSES, default="")
+
+    @property
+    def attributes(self) -> dict[str, Attribute]:
+        """What ``Client.select`` finds it by."""
+        return decode_attributes(self.filing.attributes) if self.filing else {}
+
+    @property
+    def expires_ns(self) -> int:
+        """When its retention ends; 0 while it is open, or if it is kept forever."""
+        return self.filing.expires_ns if self.filing else 0
+
+    @property
+    def paused(self) -> bool:
+        """A pause is a flag beside the status."""
+        return self.repair.paused
+
+
+@record(234)
+@frozen
+class RunPage:
+    runs: tuple[RunView, ...]
+    total: int
+
+
+@record(653)
+@frozen
+class SelectedRuns:
+    """A page of ``runs`` with their failing steps, and the ``counts`` of all that match, as (type,
+    status, number). Unless ``is_exact``, there are more. A group names the ranges of ``slots`` that
+    it has searched.
+    """
+
+    runs: tuple[RunView, ...]
+    counts: tuple[tuple[str, str, int], ...]
+    is_exact: bool
+    slots: tuple[tuple[int, int], ...] = ()
+    versions: tuple[VersionCount, ...] = ()
+
+    @property
+    def total(self) -> int:
+        return sum(count for _, _, count in self.counts)

@@ -1,0 +1,453 @@
+"""Validation at the boundary. A client's request must respect the limits and match the workflow's
+code before it enters the log. Every request gets an answer that fits a message, even after an
+error.
+"""
+
+import types
+import typing
+from collections.abc import Awaitable, Callable
+from enum import Enum
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import attrs
+
+from flowactor.codec.changes.envelope import without_descriptions
+from flowactor.codec.payloads.api import at_level, with_description, without_extra_hints
+from flowactor.codec.payloads.context import blob_advice
+from flowactor.codec.payloads.context_envelope import has_context, split_json, with_context
+from flowactor.codec.payloads.forms import with_payloads
+from flowactor.codec.payloads.guard import caller_role, from_caller
+from flowactor.codec.payloads.types import TypeMismatch
+from flowactor.codec.record_layouts import without_later_fields
+from flowactor.codec.records import encode, to_plain
+from flowactor.codec.sealing import plain_size
+from flowactor.errors import (
+    FlowactorError,
+    InternalError,
+    InvalidInput,
+    QueryFailed,
+    Refused,
+    by_code,
+)
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
+from flowactor.limits import (
+    ATTRIBUTES_MAX,
+    LEVEL,
+    NAME_BYTES_MAX,
+    OPERATION_BYTES_MAX,
+    PAYLOAD_BYTES_MAX,
+    REQUEST_NUMBER_MAX,
+    TEXT_BYTES_MAX,
+)
+from flowactor.machine.actors.refusals import NOT_STARTED
+from flowactor.machine.failures import Failure
+from flowactor.machine.forks.imported import ImportedRow, RunDetails
+from flowactor.machine.forks.plan import ForkedFrom, ForkPlan
+from flowactor.machine.level import CONTEXTS, FAITHFUL_FORKS, SEALED_VALUES, UPDATES
+from flowactor.machine.replies import Rejected
+from flowactor.machine.requests import SignalRun, StartRun
+from flowactor.machine.retention.attributes import Filing, check_filing
+from flowactor.machine.start_policy import StartPolicy
+from flowactor.observability.connection_events import RequestFailed
+from flowactor.protocol.calls import AnswersPage
+from flowactor.protocol.old_clients import serve_level_6_client, serve_old_client
+from flowactor.protocol.requests import (
+    Answer,
+    Body,
+    Ended,
+    EventPage,
+    FollowedEvents,
+    HistoryPart,
+    PayloadAnswer,
+    Query,
+    QueryJson,
+    Request,
+    Response,
+    SignalJson,
+    StartJson,
+    VariableView,
+)
+from flowactor.protocol.run_views import RunPage, RunView, SelectedRuns
+from flowactor.protocol.selection import Criteria, ListPlace
+from flowactor.protocol.views import ClusterView, ReplicasView
+from flowactor.workflow import Signature, WorkflowDefinition, encode_failure
+
+if TYPE_CHECKING:
+    from flowactor.observability.events import Observer
+
+T = TypeVar("T")
+
+Serve = Callable[[Request], Awaitable[Answer]]
+"""Answers a request."""
+
+ANY_VALUE: Final = Signature(lambda _value: None, "a value")
+"""Stands for the signature of a check in which any class may take part."""
+
+_WITH_PAYLOADS: Final = (
+    PayloadAnswer,
+    Ended,
+    RunView,
+    RunPage,
+    EventPage,
+    FollowedEvents,
+    VariableView,
+)
+_TEXT_LIMITS: Final = {"reason": TEXT_BYTES_MAX, "arguments": OPERATION_BYTES_MAX}
+"""Limits for texts that are not names."""
+_NESTING_MAX: Final = 40
+"""Log entries and answers add levels of their own, and must still be decodable."""
+_BITS_MAX: Final = 128
+"""No sum of times has more, and a float can hold it."""
+_CHECKED_TYPES: Final = (
+    str,
+    bytes,
+    int,
+    tuple,
+    Failure,
+    ForkPlan,
+    Filing,
+    StartPolicy,
+    StartRun,
+    RunDetails,
+    ForkedFrom,
+    Criteria,
+    ListPlace,
+)
+"""The field types whose size ``_check`` limits."""
+_FIRST_RELEASE: Final = frozenset(
+    """
+    OpenSession CancelRun TerminateRun ResumeRun SignalJson WriteVariable CompareAndSetVariable
+    Query QueryJson GetResult DescribeRun GetHistory FollowEvents ReadVariable WatchVariable
+    ReadRunVariable ExportHistory DescribeCluster DescribeReplicas DescribeMove TransferLead
+    AdmitNode RemoveNode PinNode CreateGroup SplitGroup DrainGroup AddMember RemoveMember
+    MoveMember SetPlacement SetMetadata MoveSlots AbortMove ChangeSettings
+    """.split()  # noqa: SIM905  # a list would take a line for each name
+)
+"""The requests that every node knows, so they need no ``level``. Never add to this list."""
+
+
+def check_level(body: Body, known: int, node: str) -> None:
+    """Check that ``node``, whose highest level is ``known``, supports a request before it is sent.
+    Otherwise the node would close the connection.
+
+    Raises:
+        Refused: the request needs a later level.
+    """
+    wanted = getattr(body, "level", 1)
+    if wanted > known:
+        what = getattr(body, "feature", "") or getattr(body, "command", type(body).__name__)
+        raise _needs_level(what, wanted, known, node)
+    if known < CONTEXTS:
+        for part in (body, getattr(body, "start", None)):
+            for field in ("arguments", "payload"):
+                check_context_level(getattr(part, field, None), known, node)
+
+
+def check_context_level(arguments: object, known: int, node: str) -> None:
+    """Raise ``Refused`` if the arguments have a context, and the level ``known`` is too low."""
+    if known < CONTEXTS and has_context(arguments):
+        raise _needs_level("a request inside fa.context", CONTEXTS, known, node)
+
+
+def _needs_level(what: object, wanted: int, known: int, node: str) -> Refused:
+    return Refused(
+        f"{what} needs level {wanted}, {node} knows level {known}: upgrade all"
+        " nodes of the cluster first, and release the level if it is held"
+    )
+
+
+def check_limits(request: Request) -> None:
+    """Check the size of all texts, payloads and numbers of a request.
+
+    Raises:
+        InvalidInput: a value is out of range; the message names the field and its limit.
+    """
+    body = request.body
+    _check("session", request.session, str)
+    _check("timeout_ms", request.timeout_ms, int)
+    cls: type = type(body)
+    for name, kind in _fields(cls):
+        _check(name, getattr(body, name), kind)
+
+
+@cache
+def _fields(cls: type) -> tuple[tuple[str, type], ...]:
+    """The names and types of a request's fields. An optional field has its type without None."""
+    hints = typing.get_type_hints(cls)
+    return tuple((field.name, _plain(hints[field.name])) for field in attrs.fields(cls))
+
+
+def _plain(hint: Any) -> type:
+    if typing.get_origin(hint) in (types.UnionType, typing.Union):
+        (hint,) = (member for member in typing.get_args(hint) if member is not type(None))
+    plain: type = getattr(hint, "__supertype__", None) or typing.get_origin(hint) or hint
+    return plain
+
+
+def _check(name: str, value: Any, kind: type) -> None:
+    if value is None:
+        return
+    is_exact = type(value) is kind
+    if is_exact and (  # most values are within the smallest limit of their type
+        (kind is str and len(value) <= NAME_BYTES_MAX and value.isascii())
+        or (kind is int and 0 <= value <= REQUEST_NUMBER_MAX)
+        or (kind is bytes and len(value) <= PAYLOAD_BYTES_MAX)
+    ):
+        return
+    if not isinstance(value, kind) or (kind is int and isinstance(value, bool)):
+        raise InvalidInput(f"{name} is {value!r:.80}, it must be {kind.__name__}")
+    if isinstance(value, str):
+        limit = _TEXT_LIMITS.get(name, NAME_BYTES_MAX)
+        size = len(value) if value.isascii() else _utf8_bytes(name, value)
+        if size > limit:
+            advice = blob_advice() if name == "arguments" else ""
+            raise InvalidInput(f"{name} has {size} bytes, {limit} are allowed{advice}")
+    elif isinstance(value, bytes):
+        # The result of an imported run may be sealed, which adds some bytes.
+        if (plain_size(value) if name == "result" else len(value)) > PAYLOAD_BYTES_MAX:
+            raise InvalidInput(
+                f"{name}: {len(value)} bytes are more than the {PAYLOAD_BYTES_MAX} allowed"
+                + blob_advice()
+            )
+    elif isinstance(value, Failure):
+        _check_nested(name, to_plain(value))
+        _check(name, encode(value), bytes)
+    elif isinstance(value, ForkPlan | Filing | StartPolicy):
+        _check_nested(name, to_plain(value))
+    elif isinstance(value, tuple) and value and isinstance(value[0], ImportedRow):
+        _check_nested(name, tuple(map(to_plain, value)))
+    elif isinstance(value, tuple | StartRun | RunDetails | ForkedFrom):
+        items = value if isinstance(value, tuple) else (value,)
+        for text in filter(lambda item: isinstance(item, str), items):
+            _utf8_bytes(name, text)
+        for item in filter(lambda item: attrs.has(type(item)), items):
+            cls: type = type(item)
+            for inner, inner_kind in _fields(cls):
+                _check(f"{name}: {inner}", getattr(item, inner), inner_kind)
+    elif isinstance(value, Criteria | ListPlace):
+        _check(name, (value,), tuple)
+    elif isinstance(value, int):
+        least = 0 if name.endswith("_ms") else -1
+        if not least <= value <= REQUEST_NUMBER_MAX:
+            raise InvalidInput(
+                f"{name} is {value}, requests allow only {least} to {REQUEST_NUMBER_MAX}"
+            )
+
+
+def check_request_class(cls: type) -> None:
+    """Assert that a request class declares everything that nodes need to accept it safely."""
+    name = cls.__name__
+    assert hasattr(cls, "needs"), f"{name} must declare who may send it: needs = Role.OPERATOR"
+    assert name in _FIRST_RELEASE or getattr(cls, "level", 1) != 1, (
+        f"{name} must declare the level that introduced it, or it would be sent to nodes that"
+        " cannot decode it: level = <a constant of machine/level.py>"
+    )
+    for field, kind in _fields(cls):
+        assert issubclass(kind, (*_CHECKED_TYPES, float, Enum)), (
+            f"the size of {name}.{field} is not limited: handle {kind.__name__} in _check and add"
+            " it to _CHECKED_TYPES, in protocol/validation.py"
+        )
+
+
+def _check_nested(name: str, plain: tuple[Any, ...], depth: int = 1) -> None:
+    if depth > _NESTING_MAX:
+        raise InvalidInput(f"{name} is nested more than {_NESTING_MAX} levels deep")
+    for item in plain:
+        if type(item) is tuple:
+            _check_nested(name, item, depth + 1)
+        elif type(item) is int and item.bit_length() > _BITS_MAX:
+            raise InvalidInput(f"{name} has a number of more than {_BITS_MAX} bits")
+
+
+def _utf8_bytes(name: str, text: str) -> int:
+    try:
+        return len(text.encode())
+    except UnicodeEncodeError as error:
+        raise InvalidInput(f"{name} cannot be encoded as UTF-8: {error}") from None
+
+
+def check_startable(definition: WorkflowDefinition, filing: Filing | None) -> None:
+    """Raise ``InvalidInput`` unless clients may start runs of this type."""
+    if definition.version == ACTOR_VERSION:
+        raise InvalidInput(NOT_STARTED.format(definition.name))
+    if definition.name in BUILT_IN_TYPES:
+        raise InvalidInput(f"{definition.name} is a part of flowactor, which starts it by itself")
+    if filing is not None:
+        check_filing(filing)
+
+
+def check_copied_filing(filing: Filing | None) -> None:
+    """Like ``check_filing``, for a fork or an import. The start of a run, its queue and its code
+    may each have given it attributes.
+    """
+    filing = filing or Filing()
+    for first in range(0, len(filing.attributes) or 1, ATTRIBUTES_MAX):
+        part = filing.attributes[first : first + ATTRIBUTES_MAX]
+        check_filing(attrs.evolve(filing, attributes=part))
+
+
+def checked_start(
+    body: StartRun | StartJson, definition: WorkflowDefinition, origin: NodeId
+) -> StartRun:
+    """The validated operation for the log, with the version of the code that validated it.
+
+    Raises:
+        InvalidInput: the arguments do not match ``run``; the message has the path of the field.
+    """
+    check_startable(definition, body.filing)
+    return StartRun(
+        body.workflow_id,
+        body.run_id,
+        body.workflow_type,
+        definition.version,
+        checked_payload(body.arguments, definition.run, is_operator=True),
+        origin,
+        body.timeout_ns,
+        filing=body.filing,
+        policy=body.policy,
+    )
+
+
+def checked_signal(body: SignalRun | SignalJson, definition: WorkflowDefinition) -> SignalRun:
+    """The validated operation for the log.
+
+    Raises:
+        NotFound: there is no such signal; the message lists the existing ones.
+        InvalidInput: the arguments do not match; the message has the path of the field.
+    """
+    signature = definition.signal_named(body.name).signature
+    payload = checked_payload(body.arguments, signature, is_operator=True)
+    ids = (body.workflow_id, body.run_id)
+    return SignalRun(*ids, body.name, payload, id=body.id, fingerprint=body.fingerprint)
+
+
+def checked_query(body: Query | QueryJson, definition: WorkflowDefinition) -> bytes:
+    """The validated payload of the query's arguments. Raises as ``checked_signal``."""
+    return checked_payload(body.arguments, definition.query_named(body.name).signature)
+
+
+def checked_payload(
+    given: str | bytes, signature: Signature, *, is_operator: bool = False
+) -> bytes:
+    """The validated payload: converted from JSON, or decoded once as a check. Only the request of
+    an operator may run code of undeclared classes.
+    """
+    with caller_role(is_operator=is_operator):
+        if isinstance(given, bytes):
+            given = without_extra_hints(given, signature.hints)
+            signature.decode(given, strict=True)
+            return with_description(given, (*signature.hints.values(),))
+        text, context = split_json(given)
+        return with_context(signature.encode_json(text), context)
+
+
+def check_from_caller(where: str, decode: Callable[[T], object], given: T) -> None:
+    """Decode a value once that is no argument of a handler, but that a run will read later.
+
+    Raises:
+        InvalidInput: reading it would run code of an undeclared class, or take too much memory.
+    """
+    try:
+        from_caller("cbor", decode, given)
+    except TypeMismatch as error:
+        raise InvalidInput(f"{where}: {error.text}") from None
+
+
+def query_error(name: str, error: BaseException) -> FlowactorError:
+    """The error to report for a failed query. Errors of flowactor travel as they are; any other is
+    a failure of the user's code.
+    """
+    if isinstance(error, FlowactorError) and type(by_code(type(error).__name__, "")) is type(error):
+        return error
+    return QueryFailed(f"query {name}: {_text_of(error)}")
+
+
+def readable_at(level: int, serve: Serve) -> Serve:
+    """``serve`` for a client that knows ``level``: with payloads in a form that it can read."""
+    if level >= LEVEL:
+        return serve
+
+    async def serve_readable(request: Request) -> Answer:
+        serve_client = serve_old_client if level < FAITHFUL_FORKS else serve_level_6_client
+        answer = await serve_client(serve, request)
+        if isinstance(answer, Ended) and answer.withheld and level < SEALED_VALUES:
+            return answer.withheld
+        answer = _readable_fields(answer, level)
+        if not isinstance(answer, HistoryPart):  # a client that cannot replay it can still fork it
+            answer = with_payloads(answer, without_descriptions)
+        has_old_payloads = level < UPDATES and isinstance(answer, _WITH_PAYLOADS)
+        return at_level(answer, level) if has_old_payloads else answer
+
+    return serve_readable
+
+
+def readable_by_peer(level: int, serve: Serve) -> Serve:
+    """``serve`` for another node that knows ``level``. A node decodes the reports about replicas
+    itself, and passes all other answers on to its client.
+    """
+    if level >= LEVEL:
+        return serve
+
+    async def serve_readable(request: Request) -> Answer:
+        answer = await serve(request)
+        if isinstance(answer, PayloadAnswer):  # such as arguments that this node has converted
+            return with_payloads(answer, without_descriptions)
+        if not isinstance(answer, ReplicasView):
+            return answer
+        groups = tuple(without_later_fields(group, level) for group in answer.groups)
+        return attrs.evolve(answer, groups=groups)
+
+    return serve_readable
+
+
+def _readable_fields(answer: Answer, level: int) -> Answer:
+    """The answer without the fields that a client of this level does not know."""
+    if isinstance(answer, RunView) and answer.steps:
+        steps = tuple(without_later_fields(step, level) for step in answer.steps)
+        answer = attrs.evolve(answer, steps=steps)
+    if isinstance(answer, RunView | HistoryPart):
+        return without_later_fields(answer, level)
+    if isinstance(answer, RunPage | SelectedRuns):
+        runs = tuple(without_later_fields(run, level) for run in answer.runs)
+        return attrs.evolve(answer, runs=runs)
+    if isinstance(answer, AnswersPage):
+        answers = tuple(without_later_fields(each, level) for each in answer.answers)
+        return attrs.evolve(answer, answers=answers)
+    if isinstance(answer, ClusterView):
+        groups = tuple(without_later_fields(group, level) for group in answer.groups)
+        return attrs.evolve(without_later_fields(answer, level), groups=groups)
+    return answer
+
+
+async def respond(
+    request: Request,
+    serve: Serve,
+    observer: "Observer",
+    wrap: Callable[[Response], object] = lambda response: response,
+) -> bytes:
+    """Answer a request and return the encoded response, wrapped by ``wrap``. If the answer is too
+    large for a message, the response is a refusal. So it is after an unexpected exception, which
+    must not affect other requests.
+    """
+    try:
+        data = encode(wrap(Response(request.number, await serve(request))))
+        if len(data) <= OPERATION_BYTES_MAX:
+            return data
+        text = f"the answer has {len(data)} bytes, a message carries {OPERATION_BYTES_MAX}"
+        refusal = Rejected(InvalidInput.__name__, text)
+    except Exception as error:  # noqa: BLE001  # nothing that goes wrong for one may end all others
+        text = f"{type(request.body).__name__}: {_text_of(error)}"
+        observer(RequestFailed(type(request.body).__name__, _text_of(error)))
+        refusal = Rejected(InternalError.__name__, text, outcome_unknown=True)
+    return encode(wrap(Response(request.number, refusal)))
+
+
+def _text_of(error: BaseException) -> str:
+    """The type and text of any exception, shortened, even if its ``__str__`` fails."""
+    failure = encode_failure(error)
+    return f"{failure.error_type.removeprefix('builtins.')}: {failure.message}"
+
+
+for _request_class in typing.get_args(Body):
+    check_request_class(_request_class)

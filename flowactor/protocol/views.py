@@ -1,0 +1,203 @@
+"""Views of the cluster for clients: its nodes, groups, and slot migrations."""
+
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from flowactor.codec.record_layouts import record, since
+from flowactor.identity import GroupId, NodeId
+from flowactor.protocol.findings import Finding
+from flowactor.protocol.key_views import KeysView
+from flowactor.protocol.outboxes import OutboxView
+from flowactor.protocol.worker_views import WorkersView
+
+if TYPE_CHECKING:
+    from flowactor.protocol.problems import Problem
+
+
+@record(238)
+@frozen
+class NodeView:
+    """One node.
+
+    Attributes:
+        reachable: whether the answering node has a connection to it.
+        workflows: its registered workflows, as texts like "Type v1".
+        runs_owned: the number of open runs it owns; None if one of its groups did not answer.
+        disk: the id of its data directory.
+        state: ``joining``, ``member`` or ``leaving``.
+        liveness: ``alive``, ``suspect`` or ``dead``.
+        role: its role in the management group, ``voter`` or ``learner``.
+        pin: the role that an operator has fixed.
+        groups: the execution groups it is assigned to.
+
+    The last five come from the management group, and are empty while that is unavailable.
+    """
+
+    node: NodeId
+    address: str
+    reachable: bool
+    workflows: tuple[str, ...]
+    runs_owned: int | None
+    disk: str = ""
+    state: str = ""
+    liveness: str = ""
+    role: str = ""
+    pin: str = ""
+    groups: tuple[GroupId, ...] = ()
+
+
+@record(239)
+@frozen
+class GroupView:
+    """One group, as seen by the replica of the answering node.
+
+    Attributes:
+        role: the role of this replica.
+        voters: may include a change that is not committed yet.
+        lags: how many entries each follower is behind. Only the leader knows.
+        runs: the number of open runs.
+        owned: how many of them each node owns, if any.
+        by_leader: whether the view comes from the leader.
+        undelivered, waited_ms: the messages that its runs have sent and that have no answer, and
+            how long the oldest has waited.
+        findings: what is wrong in the group. ``ClusterView.problems`` puts it into words.
+        outboxes: the reports of the relays, in the one group that stores them.
+
+    A view of the whole cluster combines several replicas. Only ``role`` and the indexes are then
+    taken from the answering node; the rest comes from the best informed replica. If the answering
+    node has no replica, ``role`` is empty and the indexes come from that replica too.
+    """
+
+    group: GroupId
+    role: str
+    term: int
+    leader: NodeId
+    last_index: int
+    commit_index: int
+    applied_index: int
+    voters: tuple[NodeId, ...]
+    lags: tuple[tuple[NodeId, int], ...]
+    learners: tuple[NodeId, ...] = ()
+    runs: int = 0
+    owned: tuple[tuple[NodeId, int], ...] = ()
+    by_leader: bool = False
+    undelivered: int = since(4, default=0)
+    waited_ms: int = since(4, default=0)
+    findings: tuple[Finding, ...] = since(6, default=())
+    outboxes: tuple[OutboxView, ...] = since(7, default=())
+
+
+@record(245)
+@frozen
+class ReplicasView:
+    """The ``groups`` that have a replica on ``node``, and the ``workflows`` (type and version) that
+    each node has registered in them.
+    """
+
+    node: NodeId
+    groups: tuple[GroupView, ...]
+    workflows: tuple[tuple[NodeId, tuple[tuple[str, int], ...]], ...]
+
+
+@record(243)
+@frozen
+class PlacementView:
+    """One execution group, as recorded by the management group.
+
+    Attributes:
+        state: ``active`` or ``draining``.
+        members: the nodes assigned to it.
+        voters, learners, runs: its members and open runs, from its leader's last report or from a
+            view of the whole cluster.
+        slots: the number of slots of workflow ids that it serves.
+    """
+
+    group: GroupId
+    state: str
+    members: tuple[NodeId, ...]
+    voters: tuple[NodeId, ...]
+    learners: tuple[NodeId, ...]
+    slots: int
+    runs: int
+
+
+@record(244)
+@frozen
+class MoveView:
+    """A slot migration between two groups; ``phase`` as in ``flowactor.placement.Phase``."""
+
+    move: int
+    source: GroupId
+    target: GroupId
+    slots: int
+    phase: str
+
+
+@record(1640)
+@frozen
+class RestoreView:
+    """A restore that a cluster descends from.
+
+    Attributes:
+        cluster: the id of the cluster whose data was restored.
+        time_ns: the time of that data, in nanoseconds since 1970. Later changes may be lost. It is
+            0 if the data of a whole group was lost.
+    """
+
+    cluster: str
+    time_ns: int
+
+
+@record(240)
+@frozen
+class ClusterView:
+    """The cluster, as seen by the answering ``node``.
+
+    Attributes:
+        groups: the groups with a replica on this node; in a view of the whole cluster, all groups
+            that answered.
+        runs_open: the open runs in ``groups``; None if a group did not answer.
+        placements, moves, settings: all of them, as recorded by the management group.
+        level: the cluster's level. It is 0 if the node is too old to report it.
+        level_supported: the highest level that all nodes support.
+        level_held: whether an operator holds the cluster at its level.
+        remote_groups: the groups without a replica on this node, if ``client.status()`` has asked
+            for them. Nodes leave it empty.
+        workers: the result of ``client.workers()``, which ``client.status()`` adds if the cluster's
+            level has workers. Nodes leave it None.
+        keys: the key ids of each node, which ``client.status()`` adds in the same way.
+        origin: a random id that is chosen when a cluster is founded, and that restores keep. It
+            tells apart clusters that were founded with the same peers, and so have the same id.
+        restores: the restores that have led to this cluster, oldest first.
+    """
+
+    cluster: str
+    node: NodeId
+    version: str
+    nodes: tuple[NodeView, ...]
+    groups: tuple[GroupView, ...]
+    runs_open: int | None
+    placements: tuple[PlacementView, ...] = ()
+    moves: tuple[MoveView, ...] = ()
+    settings: tuple[tuple[str, int], ...] = ()
+    level: int = since(6, default=0)
+    level_supported: int = since(6, default=0)
+    level_held: bool = since(6, default=False)
+    remote_groups: tuple[GroupView, ...] = since(6, default=())
+    workers: WorkersView | None = since(6, default=None)  # noqa: RUF009  # a field
+    keys: KeysView | None = since(6, default=None)  # noqa: RUF009  # a field
+    origin: str = since(7, default="")
+    restores: tuple[RestoreView, ...] = since(7, default=())
+
+    @property
+    def outboxes(self) -> tuple[OutboxView, ...]:
+        """The outboxes of the Django and SQLAlchemy integrations."""
+        return tuple(x for group in (*self.groups, *self.remote_groups) for x in group.outboxes)
+
+    @property
+    def problems(self) -> tuple["Problem", ...]:
+        """What needs attention, and what to do about it."""
+        from flowactor.protocol.problems import problems_of  # it imports this module
+
+        return problems_of(self)

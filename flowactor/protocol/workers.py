@@ -1,0 +1,282 @@
+"""The messages between a worker and a node.
+
+A worker connects like a client, with the fact ``worker=1`` in its hello. Each frame is then an
+array of the records below. Workers in other languages depend on them, so fields are only appended.
+
+The node gives each attempt on a connection a ``number``, which all messages about it repeat::
+
+    Offer -> Take -> Begin -> Report ... -> Ended
+                  -> Nothing            -> Stop
+    Begin (adopt) -> Report ... -> Ended
+                  -> Unknown
+
+Messages cross on the wire, so both sides ignore a message about a number that they have finished
+with. A *value* is a payload (``bytes``), or JSON text (``str``) if ``Join`` asks for that.
+"""
+
+from typing import Final
+
+from attrs import frozen
+
+from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.record_layouts import record
+from flowactor.machine.failures import Failure, Frame
+
+WORKER_FACT: Final = "worker"
+WORKER_PROTOCOL: Final = "1"
+"""The name and the value of the fact in the hello of a worker."""
+PAYLOADS: Final = "payload"
+JSON: Final = "json"
+"""The forms of values."""
+
+
+# -- from the worker -------------------------------------------------------------------------------
+
+
+@record(1280)
+@frozen
+class Join:
+    """The first message of a worker.
+
+    Attributes:
+        name: identifies the worker to people. It is the same on all of its connections.
+        steps: the label and the name of each step that the worker executes.
+        slots: how many bodies the worker runs at once, for all nodes together.
+        lease_ms: the node gives up on the worker after this much silence.
+        values: ``PAYLOADS`` or ``JSON``.
+    """
+
+    name: str
+    steps: tuple[tuple[str, str], ...]
+    slots: int
+    lease_ms: int
+    values: str = PAYLOADS
+
+
+@record(1281)
+@frozen
+class Take:
+    """The worker has reserved the slots of an offer, until ``Begin`` or ``Nothing`` arrives."""
+
+    number: int
+
+
+@record(1286)
+@frozen
+class Logged:
+    """A log line of a body. ``time_us`` counts microseconds since the epoch, and ``level`` is a
+    word such as ``info``.
+    """
+
+    time_us: int
+    level: str
+    text: str
+
+
+@record(1282)
+@frozen
+class Report:
+    """News from a running body.
+
+    Attributes:
+        is_heartbeat: the body has sent a heartbeat.
+        details: the value that goes with it, or None to keep the previous value.
+        values: stream values, each with the name of its stream.
+        is_preparing: the body has not begun, because its process is starting. Its time limits count
+            from the first report without this flag.
+    """
+
+    number: int
+    is_heartbeat: bool = True
+    details: Payload | str | None = None
+    values: tuple[tuple[str, Payload | str], ...] = ()
+    lines: tuple[Logged, ...] = ()
+    is_preparing: bool = False
+
+
+@record(1287)
+@frozen
+class Raised:
+    """An error of a body. Python workers send a ``Failure`` instead, which has more details."""
+
+    error_type: str
+    message: str
+    may_retry: bool = True
+
+
+@record(1288)
+@frozen
+class OutOfTime:
+    """The worker has cancelled the body at its time limit. ``frames`` show where it was."""
+
+    frames: tuple[Frame, ...] = ()
+
+
+@record(1283)
+@frozen
+class Ended:
+    """The body has ended with a value or an error."""
+
+    number: int
+    outcome: Payload | str | Raised | Failure | OutOfTime
+
+
+@record(1284)
+@frozen
+class Unknown:
+    """The worker does not hold the body that it was asked to adopt."""
+
+    number: int
+
+
+@record(1285)
+@frozen
+class Beat:
+    """The worker is alive. The node answers with ``Nodes``.
+
+    Attributes:
+        count: chosen by the worker, and repeated in the answer.
+        keys: the idempotency keys of the bodies and results that the worker holds.
+        is_draining: the worker takes no more offers.
+    """
+
+    count: int
+    keys: tuple[str, ...] = ()
+    is_draining: bool = False
+
+
+@record(1289)
+@frozen
+class SaveCheckpoint:
+    """Record the payload of an ``fa.compute`` in a step. The node sends ``CheckpointAnswer`` once
+    it is committed. ``request`` is chosen by the worker, and repeated in the answer.
+    """
+
+    number: int
+    request: int
+    key: str
+    value: Payload
+
+
+@record(1290)
+@frozen
+class LoadCheckpoints:
+    """Read a page of the checkpoints of a step. ``cursor`` is None for the first page."""
+
+    number: int
+    request: int
+    cursor: int | None
+
+
+AboutAttempt = Take | Report | Ended | Unknown | SaveCheckpoint | LoadCheckpoints
+FromWorker = Join | Beat | AboutAttempt
+
+
+# -- from the node ---------------------------------------------------------------------------------
+
+
+@record(1300)
+@frozen
+class Offer:
+    """An attempt is waiting. The worker answers with ``Take`` once it has reserved ``slots``, which
+    never exceeds the number in its ``Join``.
+    """
+
+    number: int
+    slots: int
+
+
+@record(1301)
+@frozen
+class Begin:
+    """Run a body. This is the answer to ``Take``, unless ``adopt`` is set.
+
+    Attributes:
+        adopt: attach the attempt to the body or result with this key, or answer ``Unknown``.
+        step: the name of the step.
+        arguments: an array. As JSON, it has an item for every parameter.
+        key: the idempotency key, which is the same for all attempts of a step.
+        attempt: counts from 1.
+        slots: how many of the reserved slots the body needs. The others are free again.
+        timeout_ms, heartbeat_ms: the time limits of the attempt, which the node enforces; 0 if
+            there is none.
+        details: the value of the last heartbeat of an earlier attempt.
+        trace: the W3C ``traceparent`` of the attempt's span, optionally followed by a space and the
+            ``tracestate``. It is empty if the node does not trace.
+        context: the names and values of the caller's ``fa.context``.
+        scope, occurrence, non_retryable, level, run_level, original_run_id: for Python workers; see
+            ``StepInfo`` and ``StepCall``.
+    """
+
+    number: int
+    adopt: bool
+    step: str
+    arguments: Payload | str
+    key: str
+    attempt: int
+    slots: int
+    timeout_ms: int
+    heartbeat_ms: int
+    details: Payload | str | None
+    workflow_id: str
+    run_id: str
+    workflow_type: str
+    trace: str
+    context: tuple[tuple[str, str], ...]
+    scope: tuple[int, ...]
+    occurrence: int
+    non_retryable: tuple[str, ...]
+    level: int
+    run_level: int
+    original_run_id: str
+
+
+@record(1302)
+@frozen
+class Nothing:
+    """The offer is withdrawn, so its slots are free again. This may arrive before ``Take`` is
+    sent.
+    """
+
+    number: int
+
+
+@record(1303)
+@frozen
+class Stop:
+    """The node no longer waits for this attempt. With ``cancel``, the body must end. Otherwise it
+    may continue for a lease, so that the next owner of its run can adopt it.
+    """
+
+    number: int
+    cancel: bool
+
+
+@record(1304)
+@frozen
+class Nodes:
+    """The answer to a ``Beat``: its ``count``, and the id and address of every node."""
+
+    count: int
+    nodes: tuple[tuple[int, str], ...]
+
+
+@record(1305)
+@frozen
+class CheckpointAnswer:
+    """The answer to ``SaveCheckpoint`` or ``LoadCheckpoints``.
+
+    Attributes:
+        values: keys and payloads. A key on a later page replaces the same key on an earlier page.
+        cursor: for the next page; 0 after the last one.
+        error: why the request has failed.
+    """
+
+    number: int
+    request: int
+    values: tuple[tuple[str, Payload], ...] = ()
+    cursor: int = 0
+    error: Failure | None = None
+
+
+FromNode = Offer | Begin | Nothing | Stop | Nodes | CheckpointAnswer

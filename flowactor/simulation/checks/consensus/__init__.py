@@ -1,0 +1,1 @@
+"""Checkers of Raft: safety, leadership and flow control."""

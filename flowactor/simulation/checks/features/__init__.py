@@ -1,0 +1,1 @@
+"""Checkers of individual features, such as actors, queues, schedules and workers."""

@@ -1,0 +1,76 @@
+"""I72: a keyed actor is linearizable. The order of its messages is the witness, so no search is
+needed, and the actor's own code is the model.
+
+Each caller of an update heard the answer of its one turn. Each query saw a state of the actor.
+If a call was answered before another one was sent, the second did not take effect earlier.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import cache, partial
+from typing import Any
+
+from flowactor.codec.payloads.api import payload_to_json
+from flowactor.limits import ENDLESS_NS
+from flowactor.simulation.checks.deliveries import Accepted
+from flowactor.simulation.checks.features.actors import ActorBook, state_rows
+from flowactor.simulation.checks.features.answers import (
+    Observed,
+    ObservedQuery,
+    ObservedUpdate,
+    heard_of,
+)
+from flowactor.simulation.scenario import Signal
+from flowactor.workflow.keyed.message import query_actor
+
+
+def check_calls(book: ActorBook, calls: Sequence[Observed], accepted: Sequence[Accepted]) -> None:
+    """Check what clients heard of this actor, when the cluster is idle."""
+    name = book.info.workflow_id
+    signals = Counter(act.name for act in accepted if isinstance(act, Signal) and act.id == name)
+    if not book.current and (lost := signals - book.signals):
+        raise book.failure("I72", f"has not handled acknowledged signals: {dict(lost)}")
+    own = [c for c in calls if isinstance(c, ObservedUpdate | ObservedQuery) and c.act.id == name]
+    placed: list[tuple[int, int]] = []  # time of the answer, number of the state
+    ids: set[str] = set()
+    ask = cache(partial(_answer, book))  # many queries are alike
+    for call in sorted(own, key=lambda call: call.invoked_ns):
+        least = max((state for at_ns, state in placed if at_ns < call.invoked_ns), default=0)
+        if isinstance(call, ObservedQuery):
+            placed.append((call.returned_ns, _state_seen(book, call, least, ask)))
+            continue
+        if call.answer is not None:
+            state, answer = book.answers.get(call.update_id, (0, None))
+            if answer is None or heard_of(answer) != call.answer:
+                raise book.failure("I72", f"never gave {call.answer} to {call.act}")
+            if state <= least and call.update_id not in ids:
+                raise book.failure(
+                    "I72", f"handled {call.act} before a call that had ended earlier"
+                )
+            placed.append((call.returned_ns, state))
+        ids.add(call.update_id)
+
+
+def _state_seen(book: ActorBook, query: ObservedQuery, least: int, ask: Callable[..., Any]) -> int:
+    """The earliest state from ``least`` on that explains the answer."""
+    signature = book.definition.query_named(query.act.name).signature
+    answer_in = partial(ask, query.act.name, signature.encode_json(list(query.act.arguments)))
+    for state in range(least, len(book.states)):
+        answer = answer_in(state, 0)
+        if answer == query.answer or answer != answer_in(state, ENDLESS_NS // 2):
+            return state  # an answer that depends on the time cannot be checked
+    raise book.failure(
+        "I72",
+        f"answered {query.act} with {query.answer!r}, which fits no state since message {least}:"
+        f" that had ended before, and gives {answer_in(least, 0)!r}",
+    )
+
+
+def _answer(book: ActorBook, name: str, arguments: bytes, state: int, now_ns: int) -> Any:
+    rows = state_rows(book.states[state])
+    try:
+        return payload_to_json(
+            query_actor(book.definition, book.info, rows, now_ns, name, arguments)
+        )
+    except Exception as error:  # noqa: BLE001  # user code; the client got an answer, so not from this state
+        return type(error)

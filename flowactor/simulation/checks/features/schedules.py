@@ -1,0 +1,52 @@
+"""The checker of what schedules start, over all groups.
+
+- I98: no time of a schedule starts twice, except by a backfill.
+- I99: a run starts only when the earlier ones have ended, except by a trigger or ``allow_all``.
+"""
+
+import datetime as dt
+from typing import Final
+
+from flowactor.identity import SCHEDULE_TYPE
+from flowactor.machine.commands import Send
+from flowactor.machine.messages.kinds import StartChild, id_of_message
+from flowactor.machine.notices import Advanced
+from flowactor.simulation.checks.features.actors import ActorBook
+
+
+class SchedulesChecker:
+    """Sees each notice once, when the first node applies its entry."""
+
+    def __init__(self) -> None:
+        self._asked: Final[dict[str, ActorBook]] = {}
+        self._open: Final[dict[str, tuple[ActorBook, str]]] = {}
+        self._times: Final[set[tuple[str, dt.datetime]]] = set()
+
+    def advanced(self, fact: Advanced, actor: ActorBook | None) -> None:
+        """A run has had an activation. ``actor`` is its record, if it is an actor."""
+        if actor is not None and actor.info.workflow_type == SCHEDULE_TYPE:
+            for send in fact.advance.commands:
+                if isinstance(send, Send) and isinstance(send.message, StartChild):
+                    self._asked[id_of_message(fact.run_id, send.key)] = actor
+
+    def opened(self, run_id: str, workflow_id: str) -> None:
+        """A run was opened. If a schedule has asked for it, that still waits for the answer."""
+        actor = self._asked.pop(run_id, None)
+        if actor is None:
+            return
+        others = [name for whose, name in self._open.values() if whose is actor]
+        self._open[run_id] = (actor, workflow_id)
+        text, _, trigger = workflow_id.rpartition("@")[2].partition("~")
+        if trigger:
+            return
+        state, time = actor.at_rest(), dt.datetime.fromisoformat(text)
+        if (actor.info.run_id, time) in self._times and not state.backlog:
+            raise actor.failure("I98", f"starts {workflow_id}, but that time has had its run")
+        self._times.add((actor.info.run_id, time))
+        if others and state.schedule.overlap != "allow_all":
+            said = f"starts {workflow_id} while {others[0]} is open"
+            raise actor.failure("I99", f"{said}, despite overlap={state.schedule.overlap!r}")
+
+    def closed(self, run_id: str) -> None:
+        """A run has ended."""
+        self._open.pop(run_id, None)

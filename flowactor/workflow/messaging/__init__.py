@@ -1,0 +1,1 @@
+"""Communication with other runs and with clients: children, updates, promises and streams."""

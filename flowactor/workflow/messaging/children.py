@@ -1,0 +1,202 @@
+"""Children: runs that another run starts, and that end with it unless it says otherwise."""
+
+from collections.abc import Callable
+from typing import Any, Literal, TypeVar, TypeVarTuple, Unpack, overload
+
+from attrs import evolve
+
+from flowactor.errors import InvalidInput, WorkflowMisuse
+from flowactor.identity import ACTOR_VERSION, RunId
+from flowactor.limits import REQUEST_NUMBER_MAX
+from flowactor.machine.input_digests import digest_in_advance
+from flowactor.machine.level import CHILD_IDS_REUSED, LONG_LIVES
+from flowactor.machine.messages.kinds import (
+    ParentClose,
+    SendCancel,
+    StartChild,
+    Wanted,
+    id_of_message,
+)
+from flowactor.machine.start_policy import IfTaken
+from flowactor.workflow.cancellation import Cancelled
+from flowactor.workflow.definition import definition_of
+from flowactor.workflow.engine.context import inside
+from flowactor.workflow.engine.outgoing import Sent
+from flowactor.workflow.functions import Startable
+from flowactor.workflow.guards.awaits import must_await
+from flowactor.workflow.messaging.handles import RunHandle, result_of
+from flowactor.workflow.messaging.messages import Encoded, answer_to, encoded, reply_to, sender
+from flowactor.workflow.names import checked_name
+from flowactor.workflow.reminders import own_handler
+from flowactor.workflow.scopes import Span, span_ns
+from flowactor.workflow.starting.calls import Call, RunOptions
+from flowactor.workflow.starting.checks import checked_seconds
+
+R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
+
+
+class ChildOptions(RunOptions, total=False):
+    """How a child is started: ``RunOptions``, of which it inherits none, and these.
+
+    Attributes:
+        id: its workflow id. By default one is made that is the same in every replay.
+        delay: it exists at once, and begins so many seconds later.
+        on_parent_close: what happens to it if its parent ends first; by default ``"cancel"``.
+        on_end: in an actor, one of its handlers. When the child has ended, it is called as a
+            message, with the child's ``RunHandle``.
+        if_closed: what to do if a closed run of the same type has the id, as in ``Client.start``.
+            By default, and always for an open run, the start raises ``AlreadyExists``.
+    """
+
+    id: str | None
+    delay: Span
+    on_parent_close: Literal["cancel", "terminate", "abandon"]
+    on_end: Callable[[RunHandle[Any]], object] | None
+    if_closed: Literal["attach", "refuse", "replace", "retry"] | None
+
+
+@overload
+async def start_child(
+    workflow: Startable[*Ts, R],
+    /,
+    *args: *Ts,
+    **options: Unpack[ChildOptions],
+) -> RunHandle[R]: ...
+@overload
+async def start_child(
+    workflow: type[object] | str | Call, /, *args: object, **options: Unpack[ChildOptions]
+) -> RunHandle[Any]: ...
+@must_await  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
+async def start_child(workflow: Any, /, *args: Any, **options: Any) -> RunHandle[Any]:
+    """Start a child run, exactly once, and return as soon as it exists. See ``ChildOptions`` for
+    the options.
+
+    Raises:
+        InvalidInput: an argument or an option is invalid.
+        AlreadyExists: another run has this id, and ``if_closed`` does not apply.
+        UnknownWorkflowType: no node has registered the type.
+    """
+    handle: RunHandle[Any] = await _child("start_child", workflow, args, options, to_end=False)
+    return handle
+
+
+@overload
+async def execute_child(
+    workflow: Startable[*Ts, R],
+    /,
+    *args: *Ts,
+    **options: Unpack[ChildOptions],
+) -> R: ...
+@overload
+async def execute_child(
+    workflow: type[object] | str | Call, /, *args: object, **options: Unpack[ChildOptions]
+) -> Any: ...
+@must_await  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
+async def execute_child(workflow: Any, /, *args: Any, **options: Any) -> Any:
+    """Start a child run and wait for its result.
+
+    This combines ``start_child`` and ``RunHandle.result``, and raises the errors of both.
+    Cancelling the wait cancels the child, unless ``on_parent_close`` is ``"abandon"``.
+    """
+    return await _child("execute_child", workflow, args, options, to_end=True)
+
+
+async def _child(
+    what: str, workflow: Any, args: tuple[Any, ...], options: dict[str, Any], *, to_end: bool
+) -> Any:
+    if not inside():
+        raise WorkflowMisuse(f"fa.{what} works only in workflow code: use client.start")
+    scheduler, task = await sender(what)
+    call, start = _start_of(what, workflow, args, options, scheduler.level)
+    # Handlers of actors were released with untyped results, and actors have no versions.
+    is_run = scheduler.info.version != ACTOR_VERSION
+    is_typed = isinstance(workflow, Call) and is_run and scheduler.level >= LONG_LIVES
+    returns = workflow.result_type if is_typed else call.returns
+    keeps_type = call.signature is not None
+    outbox, given = scheduler.outbox, options.get("id")
+    key = outbox.key(task, f"start {call.name}")
+    run_id = id_of_message(scheduler.info.run_id, key)
+    if given is None:
+        name = f"{call.name:.200}-{scheduler.identity_of(task, key).hex() or run_id:.20}"
+    else:
+        name = checked_name(given, "child (its id)")
+    sent, to = Sent(call.signature, has_reply=not start.on_end), (name, run_id)
+    await outbox.send(task, key, to, start, sent, Wanted.REFUSAL if to_end else Wanted.ANY)
+    try:
+        if to_end:
+            return result_of(await reply_to(sent), returns, keeps_type)
+        answer = await answer_to(sent)
+    except Cancelled:
+        # The code has no handle with which it could cancel the child.
+        if start.on_parent_close is not ParentClose.ABANDON:
+            cancel = SendCancel(f"its parent {scheduler.info.workflow_id!r} has stopped waiting")
+            outbox.emit(task, outbox.key(task, "cancel"), to, cancel, Wanted.NONE)
+        raise
+    if start.if_closed is not IfTaken.BY_INPUT:  # it may be an earlier run, whose reply came first
+        run_id = sent.reply.run_id if sent.reply else RunId(answer.run_id or run_id)
+    return RunHandle(name, run_id, returns, None if start.on_end else sent, keeps_type=keeps_type)
+
+
+def _start_of(
+    what: str, workflow: Any, args: tuple[Any, ...], options: dict[str, Any], level: int
+) -> tuple[Encoded, StartChild]:
+    known = ChildOptions.__annotations__
+    if unknown := [name for name in options if name not in known]:
+        # Replays compare this message, so older runs keep their list.
+        listed = [name for name in known if name != "if_closed" or level >= CHILD_IDS_REUSED]
+        raise InvalidInput(
+            f"{what} has no option {unknown[0]!r}; it has: {', '.join(listed)}. Pass the arguments"
+            " of the child by position"
+        )
+    policy, version = options.get("on_parent_close", "cancel"), options.get("version", 0)
+    if policy not in ("cancel", "terminate", "abandon"):
+        raise InvalidInput(
+            f"on_parent_close is {policy!r}, it must be 'cancel', 'terminate' or 'abandon'"
+        )
+    if type(version) is not int or not 0 <= version <= REQUEST_NUMBER_MAX:
+        raise InvalidInput(f"version is {version!r}, it must be a whole number from 1 up")
+    if isinstance(workflow, Call):
+        if args:
+            raise InvalidInput(f"{what}: a fa.call has its arguments already")
+        workflow = workflow.in_current_context()
+        call = Encoded(workflow.name, workflow.arguments, None)
+    elif isinstance(workflow, str):
+        call = encoded(checked_name(workflow, "workflow type"), None, args)
+    else:
+        definition = definition_of(workflow)
+        call, version = (
+            encoded(definition.name, definition.run, args),
+            version or definition.version,
+        )
+    given = (
+        workflow if isinstance(workflow, Call) else Call(call.name, call.arguments, Any, version)
+    )
+    return call, evolve(
+        given.with_options(options).as_child(),
+        digest=digest_in_advance(given.arguments, level),
+        on_parent_close=ParentClose(policy),
+        on_end=_on_end(what, options.get("on_end")),
+        delay_ns=span_ns(checked_seconds("delay", options.get("delay") or 0)),
+        if_closed=_if_closed(options.get("if_closed")),
+    )
+
+
+def _if_closed(given: object) -> IfTaken:
+    choices = [choice.value for choice in IfTaken if choice.value]
+    if given is not None and given not in choices:
+        known = ", ".join(map(repr, choices))
+        raise InvalidInput(f"if_closed is {given!r:.80}, it must be one of {known}")
+    return IfTaken(given or "")
+
+
+def _on_end(what: str, method: object) -> str:
+    """The name of the handler that gets the end of the child, if there is one."""
+    if method is None:
+        return ""
+    if what != "start_child":
+        raise InvalidInput(f"{what} waits for the end itself: use start_child with on_end")
+    handler = own_handler(method, "on_end")
+    if len(handler.signature.names) != 1:
+        raise InvalidInput(f"on_end: {handler.name} must take one argument, a fa.RunHandle")
+    return handler.name

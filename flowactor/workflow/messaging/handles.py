@@ -1,0 +1,257 @@
+"""``RunHandle``: another run, as workflow code sees it."""
+
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Final, Generic, TypeVar, TypeVarTuple, overload
+
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.truncation import shortened
+from flowactor.errors import (
+    InvalidInput,
+    RunError,
+    WorkflowCancelled,
+    WorkflowFailed,
+    WorkflowMisuse,
+    WorkflowTerminated,
+    WorkflowTimedOut,
+)
+from flowactor.limits import TEXT_BYTES_MAX
+from flowactor.machine.commands import AnswerUpdate
+from flowactor.machine.events import ReplyReceived
+from flowactor.machine.messages.kinds import (
+    AwaitEnd,
+    SendCancel,
+    SendSignal,
+    SendTerminate,
+    SendUpdate,
+)
+from flowactor.machine.replies import Rejected, RunStatus
+from flowactor.workflow.definition import HandlerKind, definition_of
+from flowactor.workflow.engine.context import inside
+from flowactor.workflow.engine.failures import decode_failure, summary
+from flowactor.workflow.engine.outgoing import Sent
+from flowactor.workflow.guards.awaits import must_await, refuse_await
+from flowactor.workflow.messaging import updates
+from flowactor.workflow.messaging.messages import answer_to, encoded_call, reply_to, send, sender
+from flowactor.workflow.messaging.queries import query_run
+from flowactor.workflow.names import checked_name, checked_signal_id
+
+R = TypeVar("R")
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+_ENDS: Final[dict[RunStatus, tuple[type[RunError], str]]] = {
+    RunStatus.FAILED: (WorkflowFailed, "failed"),
+    RunStatus.CANCELLED: (WorkflowCancelled, "was cancelled"),
+    RunStatus.TERMINATED: (WorkflowTerminated, "was terminated"),
+    RunStatus.TIMED_OUT: (WorkflowTimedOut, "timed out"),
+}
+
+
+class RunHandle(Generic[R]):
+    """A handle that workflow code uses to talk to another run.
+
+    Every call except ``query`` sends a message that the other run receives exactly once, after all
+    earlier messages from this run. Cancelling a call stops the wait, but a message that was already
+    sent is still delivered.
+
+    Attributes:
+        id: the workflow id.
+        run_id: the run id. If it is empty, the handle refers to the workflow id's current run.
+    """
+
+    def __init__(
+        self,
+        workflow_id: str,
+        run_id: str,
+        result_type: Any,
+        start: Sent | None = None,
+        *,
+        keeps_type: bool = False,
+    ) -> None:
+        self.id: Final = workflow_id
+        self.run_id: Final = run_id
+        self._to: Final = (workflow_id, run_id)
+        self._result_type: Final = result_type
+        self._keeps_type: Final = keeps_type
+        self._start: Final = start
+
+    def __repr__(self) -> str:
+        return f"<RunHandle {self.id!r} run {self.run_id or 'current'}>"
+
+    @overload
+    async def signal(
+        self,
+        signal: Callable[[Any, *Ts], Coroutine[Any, Any, None] | None],
+        /,
+        *args: *Ts,
+        id: str | None = None,
+    ) -> None: ...
+    @overload
+    async def signal(self, signal: str, /, *args: object, id: str | None = None) -> None: ...
+    @must_await  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argument
+    async def signal(self, signal: Any, /, *args: Any, id: str | None = None) -> None:  # noqa: A002
+        """Send a signal, given as a method or by name. Returns when it is in the run's inbox.
+
+        Each call is delivered once, even without an ``id``. Pass an ``id`` if several runs, or a
+        run and a client, may send the same signal: within 24 hours, only the first one is
+        delivered.
+
+        Raises:
+            InvalidInput: an argument has the wrong type; the message contains its path.
+            NotFound, AlreadyClosed: the run does not exist, or has ended.
+            AlreadyExists: the ``id`` was used for a signal with another name.
+            Overloaded: the run's inbox stayed full for a minute.
+        """
+        await sender("signal")
+        call = encoded_call(HandlerKind.SIGNAL, signal, args)
+        message = SendSignal(call.name, call.arguments, id=checked_signal_id(id))
+        await answer_to(await send(self._to, message, call.signature))
+
+    @overload
+    async def update(
+        self,
+        update: Callable[[Any, *Ts], Coroutine[Any, Any, T]],
+        /,
+        *args: *Ts,
+        id: str | None = None,
+    ) -> T: ...
+    @overload
+    async def update(
+        self, update: Callable[[Any, *Ts], T], /, *args: *Ts, id: str | None = None
+    ) -> T: ...
+    @overload
+    async def update(self, update: str, /, *args: object, id: str | None = None) -> Any: ...
+    @must_await  # type: ignore[misc]  # as for signal
+    async def update(self, update: Any, /, *args: Any, id: str | None = None) -> Any:  # noqa: A002
+        """Call an update and wait for its result. Calls with the same ``id``, from any run or
+        client, take effect only once. This method can also raise the same errors as ``signal``.
+
+        Raises:
+            UpdateFailed: the validator or the handler raised an exception (available as
+                ``__cause__``), or the run ended before the handler finished.
+        """
+        return await call_handler(self._to, HandlerKind.UPDATE, update, args, id)
+
+    @overload
+    async def query(self, query: Callable[[Any, *Ts], T], /, *args: *Ts) -> T: ...
+    @overload
+    async def query(self, query: str, /, *args: object) -> Any: ...
+    @must_await  # type: ignore[misc]  # as for signal
+    async def query(self, query: Any, /, *args: Any) -> Any:
+        """Call a query of an open or closed run, given as a method or by name.
+
+        The answer is recorded in this run's history like the result of a step, so a replay gets the
+        same answer. It reflects every signal and update that this run has awaited. While the other
+        run cannot be reached, the call waits; limit that with ``fa.fail_after``.
+
+        Raises:
+            InvalidInput: an argument has the wrong type; the message contains its path.
+            NotFound: the run does not exist, or has no such query.
+            QueryFailed: the query raised an error.
+            DeterminismViolation: the other run's code does not match its history.
+        """
+        return await query_run(self._to, query, args)
+
+    @must_await
+    async def cancel(self, reason: str = "") -> bool:
+        """Request cancellation of the run. Returns False if cancellation was already requested.
+
+        Raises:
+            NotFound, AlreadyClosed: the run does not exist, or has ended.
+        """
+        return (await answer_to(await send(self._to, SendCancel(_checked(reason))))).changed
+
+    @must_await
+    async def terminate(self, reason: str = "") -> bool:
+        """End the run without running any more of its code. Raises the same errors as
+        ``cancel``.
+        """
+        return (await answer_to(await send(self._to, SendTerminate(_checked(reason))))).changed
+
+    @must_await
+    async def result(self) -> R:
+        """Wait for the run to finish and return its result. Cancelling the wait does not affect the
+        run.
+
+        Raises:
+            WorkflowFailed, WorkflowCancelled, WorkflowTerminated, WorkflowTimedOut: the run ended
+                without a result. The error's ``workflow_id`` identifies the run, and ``__cause__``
+                is the exception that the run raised.
+            NotFound: the run does not exist.
+        """
+        scheduler, _ = await sender("result")
+        if self.id == scheduler.info.workflow_id:
+            raise WorkflowMisuse(f"{self.id!r} waits for its own result, so it could never end")
+        # A loop with a time limit asks once, not once per turn.
+        ends = scheduler.outbox.ends
+        sent = self._start or ends.get(self._to)
+        if sent is None or isinstance(sent.answer, Rejected):
+            sent = ends[self._to] = await send(self._to, AwaitEnd(scheduler.era), has_reply=True)
+        try:
+            result: R = result_of(await reply_to(sent), self._result_type, self._keeps_type)
+        finally:
+            if sent.reply is not None or isinstance(sent.answer, Rejected):
+                ends.pop(self._to, None)
+        return result
+
+
+async def call_handler(
+    to: tuple[str, str], kind: HandlerKind, handler: Any, args: tuple[Any, ...], call_id: str | None
+) -> Any:
+    """Send an update to (workflow id, run id), or a query to an actor, and return its result."""
+    scheduler, _ = await sender(kind.value)
+    if to[0] == scheduler.info.workflow_id:
+        scheduler.check_not_actor(
+            "waiting for a message to itself", "call the method, or fa.remind"
+        )
+    call = encoded_call(kind, handler, args)
+    given = "" if call_id is None else checked_name(call_id, "call (its id)")
+    message = SendUpdate(call.name, call.arguments, given)
+    end = (await reply_to(await send(to, message, call.signature, has_reply=True))).outcome
+    answer = AnswerUpdate(given, end.result, end.failure, end.refused)
+    return updates.result_of(answer, call.name, call.returns, keeps_type=call.signature is not None)
+
+
+def _checked(reason: object) -> str:
+    if not isinstance(reason, str):
+        raise InvalidInput(f"reason is {reason!r:.80}, it must be a text")
+    return shortened(reason, TEXT_BYTES_MAX)
+
+
+def result_of(end: ReplyReceived, result_type: Any, keeps_type: bool) -> Any:
+    """Return the result of another run, or raise how it ended. ``keeps_type`` is true if
+    ``result_type`` comes from that run's own workflow; see ``decode_payload``.
+    """
+    outcome, name = end.outcome, f"run {end.workflow_id!r}"
+    if outcome.status is RunStatus.COMPLETED:
+        where = f"result of {name}"
+        return payloads.decode_payload(outcome.result, result_type, where, keeps_type=keeps_type)
+    kind, verb = _ENDS[outcome.status]
+    why = outcome.reason if outcome.failure is None else summary(outcome.failure)
+    error = kind(f"{name} {verb}: {why}" if why else f"{name} {verb}")
+    error.workflow_id = end.workflow_id
+    raise error from None if outcome.failure is None else decode_failure(outcome.failure)
+
+
+@overload
+def get_handle(id: str, *, run_id: str = "") -> RunHandle[Any]: ...
+@overload
+def get_handle(
+    id: str, *, run_id: str = "", workflow: Callable[..., Awaitable[R]]
+) -> RunHandle[R]: ...
+def get_handle(id: str, *, run_id: str = "", workflow: Any = None) -> RunHandle[Any]:  # noqa: A002
+    """Return a handle to another run, for use in workflow code. This does not send a message. Pass
+    ``workflow``, such as ``ProcessOrder.run``, to get a typed result.
+
+    Raises:
+        InvalidInput: ``id`` is not a string, or ``workflow`` is not a workflow.
+    """
+    if not inside():
+        raise WorkflowMisuse("fa.get_handle works only in workflow code: use client.get_handle")
+    returns = Any if workflow is None else definition_of(workflow).run.returns
+    run_id = checked_name(run_id, "run") if run_id else ""
+    handle: RunHandle[Any] = RunHandle(
+        checked_name(id, "run (its id)"), run_id, returns, keeps_type=workflow is not None
+    )
+    refuse_await("fa.get_handle")
+    return handle

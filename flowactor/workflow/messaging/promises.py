@@ -1,0 +1,131 @@
+"""Promises: values that the outside world gives to a run."""
+
+from collections.abc import Generator
+from hashlib import blake2b
+from typing import Any, Final, Generic, Self, TypeVar, overload
+
+from flowactor.codec.payloads import api as payloads
+from flowactor.errors import WorkflowMisuse
+from flowactor.machine.call_identities import STABLE_KEYS, digest_of
+from flowactor.machine.commands import CreatePromise
+from flowactor.machine.events import PromiseSettled
+from flowactor.machine.interaction.promises import token_of
+from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.context import current
+from flowactor.workflow.engine.failures import decode_failure
+from flowactor.workflow.engine.scheduler import Scheduler
+from flowactor.workflow.engine.tasks import Task, Wait, suspend
+from flowactor.workflow.guards.awaits import must_await
+
+T = TypeVar("T")
+
+
+class Promise(Generic[T]):
+    """A value that is supplied from outside the workflow. Create one with ``fa.promise``.
+
+    Attributes:
+        token: the token to pass to ``client.resolve``. It is unguessable and URL-safe.
+        type: the type of the promised value.
+    """
+
+    def __init__(self, token: str, value_type: Any) -> None:
+        self.token: Final = token
+        self.type: Final = value_type
+        self._answer: PromiseSettled | None = None
+        self._waiting: Final[dict[Task, None]] = {}
+
+    @property
+    def done(self) -> bool:
+        """True if it was resolved or rejected."""
+        return self._answer is not None
+
+    @must_await
+    async def wait(self) -> T:
+        """Return the value passed to ``client.resolve``, or raise the error passed to
+        ``client.reject``. Any number of branches may wait, before or after the promise is answered.
+        """
+        scheduler = current("Promise.wait")
+        task = await scheduler.blocking_task("Promise.wait")
+        if self._answer is None:
+            self._waiting[task] = None
+            await suspend(_PromiseWait(self._waiting, task))
+        else:
+            await scheduler.count_turn()
+        assert self._answer is not None, "only the answer wakes the task"
+        if self._answer.failure is not None:
+            raise decode_failure(self._answer.failure)
+        value: T = payloads.decode_payload(
+            self._answer.value, self.type, "value of the promise", keeps_type=True
+        )
+        return value
+
+    def __await__(self) -> Generator[Any, None, T]:
+        return self.wait().__await__()
+
+    def _settle(self, scheduler: Scheduler, answer: PromiseSettled) -> None:
+        self._answer = answer
+        for task in self._waiting:
+            scheduler.wake(task)
+        self._waiting.clear()
+
+    def __deepcopy__(self, memo: object) -> Self:
+        return self  # queries share it, as they cannot change it
+
+
+class _PromiseWait(Wait):
+    __slots__ = ("_task", "_waiting")
+
+    def __init__(self, waiting: dict[Task, None], task: Task) -> None:
+        self._waiting = waiting
+        self._task = task
+
+    def abort(self) -> bool:
+        del self._waiting[self._task]
+        return True
+
+
+@overload
+def promise(type: type[T]) -> Promise[T]: ...
+@overload
+def promise(type: object) -> Promise[Any]: ...
+def promise(type: Any) -> Promise[Any]:  # noqa: A002 - the name in the public API
+    """Create a promise for a value of the given type. Give its ``token`` to whoever will supply the
+    value.
+
+    Raises:
+        WorkflowMisuse: the caller is not workflow code, or ``type`` is not a type.
+    """
+    scheduler = current("fa.promise")
+    scheduler.check_writable("fa.promise")
+    scheduler.check_not_actor("fa.promise", "let a child wait for it, with on_end=")
+    expects = check_type("fa.promise", type)
+    task, info = scheduler.task, scheduler.info
+    place = len(scheduler.promises) if task is None else task.next_key("", "promise ")
+    # The run id is the secret. The rest tells the promises of a run apart.
+    drawn = scheduler.random.getrandbits(128)
+    if scheduler.level >= STABLE_KEYS:  # the token is the same in a restored cluster
+        call = scheduler.identity_of(task, place) if task and isinstance(place, tuple) else b""
+        key = digest_of(scheduler.identity or info.run_id, f"{drawn:x}", call or place).hex()
+    else:
+        seed = (info.run_id, info.started_ns, place, drawn)
+        key = blake2b(repr(seed).encode(), digest_size=16).hexdigest()
+    created = scheduler.promises[key] = Promise[Any](token_of(info.workflow_id, key), type)
+    scheduler.emit(CreatePromise(key, expects, call_sites.here(task.site if task else "")))
+    return created
+
+
+def check_type(what: str, hint: object) -> str:
+    """The name of a type, for people.
+
+    Raises:
+        WorkflowMisuse: it is a value.
+    """
+    if isinstance(hint, str | bytes | int | float | list | dict | tuple):
+        raise WorkflowMisuse(f"{what} takes the type of its values, such as str, not {hint!r:.80}")
+    return hint.__name__ if isinstance(hint, type) else f"{hint!r:.200}"
+
+
+def settle_promise(scheduler: Scheduler, answer: PromiseSettled) -> None:
+    """Give a promise its answer, if the code still has it."""
+    if waiting := scheduler.promises.pop(answer.key, None):
+        waiting._settle(scheduler, answer)  # noqa: SLF001  # one module, one owner

@@ -1,0 +1,1 @@
+"""Steps, and the API that step bodies use. ``definition`` is the entry point."""

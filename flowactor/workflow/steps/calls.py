@@ -1,0 +1,387 @@
+"""The interface between workflow code and the code that executes its steps.
+
+``StepCall`` describes a step to execute, and ``StepInfo`` describes the running attempt to its
+body. ``undoing`` and ``SagaMarks`` label the steps that are compensations, for metrics, traces and
+forks.
+"""
+
+import contextlib
+import contextvars
+import inspect
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
+
+from attrs import evolve, field, frozen
+
+from flowactor._support.fast_frozen import fast_frozen
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context import COMPACT_VALUES, STEP_INFO
+from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
+from flowactor.errors import ConfigurationError, InvalidInput, WorkflowMisuse
+from flowactor.identity import ACTOR_VERSION, RunId, StepKey, describe_key
+from flowactor.machine.commands import MarkUndo
+from flowactor.machine.failures import Failure, Frame
+from flowactor.machine.level import FAITHFUL_FORKS
+from flowactor.workflow.contexts import CONTEXT, in_context
+from flowactor.workflow.engine.context import ACTIVE, current
+from flowactor.workflow.engine.failures import encode_failure
+from flowactor.workflow.engine.signatures import Signature
+from flowactor.workflow.guards.awaits import StepBody
+from flowactor.workflow.steps.hooks import Hook, Invocation, await_in_hooks, call_in_hooks
+
+if TYPE_CHECKING:
+    from flowactor.workflow.steps.checkpoints import Checkpoints
+
+LoopKind = Literal["trio", "asyncio"]
+"""The library that an async function is written for."""
+
+
+@fast_frozen
+class StepCall:
+    """A step that the owner can execute.
+
+    Attributes:
+        is_plain: the function is not async, so it may block the thread that calls it.
+        in_process: it must run in a process of its own.
+        loop: the kind of event loop that it needs; None means the App's default.
+        slots: how many of the node's step slots it takes.
+        heartbeat: the heartbeat timeout in seconds; 0 means none.
+        is_undo: a saga calls it as a compensation.
+        at_most_once: as declared by this node's code, which may be newer than the call.
+        run_level: the level at which the calling run started.
+        on: the label of the workers or the executor that must run it; empty for the run's owner.
+        context: the ``fa.context`` of the code that called the step.
+        around: the hooks of the app that executes the body.
+        is_replaced: the function is a test's fake, which other processes cannot import.
+        key_prefix: what its idempotency key begins with; empty below level 7.
+    """
+
+    name: str
+    function: Callable[..., Any]
+    arguments: bytes
+    signature: Signature | None
+    where: str
+    is_plain: bool = False
+    in_process: bool = False
+    loop: LoopKind | None = None
+    slots: int = 1
+    heartbeat: float = 0.0
+    is_undo: bool = False
+    at_most_once: bool = False
+    run_level: int = 1
+    on: str = ""
+    context: Context = NO_CONTEXT
+    around: tuple[Hook, ...] = ()
+    is_replaced: bool = False
+    key_prefix: str = ""
+
+    def calling(self, function: Callable[..., Any]) -> "StepCall":
+        """The same call of another function. Half as expensive as ``attrs.evolve``."""
+        return StepCall(
+            self.name,
+            function,
+            self.arguments,
+            self.signature,
+            self.where,
+            self.is_plain,
+            self.in_process,
+            self.loop,
+            self.slots,
+            self.heartbeat,
+            self.is_undo,
+            self.at_most_once,
+            self.run_level,
+            self.on,
+            self.context,
+            self.around,
+            self.is_replaced,
+            self.key_prefix,
+        )
+
+    async def invoke(self) -> bytes:
+        """Run the body in the event loop of the caller and return the encoded result.
+
+        Raises:
+            InvalidInput: the result cannot be stored, or does not match the return annotation.
+            WorkflowMisuse: the body called another step without awaiting it.
+            Exception: any exception that the body raises.
+        """
+        if self.is_plain:
+            return self.invoke_plainly()
+        if self.context or self.around or CONTEXT.get():
+            with in_context(self.context):
+                call = Invocation("step", self.name, is_async=True)
+                return await await_in_hooks(self.around, call, self._await_body)
+        return await self._await_body()
+
+    async def _await_body(self) -> bytes:
+        with StepBody(is_plain=False):
+            result = self._call()
+            if inspect.isawaitable(result):
+                result = await _awaited(result)
+        return self._encoded(result)
+
+    def invoke_plainly(self) -> bytes:
+        """Like ``invoke``, for a plain function."""
+        if self.context or self.around or CONTEXT.get():
+            with in_context(self.context):
+                return call_in_hooks(self.around, Invocation("step", self.name), self._call_body)
+        return self._call_body()
+
+    def _call_body(self) -> bytes:
+        with StepBody(is_plain=True):
+            result = self._call()
+        if inspect.iscoroutine(result):
+            result.close()
+            raise ConfigurationError(f"{self.where} returned a coroutine: write 'async def'")
+        return self._encoded(result)
+
+    def _call(self) -> Any:
+        if self.signature is not None:
+            args, kwargs = self.signature.decode(self.arguments)
+        else:
+            args, kwargs = tuple(payloads.decode_payload(self.arguments, None, self.where)), {}
+        return self.function(*args, **kwargs)
+
+    def _encoded(self, result: Any) -> bytes:
+        return payloads.encode_payload(
+            result,
+            self.signature and self.signature.returns,
+            f"result of {self.where}",
+            compact=self.run_level >= COMPACT_VALUES,
+        )
+
+
+def outcome_at_level(outcome: bytes | Failure, level: int) -> bytes | Failure:
+    """The outcome of a step in the form that all nodes of a group at ``level`` can read."""
+    try:
+        return payloads.at_level(outcome, level)
+    except InvalidInput as error:
+        return encode_failure(error)
+
+
+async def _awaited(result: Awaitable[Any]) -> Any:
+    return await result
+
+
+# -- the running attempt --------------------------------------------------------------------------
+
+
+class Reporter(Protocol):
+    """Receives the heartbeats and stream values of a step body, from any thread.
+
+    Attributes:
+        last_details: the payload of the last heartbeat of earlier attempts, or no bytes.
+    """
+
+    last_details: bytes
+
+    def begin(self) -> None:
+        """The body begins now."""
+
+    def heartbeat(self, details: bytes) -> None:
+        """The body is alive. Empty ``details`` keep the previous details."""
+
+    def send(self, stream: str, value: bytes) -> None:
+        """Append a payload to a stream of the run."""
+
+
+@frozen
+class StepInfo:
+    """Information about the running step.
+
+    ``attempt`` counts from 1. ``idempotency_key`` is unique to this step call, and stays the same
+    across all of its attempts on any node, and if a restored cluster makes the call again. Inside a
+    function that the step passes to ``fa.compute``, it is unique to that call.
+
+    ``non_retryable`` and ``level`` determine how the step's error is recorded (``encode_failure``),
+    and ``stopped_at`` is where the body was when it timed out. The body runs inside ``around()``,
+    which opens its tracing span. ``client()`` returns the client for ``step_client``; it is None in
+    a worker process. ``cluster`` is the origin and the id of the cluster, if a node runs the step.
+    """
+
+    workflow_id: str
+    run_id: RunId
+    step: StepKey
+    attempt: int
+    idempotency_key: str
+    non_retryable: tuple[str, ...] = field(default=(), repr=False, eq=False)
+    level: int = field(default=1, repr=False, eq=False)
+    stopped_at: list[Frame] = field(factory=list, repr=False, eq=False)
+    workflow_type: str = field(default="", repr=False, eq=False, kw_only=True)
+    reporter: Reporter | None = field(default=None, repr=False, eq=False, kw_only=True)
+    around: Callable[[], contextlib.AbstractContextManager[object]] | None = field(
+        default=None, repr=False, eq=False
+    )
+    client: Callable[[], object] | None = field(default=None, repr=False, eq=False, kw_only=True)
+    is_plain: bool = field(default=False, repr=False, eq=False, kw_only=True)
+    checkpoints: "Checkpoints | None" = field(default=None, repr=False, eq=False, kw_only=True)
+    original_run_id: str = field(default="", repr=False, eq=False, kw_only=True)
+    cluster: tuple[str, str] | None = field(default=None, repr=False, eq=False, kw_only=True)
+
+    @property
+    def original_key(self) -> str:
+        """Like ``idempotency_key``, but it also stays the same if a fork resumes this call.
+
+        A fork resumes a call that had not completed in the original run, unless a saga has
+        compensated it. Such a call may already have had its effect.
+        """
+        if not self.original_run_id:
+            return self.idempotency_key
+        return f"{self.original_run_id}:{self.idempotency_key.partition(':')[2]}"
+
+    @property
+    def name(self) -> str:
+        """The step's key in readable form."""
+        return describe_key(self.step)
+
+
+_ONLY_IN_STEPS: Final = (
+    "in the body of a step that a workflow started. In a unit test, call the step inside of"
+    " flowactor.testing.step_attempt()"
+)
+_IN_THREADS: Final = (
+    ". A thread that a step starts does not inherit the step's context: take `context ="
+    " contextvars.copy_context()` in the step, and call `context.copy().run(function, *args)` in"
+    " the thread"
+)
+_STEP_INFO: Final[contextvars.ContextVar[StepInfo]] = STEP_INFO
+
+
+def step_info() -> StepInfo:
+    """Information about the running step.
+
+    Raises:
+        WorkflowMisuse: the caller is not the body of a step that a workflow started.
+    """
+    info = _STEP_INFO.get(None)
+    if info is None or ACTIVE.scheduler is not None:
+        raise outside_a_step("step_info() works only")
+    return info
+
+
+def in_step() -> bool:
+    """True if the caller is the body of a step, so that ``step_info`` works.
+
+    It is False if a step function is called directly, outside any run.
+    """
+    return _STEP_INFO.get(None) is not None and ACTIVE.scheduler is None
+
+
+@contextmanager
+def described_by(info: StepInfo) -> Iterator[None]:
+    """Change ``step_info()`` for a part of a body that is already running."""
+    token = _STEP_INFO.set(info)
+    try:
+        yield
+    finally:
+        _STEP_INFO.reset(token)
+
+
+def outside_a_step(rule: str) -> WorkflowMisuse:
+    """Return the error for a caller that is not a step body. Its message begins with ``rule``."""
+    advice = _IN_THREADS if ACTIVE.scheduler is None else ""
+    return WorkflowMisuse(f"{rule} {_ONLY_IN_STEPS}{advice}")
+
+
+def current_step() -> StepInfo | None:
+    """The step whose body is calling, if any."""
+    return _STEP_INFO.get(None)
+
+
+def step_info_of(context: contextvars.Context) -> StepInfo | None:
+    """The step whose body runs in this context, if any."""
+    return context.get(_STEP_INFO)
+
+
+def step_context(info: StepInfo) -> contextlib.AbstractContextManager[None]:
+    """Make ``step_info()`` return ``info`` inside the block. For the code that executes steps."""
+    return _InStep(info) if info.around is None else _in_span(info, info.around)
+
+
+class _InStep:
+    """A class costs half as much as a generator."""
+
+    __slots__ = ("_info", "_token")
+
+    def __init__(self, info: StepInfo) -> None:
+        self._info = info
+
+    def __enter__(self) -> None:
+        self._token = _STEP_INFO.set(self._info)
+        if self._info.reporter is not None:
+            self._info.reporter.begin()
+
+    def __exit__(self, *_: object) -> None:
+        _STEP_INFO.reset(self._token)
+
+
+@contextlib.contextmanager
+def _in_span(
+    info: StepInfo, around: Callable[[], contextlib.AbstractContextManager[object]]
+) -> Iterator[None]:
+    with _InStep(info), around():
+        yield
+
+
+# -- compensations --------------------------------------------------------------------------------
+
+IS_UNDOING: Final = ContextVar("is_undoing", default=False)
+
+
+@contextmanager
+def undoing() -> Iterator[None]:
+    """Label the steps called in this block, and in its branches, as compensations."""
+    before = IS_UNDOING.get()
+    IS_UNDOING.set(True)
+    try:
+        yield
+    finally:
+        IS_UNDOING.set(before)  # reset() would refuse another context, as when a run leaves memory
+
+
+class SagaMarks:
+    """Tracks a saga block from its start. Nothing is recorded unless the saga compensates."""
+
+    def __init__(self) -> None:
+        task = current("saga").task
+        assert task is not None, "the block has just passed a checkpoint"
+        self._scope: Final = task.path
+        self._spawned: Final = task.spawned
+        self._entered: Final = _commands_so_far()
+        self._first: int | None = None
+        self._unexplained: int | None = None
+        self._mark: MarkUndo | None = None
+
+    def before_step(self) -> None:
+        """The step that is called next has a compensation."""
+        if self._first is None:
+            self._first = _commands_so_far()
+
+    def without_step(self) -> None:
+        """A compensation was registered alone, so it may belong to any step of the block."""
+        if self._first is None:
+            self._unexplained = _commands_so_far()
+        self._first = self._entered
+
+    def compensating(self, error: BaseException) -> None:
+        """Record that the compensations begin, if there are any. Actors cannot be forked."""
+        scheduler = current("saga")
+        is_marked = scheduler.level >= FAITHFUL_FORKS and scheduler.info.version != ACTOR_VERSION
+        if is_marked and self._first is not None:
+            failure = encode_failure(error, level=scheduler.level)
+            place = (self._scope, self._spawned, self._first, self._unexplained)
+            self._mark = MarkUndo(*place, (failure.error_type, failure.message), is_finished=False)
+            scheduler.marks += (self._mark,)
+
+    def compensated(self) -> None:
+        """Record that the compensations have ended."""
+        if self._mark is not None:
+            current("saga").marks += (evolve(self._mark, error=("", ""), is_finished=True),)
+
+
+def _commands_so_far() -> int:
+    scheduler = current("saga")
+    return scheduler.issued + len(scheduler.commands)

@@ -1,0 +1,160 @@
+"""Finds out which recorded calls a step skips when it resumes from a heartbeat.
+
+From level ``CHECKPOINT_POSITIONS`` on, the heartbeats of a step with checkpoints say how many calls
+of each name had returned, and each checkpoint notes the heartbeat before it and a digest of its
+arguments. The counts say where a resumed loop continues. The digests reveal a body that repeats
+calls although it has read its heartbeat, such as the setup before its loop.
+"""
+
+import dataclasses
+from collections.abc import Sequence
+from datetime import date, datetime, time
+from decimal import Decimal
+from enum import Enum
+from hashlib import blake2b
+from pathlib import PurePath
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+import attrs
+import cbor2
+
+from flowactor.codec.cbor import load_one
+
+POSITION_BYTES_MAX: Final = 16 * 1024
+"""What a position may add to the details of a heartbeat."""
+
+_HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps("fa.position")
+_TAIL_BYTES: Final = 3
+_PARTS_MAX: Final = 1000
+"""How many parts of a call's arguments go into their digest."""
+_COMPARABLE: Final = (str, bytes, int, Decimal, UUID, PurePath, date, Enum)
+
+
+class Position(NamedTuple):
+    """How far a step had come at a heartbeat.
+
+    Attributes:
+        beat: the number of this heartbeat. Only those with new details count.
+        counts: how many calls had returned, for the names that look like part of a loop: they
+            were called just before this heartbeat, or both before and after an earlier one.
+    """
+
+    beat: int
+    counts: dict[str, int]
+
+
+class Origin(NamedTuple):
+    """The call that produced a checkpoint.
+
+    Attributes:
+        beat: the number of the last heartbeat before the call returned.
+        digest: see ``digest_of``.
+    """
+
+    beat: int = 0
+    digest: bytes = b""
+
+
+def with_note(payload: bytes, note: Position | Origin) -> bytes:
+    """Add a note to a payload. The result has the shape of an annotation (``payloads.forms``), so
+    views and older clients show only the value. It ends with the size of the note.
+    """
+    encoded = cbor2.dumps(list(note))
+    return b"".join((_HEAD, payload, b"\x82", encoded, b"\x42", len(encoded).to_bytes(2)))
+
+
+def without_note(data: bytes) -> bytes:
+    """The payload that was passed to ``with_note``. Other payloads are returned unchanged."""
+    return data[len(_HEAD) : _note_start(data) - 1] if data.startswith(_HEAD) else data
+
+
+def position_in(details: bytes) -> Position | None:
+    """The note of a heartbeat, if it has one."""
+    return Position(*_note_in(details)) if details.startswith(_HEAD) else None
+
+
+def origin_in(checkpoint: bytes) -> Origin:
+    """The note of a checkpoint. It has none if the step had not used heartbeats yet."""
+    return Origin(*_note_in(checkpoint)) if checkpoint.startswith(_HEAD) else Origin()
+
+
+def _note_start(data: bytes) -> int:
+    return len(data) - _TAIL_BYTES - int.from_bytes(data[-2:])
+
+
+def _note_in(data: bytes) -> Any:
+    return load_one(data[_note_start(data) : -_TAIL_BYTES], depth_max=3)
+
+
+def resumed_index(
+    saved: Position, name: str, count: int, recorded: Sequence[Origin], digest: bytes
+) -> int:
+    """The number of a call in an attempt that has read the heartbeat with position ``saved``.
+
+    Args:
+        saved: the position of that heartbeat.
+        name: the name of the call, with the keys of the enclosing calls.
+        count: the number that the call has if the attempt skips nothing.
+        recorded: the checkpoints with this name, in order.
+        digest: the digest of the call's arguments.
+    """
+    if count and recorded[count - 1].digest != recorded[count].digest == digest:
+        is_past_setup = count > 1 or recorded[0].beat < recorded[1].beat
+        if is_past_setup:
+            return count  # the body is repeating its calls one by one
+    passed = saved.counts.get(name) or sum(each.beat < saved.beat for each in recorded)
+    if count >= passed:
+        return count
+    same = [index for index, each in enumerate(recorded) if digest and each.digest == digest]
+    if passed in same:
+        return passed
+    if count in same and len({each.digest for each in recorded}) > 1:
+        return count  # the arguments tell the calls apart, and this call is a repetition
+    is_in_loop = name in saved.counts
+    if same == [count] or (not is_in_loop and recorded[count].digest in (b"", digest)):
+        return count
+    if same and passed < len(recorded):
+        return same[-1]  # the body goes back further than the heartbeat
+    return passed
+
+
+def is_ambiguous(saved: Position, name: str, recorded: Sequence[Origin], digest: bytes) -> bool:
+    """True if the first call of a resumed attempt may be the loop's first call again, or a later
+    call with equal arguments. ``resumed_index`` assumes the former.
+    """
+    first, *later = recorded
+    is_iteration = 1 < len(recorded) == saved.counts.get(name) and first.beat < later[0].beat
+    return is_iteration and bool(digest) and first.digest == digest
+
+
+def digest_of(inputs: tuple[Any, ...]) -> bytes:
+    """A digest of those arguments that identify a call, or no bytes if there are none. Objects such
+    as clients are left out, and so are floats and times, which are often timestamps.
+    """
+    digest, is_empty = blake2b(digest_size=8), True
+    waiting = list(inputs)
+    for _ in range(_PARTS_MAX):
+        if not waiting:
+            break
+        value = waiting.pop()
+        if isinstance(value, _COMPARABLE) and not isinstance(value, datetime | time):
+            text = hex(value) if isinstance(value, int) else repr(value)  # repr refuses long ints
+            digest.update(text.encode(errors="replace") + b"\0")
+            is_empty = False
+        else:
+            waiting += _parts_of(value)[-_PARTS_MAX:]
+    return b"" if is_empty else digest.digest()
+
+
+def _parts_of(value: Any) -> Sequence[Any]:
+    cls: type = type(value)
+    if isinstance(value, list | tuple):
+        return value
+    if isinstance(value, dict):
+        return list(value.values())
+    if dataclasses.is_dataclass(cls):
+        return [getattr(value, each.name, None) for each in dataclasses.fields(cls) if each.compare]
+    if attrs.has(cls):
+        return [getattr(value, each.name, None) for each in attrs.fields(cls) if each.eq]
+    return list(vars(value).values()) if hasattr(cls, "__pydantic_fields__") else ()

@@ -1,0 +1,395 @@
+"""Checkpoints: ``fa.compute`` in the body of a step. Later attempts reuse the recorded results.
+
+A call's key consists of its name, the number of earlier calls with that name, and the key of the
+enclosing call: ``plan``, ``plan#1``, ``plan#1/search``. Each task of a LangGraph graph counts
+like an enclosing call (``graph_tasks``). An attempt that resumes from a heartbeat continues the
+counts of that heartbeat (``checkpoint_positions``).
+"""
+
+import inspect
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from hashlib import blake2b
+from typing import Any, Final, Protocol, cast
+
+from attrs import evolve
+
+from flowactor.codec.payloads import api as payloads
+from flowactor.errors import NonRetryableError, WorkflowMisuse
+from flowactor.limits import (
+    CHECKPOINT_OVERHEAD_BYTES,
+    CHECKPOINTS_BYTES_MAX,
+    LEVEL,
+    PAYLOAD_BYTES_MAX,
+)
+from flowactor.machine.level import CHECKPOINT_POSITIONS
+from flowactor.workflow.engine.signatures import signature_of
+from flowactor.workflow.names import checked_name
+from flowactor.workflow.steps import checkpoint_positions as positions
+from flowactor.workflow.steps.calls import StepInfo, current_step, described_by, outside_a_step
+from flowactor.workflow.steps.graph_tasks import graph_task
+
+_LOGGER: Final = logging.getLogger("flowactor")
+_ESCAPES: Final = str.maketrans({"%": "%25", "/": "%2F", "#": "%23"})
+_NAME_BYTES: Final = 16
+"""What a count takes in a position, beside its name."""
+
+
+class CheckpointStore(Protocol):
+    """The further methods of a ``Reporter`` whose step has ``StepInfo.checkpoints``. The body
+    awaits them in its own event loop.
+    """
+
+    async def load_checkpoints(self) -> dict[str, bytes]:
+        """Return the payloads that earlier attempts have recorded, by key."""
+
+    async def save_checkpoint(self, key: str, value: bytes) -> None:
+        """Record a payload, and return once it is committed. Saving a key twice is harmless."""
+
+
+def checkpoint_bytes(key: str, value: bytes) -> int:
+    """How much a checkpoint counts towards ``CHECKPOINTS_BYTES_MAX``."""
+    return len(key) + len(value) + CHECKPOINT_OVERHEAD_BYTES
+
+
+class _Results:
+    """The results that all attempts of a step have recorded so far."""
+
+    def __init__(self, store: CheckpointStore, values: dict[str, bytes]) -> None:
+        self.values: Final = values
+        self.uncommitted: Final[set[str]] = set()
+        self._store: Final = store
+        self._size = sum(checkpoint_bytes(*item) for item in values.items())
+
+    def add(self, key: str, value: bytes) -> None:
+        size = self._size + checkpoint_bytes(key, value)
+        if size > CHECKPOINTS_BYTES_MAX:
+            raise NonRetryableError(
+                f"compute {key}: the results of fa.compute in one step may have"
+                f" {CHECKPOINTS_BYTES_MAX >> 20} MiB in total, and this result does not fit. Split"
+                " the step, or store large results with fa.Blobs and return the reference"
+            )
+        self._size, self.values[key] = size, value
+        self.uncommitted.add(key)
+
+    async def commit(self, key: str) -> None:
+        await self._store.save_checkpoint(key, self.values[key])
+        self.uncommitted.discard(key)
+
+
+class _Name:
+    """The calls with one name in one scope.
+
+    Attributes:
+        count: the number of the next call. All calls before it have returned or were skipped.
+        failed: the inputs of the last call, if it failed or was cancelled.
+        first_beat, last_beat: the heartbeats after which the first and the last call returned.
+        recorded: the checkpoints of earlier attempts, once a resumed attempt has looked them up.
+    """
+
+    __slots__ = ("count", "failed", "first_beat", "is_running", "last_beat", "recorded")
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.failed: tuple[Any, ...] | None = None
+        self.is_running = False
+        self.first_beat = self.last_beat = -1
+        self.recorded: list[positions.Origin] | None = None
+
+
+class _Attempt:
+    """What all calls in one attempt share: the results, and the counts for its heartbeats.
+
+    Attributes:
+        results: None until the first call has loaded them.
+        uses_heartbeats: the body has sent details with a heartbeat, or asked for the last ones.
+        saved: the position in the heartbeat of earlier attempts, once the body has read it.
+        beat: the number of the latest heartbeat.
+        recent: the names that the next position may need, with the keys of their enclosing calls.
+    """
+
+    def __init__(self) -> None:
+        self.results: _Results | None = None
+        self.uses_heartbeats = False
+        self.saved: positions.Position | None = None
+        self.beat = 0
+        self.recent: Final[dict[str, _Name]] = {}
+        self._position: positions.Position | None = None
+        self._details = b""
+
+    async def load(self, store: CheckpointStore) -> _Results:
+        values = await store.load_checkpoints()
+        if self.results is None:  # a concurrent call may have been faster
+            self.results = _Results(store, values)
+        return self.results
+
+    def use_heartbeats(self, last_details: bytes) -> None:
+        if not self.uses_heartbeats:
+            self.uses_heartbeats = True
+            self._details = positions.without_note(last_details)
+            self._position = positions.position_in(last_details)
+            self.beat = self._position.beat if self._position else 0
+
+    def with_origin(self, payload: bytes, digest: bytes) -> bytes:
+        if not self.uses_heartbeats:
+            return payload
+        noted = positions.with_note(payload, positions.Origin(self.beat, digest))
+        return noted if len(noted) <= PAYLOAD_BYTES_MAX else payload
+
+    def returned(self, name: str, calls: _Name) -> None:
+        if calls.first_beat < 0:
+            calls.first_beat = self.beat
+        calls.last_beat = self.beat
+        self.recent.pop(name, None)  # the newest names come last
+        self.recent[name] = calls
+
+    def with_position(self, details: bytes) -> bytes:
+        """Add the position to these details. Details that are repeated, as by a timer, keep the
+        position that they had at first.
+        """
+        if details != self._details:
+            has_calls = self.beat or self.results is not None
+            self._details, self._position = details, self._next_position() if has_calls else None
+        return details if self._position is None else positions.with_note(details, self._position)
+
+    def _next_position(self) -> positions.Position:
+        counts = dict(self.saved.counts) if self.saved else {}
+        for name, calls in list(self.recent.items()):  # heartbeats may come from another thread
+            if (
+                calls.first_beat < calls.last_beat
+                or calls.last_beat == self.beat
+                or calls.is_running
+            ):
+                counts[name] = max(calls.count, counts.pop(name, 0))
+            else:
+                self.recent.pop(name, None)
+        room, kept = positions.POSITION_BYTES_MAX - _NAME_BYTES * 2, {}
+        for name in reversed(counts):
+            room -= len(name.encode()) + _NAME_BYTES
+            if room >= 0:
+                kept[name] = counts[name]
+            else:
+                self.recent.pop(name, None)
+        self.beat += 1
+        return positions.Position(self.beat, dict(reversed(kept.items())))
+
+
+class Checkpoints:
+    """Numbers the calls of ``fa.compute`` in one attempt of a step, inside one such call, or in one
+    task of a graph.
+
+    Args:
+        level: the level at which the run started.
+
+    Attributes:
+        prefix: what the keys of these calls begin with.
+    """
+
+    __slots__ = ("__weakref__", "_names", "_shared", "_task", "_tasks", "level", "prefix")
+
+    def __init__(
+        self, level: int = LEVEL, prefix: str = "", attempt: _Attempt | None = None, task: str = ""
+    ) -> None:
+        self.level: Final = level
+        self.prefix: Final = prefix
+        self._shared = attempt
+        self._names: Final[dict[str, _Name]] = {}
+        self._task: Final = task
+        self._tasks: dict[str, Checkpoints] | None = None
+
+    @property
+    def _attempt(self) -> _Attempt:
+        if self._shared is None:  # most steps never need it
+            self._shared = _Attempt()
+        return self._shared
+
+    def here(self) -> "Checkpoints":
+        """The object that numbers the caller's calls: this one, or that of its task in a graph."""
+        task = graph_task() if self.level >= CHECKPOINT_POSITIONS else ""
+        if not task or task == self._task:
+            return self
+        if self._tasks is None:
+            self._tasks = {}
+        if task not in self._tasks:
+            prefix = f"{self.prefix}{task.translate(_ESCAPES)}/"
+            self._tasks[task] = Checkpoints(self.level, prefix, self._attempt, task)
+        return self._tasks[task]
+
+    async def compute(
+        self,
+        info: StepInfo,
+        name: str,
+        function: Callable[..., Any],
+        args: tuple[Any, ...],
+        returns: Any,
+    ) -> Any:
+        """Return the recorded result of this call, or call the function and record its result.
+
+        ``info`` describes the caller, and ``returns`` is the type hint of the result.
+        """
+        calls, attempt = self._begin(name, function, args), self._attempt
+        full_name = self.prefix + name.translate(_ESCAPES)
+        try:
+            results = attempt.results or await attempt.load(cast("CheckpointStore", info.reporter))
+            digest = (
+                positions.digest_of(_inputs(function, args)) if attempt.uses_heartbeats else b""
+            )
+            if attempt.saved is not None:
+                _skip(calls, full_name, digest, attempt.saved, results)
+            key = _key(full_name, calls.count)
+            where = f"result of compute {key}"
+            if key not in results.values:
+                inner = Checkpoints(self.level, f"{key}/", attempt, self._task)
+                own_key = _idempotency_key(info.idempotency_key, key)
+                with described_by(evolve(info, idempotency_key=own_key, checkpoints=inner)):
+                    value = function(*args)
+                    if inspect.isawaitable(value):
+                        value = await value
+                payload = payloads.encode_payload(value, returns, where)
+                results.add(key, attempt.with_origin(payload, digest))
+            if key in results.uncommitted:
+                await results.commit(key)
+            calls.count, calls.failed = calls.count + 1, None
+        except BaseException:
+            calls.failed = _inputs(function, args)
+            raise
+        finally:
+            calls.is_running = False
+        attempt.returned(full_name, calls)
+        return payloads.decode_payload(
+            positions.without_note(results.values[key]), returns, where, keeps_type=True
+        )
+
+    def upcoming(self, ending: str) -> Iterator[bytes]:
+        """For each name with this ending, the payload that its next call will receive, if any."""
+        values = {} if self._attempt.results is None else self._attempt.results.values
+        ending = ending.translate(_ESCAPES)
+        counts = {name.translate(_ESCAPES): calls.count for name, calls in self._names.items()}
+        for full_name in values:
+            if full_name.endswith(ending) and full_name.startswith(self.prefix):
+                name = full_name.removeprefix(self.prefix)
+                if "/" not in name and (data := values.get(_key(full_name, counts.get(name, 0)))):
+                    yield positions.without_note(data)
+
+    def with_position(self, details: bytes, last_details: bytes) -> bytes:
+        """The details of a heartbeat, with the counts if the step has any checkpoints."""
+        if self.level < CHECKPOINT_POSITIONS:
+            return details
+        self._attempt.use_heartbeats(last_details)
+        return self._attempt.with_position(details)
+
+    def resume(self, last_details: bytes) -> None:
+        """The body has read its last heartbeat, so it may skip calls from now on."""
+        if self.level >= CHECKPOINT_POSITIONS:
+            self._attempt.use_heartbeats(last_details)
+            self._attempt.saved = positions.position_in(last_details)
+
+    def _begin(self, name: str, function: object, args: tuple[Any, ...]) -> _Name:
+        """Refuse a call that a later attempt could mistake for another one."""
+        calls = self._names.get(name) or self._names.setdefault(name, _Name())
+        if calls.is_running:
+            raise WorkflowMisuse(
+                f"two calls of fa.compute({name!r}, ...) run at the same time, so a later attempt"
+                " could swap their results. Give each call its own name, such as"
+                f' f"{name} {{item.id}}"'
+            )
+        if calls.failed is not None and _differ(calls.failed, _inputs(function, args)):
+            raise WorkflowMisuse(
+                f"fa.compute({name!r}, ...) has failed, and is now called with other arguments."
+                " Errors are not recorded, so a later attempt would mix up the two calls. Give"
+                " each call its own name, or catch the error inside the function and return it as"
+                " a value"
+            )
+        calls.is_running = True
+        return calls
+
+
+def _key(name: str, count: int) -> str:
+    return f"{name}#{count}" if count else name
+
+
+def _skip(
+    calls: _Name, name: str, digest: bytes, saved: positions.Position, results: _Results
+) -> None:
+    """Advance the count past the calls that a resumed attempt leaves out."""
+    if calls.recorded is None:
+        calls.recorded = []
+        while data := results.values.get(_key(name, len(calls.recorded))):
+            calls.recorded.append(positions.origin_in(data))
+    if calls.count < len(calls.recorded):
+        calls.count = positions.resumed_index(saved, name, calls.count, calls.recorded, digest)
+        if not calls.count and positions.is_ambiguous(saved, name, calls.recorded, digest):
+            _LOGGER.warning(
+                "A step has read its last heartbeat, and then called fa.compute(%r, ...) with the"
+                " arguments of its first call, so it gets the result of that call. If it has"
+                " resumed at a later item with equal arguments, that result is wrong. To tell the"
+                " calls apart, put the number of the item into the name",
+                name,
+            )
+
+
+async def compute_in_step(name: str, function: object, args: tuple[Any, ...], retry: object) -> Any:
+    """``fa.compute`` for a caller that is not workflow code."""
+    info, where = current_step(), f"compute {checked_name(name, 'compute')}"
+    if info is None:
+        raise outside_a_step(f"{where} works only inside a workflow's run and handlers, or")
+    if info.checkpoints is None:
+        advice = (
+            "only async steps have checkpoints: write 'async def'"
+            if info.is_plain
+            else "the process that executes it cannot record checkpoints"
+        )
+        raise WorkflowMisuse(f"{where} does not work in step {info.name}, because {advice}")
+    if retry is not None:
+        raise WorkflowMisuse(
+            f"{where} takes no retry= inside a step. An error fails the attempt, so set the retry"
+            " policy on the step"
+        )
+    if not callable(function):
+        if inspect.iscoroutine(function):
+            function.close()
+        raise WorkflowMisuse(
+            f"{where} needs a function and then its arguments, not {function!r:.80}"
+        )
+    signature = signature_of(function, f"arguments of {where}", len(args))
+    returns = signature and signature.returns
+    return await info.checkpoints.here().compute(info, name, function, args, returns)
+
+
+def _idempotency_key(outer: str, key: str) -> str:
+    """The step's key with a digest, because APIs limit the length of idempotency keys. The key of
+    a step ends with ``#`` and a number, so the two kinds never collide.
+    """
+    step, _, rest = outer.rpartition("#")
+    digest = blake2b(key.encode(), digest_size=12).hexdigest()
+    return f"{step}#{rest.partition(':')[0]}:{digest}"
+
+
+def _inputs(function: object, args: tuple[Any, ...]) -> tuple[Any, ...]:
+    """The arguments of a call, including those that a partial, a method or a lambda has bound."""
+    if isinstance(function, partial):
+        return _inputs(function.func, (*function.args, *args, *function.keywords.values()))
+    if inspect.ismethod(function):
+        return (*args, function.__self__)
+    if not inspect.isfunction(function):
+        return args
+    bound = list(function.__defaults__ or ())
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # the variable has no value yet
+            bound.append(cell.cell_contents)
+    return (*args, *bound)
+
+
+def _differ(before: tuple[Any, ...], now: tuple[Any, ...]) -> bool:
+    """True if two calls have different values as arguments. Objects that are compared by identity,
+    such as connections, do not count.
+    """
+    for one, other in zip(before, now, strict=False):
+        equality: object = type(one).__eq__
+        if one is not other and equality is not object.__eq__:
+            with suppress(TypeError, ValueError):  # arrays have no truth value
+                if one != other:
+                    return True
+    return False

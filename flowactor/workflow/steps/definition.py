@@ -1,0 +1,766 @@
+"""Steps: the parts of a workflow with side effects. Their outcome is recorded once."""
+
+import copy
+import functools
+import inspect
+import math
+import sys
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from contextlib import contextmanager
+from typing import (
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    Literal,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    TypeVarTuple,
+    get_args,
+    overload,
+)
+
+from attrs import define, evolve, field, frozen
+
+from flowactor._support.conversions import to_seconds
+from flowactor._support.lazy_annotations import read_signature
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context_envelope import Context
+from flowactor.errors import ConfigurationError, InvalidInput
+from flowactor.identity import StepKey
+from flowactor.limits import ENDLESS_NS, NANOSECONDS
+from flowactor.machine.call_identities import STABLE_KEYS, key_prefix
+from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
+from flowactor.machine.failures import Failure
+from flowactor.machine.level import ONLY_FAILURES_COUNT
+from flowactor.workflow.definition import single_step
+from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.context import ACTIVE, current
+from flowactor.workflow.engine.failures import decode_failure
+from flowactor.workflow.engine.scheduler import Scheduler
+from flowactor.workflow.engine.signatures import Signature, looks_async, signature_of
+from flowactor.workflow.engine.tasks import Task, Wait, suspend
+from flowactor.workflow.guards.awaits import StepBody, must_await, watched, watched_in_step
+from flowactor.workflow.names import checked_label, checked_name
+from flowactor.workflow.scopes import Span, span_ns
+from flowactor.workflow.steps.at_most_once import note_call
+from flowactor.workflow.steps.calls import IS_UNDOING, LoopKind, StepCall
+from flowactor.workflow.steps.checkpoints import compute_in_step
+from flowactor.workflow.steps.hooks import Hook
+
+P = ParamSpec("P")
+R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
+
+
+def _positive(_: Any, attribute: Any, value: Any) -> None:
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    if not (is_number and 0 <= value < math.inf):
+        raise ConfigurationError(
+            f"RetryPolicy.{attribute.name} is {value!r}, it must be a finite number from 0 up"
+        )
+
+
+def _positive_or_infinite(instance: Any, attribute: Any, value: Any) -> None:
+    if value != math.inf:
+        _positive(instance, attribute, value)
+
+
+def _whole(_: Any, attribute: Any, value: int) -> None:
+    if type(value) is not int or value < 0:
+        raise ConfigurationError(
+            f"RetryPolicy.{attribute.name} is {value!r}, it must be a whole number from 0 up"
+        )
+
+
+def _error_types(
+    given: Iterable[type[BaseException] | str],
+) -> tuple[type[BaseException] | str, ...]:
+    is_list = isinstance(given, tuple | list | set | frozenset)
+    if not is_list or not all(_is_error_type(item) for item in given):
+        raise ConfigurationError(
+            f"RetryPolicy.non_retryable_error_types is {given!r}, it must be a list of exception "
+            "classes or of their names, as in [ValueError]"
+        )
+    return tuple(given)
+
+
+def _is_error_type(item: object) -> bool:
+    return isinstance(item, str) or (isinstance(item, type) and issubclass(item, BaseException))
+
+
+@frozen
+class RetryPolicy:
+    """Controls how a failed step is retried. Intervals are seconds or a ``timedelta``.
+
+    ``maximum_attempts`` includes the first attempt; 0 means no limit. It counts only attempts that
+    fail: an attempt that a crash or a shutdown interrupts is repeated, even with a limit of 1. For
+    a body that must never start twice, use ``@step(at_most_once=True)``.
+
+    The n-th wait is ``initial_interval`` times ``backoff_coefficient`` to the power n - 1, capped
+    at ``maximum_interval``, which may be infinite. ``non_retryable_error_types`` contains classes
+    (including subclasses) or names; a matching error fails the step without a retry.
+    """
+
+    initial_interval: float = field(default=1.0, converter=to_seconds, validator=_positive)
+    backoff_coefficient: float = field(default=2.0, validator=_positive)
+    maximum_interval: float = field(
+        default=100.0, converter=to_seconds, validator=_positive_or_infinite
+    )
+    maximum_attempts: int = field(default=0, validator=_whole)
+    non_retryable_error_types: tuple[type[BaseException] | str, ...] = field(
+        default=(), converter=_error_types
+    )
+
+    def rule(self) -> RetryRule:
+        """The policy as it is recorded in commands."""
+        return RetryRule(
+            initial_ns=span_ns(self.initial_interval),
+            coefficient_milli=round(min(self.backoff_coefficient, ENDLESS_NS) * 1000),
+            maximum_ns=span_ns(self.maximum_interval),
+            attempts_max=self.maximum_attempts,
+            non_retryable=tuple(
+                item if isinstance(item, str) else f"{item.__module__}.{item.__qualname__}"
+                for item in self.non_retryable_error_types
+            ),
+        )
+
+
+@define(eq=False)
+class _Plan:
+    """The properties that all calls of a step share. Only ``Step.replaced`` changes them.
+
+    A plan made by ``Step.options`` takes its body from the ``declared`` plan, so that it follows
+    replacements.
+    """
+
+    name: str
+    function: Callable[..., Any]
+    retry: RetryRule
+    start_to_close_ns: int = 0
+    schedule_to_close_ns: int = 0
+    local: bool = False
+    is_plain: bool = False
+    in_process: bool = False
+    loop: LoopKind | None = None
+    slots: int = 1
+    heartbeat: float = 0.0
+    on: str = ""
+    is_replaced: bool = False
+    declared: "_Plan | None" = None
+    where: str = field(init=False)
+    retry_of_new_runs: RetryRule = field(init=False)
+
+    @retry_of_new_runs.default
+    def _retry_of_new_runs(self) -> RetryRule:
+        """The machine does not know at which level a run started, so the command tells it."""
+        rule = self.retry
+        return evolve(rule, counts_only_failures=True) if rule.attempts_max else rule
+
+    @where.default
+    def _where(self) -> str:
+        return f"{'compute' if self.local else 'step'} {self.name}"
+
+
+_BY_PLACE_OR_NAME: Final = inspect.Parameter.POSITIONAL_OR_KEYWORD
+_DEFAULT_RETRY: Final = RetryPolicy()
+
+
+def _limit_ns(where: str, name: str, seconds: Span | None) -> int:
+    if seconds is None:
+        return 0
+    try:
+        limit = span_ns(seconds)
+    except (TypeError, ValueError, OverflowError):
+        limit = 0
+    if limit == ENDLESS_NS:
+        return 0
+    if limit <= 0 or isinstance(seconds, bool):
+        raise ConfigurationError(
+            f"{where}: {name} is {seconds!r}, it must be a time span greater than 0: "
+            "seconds, or a timedelta"
+        )
+    return limit
+
+
+def _slots(where: str, slots: object) -> int:
+    if type(slots) is not int or slots < 1:
+        raise ConfigurationError(
+            f"{where}: slots is {slots!r}, it must be a whole number from 1 up"
+        )
+    return slots
+
+
+def _check_function(function: Any) -> None:
+    inner = inspect.unwrap(function)
+    if isinstance(inner, functools.partial) or not inspect.isroutine(inner):
+        raise ConfigurationError(f"@step needs a function, not {function!r}")
+    if inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
+        raise ConfigurationError(
+            f"@step needs a function that returns its result: {function.__qualname__} yields"
+        )
+
+
+def checked_loop(where: str, loop: object) -> LoopKind:
+    """Return ``loop`` if there is such an event loop.
+
+    Raises:
+        ConfigurationError: there is not.
+    """
+    for kind in get_args(LoopKind):
+        if loop == kind:
+            found: LoopKind = kind
+            return found
+    raise ConfigurationError(f'{where}: loop is {loop!r}, it must be "trio" or "asyncio"')
+
+
+def _check_importable(function: Any) -> None:
+    name = function.__qualname__
+    if looks_async(function):
+        raise ConfigurationError(f"@step(process=True) needs a plain function: write 'def {name}'")
+    if "<" in name:
+        raise ConfigurationError(
+            f"{name} cannot be a step with process=True: define it at the top of its module, so"
+            " that another process can import it"
+        )
+
+
+def _check_arguments(
+    where: str, function: Callable[..., Any], original: Callable[..., Any]
+) -> None:
+    given = read_signature(original).parameters.values()
+    by_name = {each.name: None for each in given if each.kind is each.KEYWORD_ONLY}
+    by_place = [each for each in given if each.kind in (each.POSITIONAL_ONLY, _BY_PLACE_OR_NAME)]
+    try:
+        read_signature(function).bind(*by_place, **by_name)
+    except TypeError as error:
+        raise ConfigurationError(f"{where} does not take its arguments: {error}") from None
+
+
+def _rule(where: str, retry: RetryPolicy | None) -> RetryRule:
+    policy: object = _DEFAULT_RETRY if retry is None else retry
+    if not isinstance(policy, RetryPolicy):
+        raise ConfigurationError(
+            f"{where}: retry is {policy!r}, it must be a policy, as in "
+            "retry=fa.RetryPolicy(maximum_attempts=3)"
+        )
+    return policy.rule()
+
+
+def _step_rule(where: str, retry: RetryPolicy | None, at_most_once: object) -> RetryRule:
+    rule = _rule(where, retry)
+    if type(at_most_once) is not bool:
+        raise ConfigurationError(
+            f"{where}: at_most_once is {at_most_once!r}, it must be True or False"
+        )
+    if not at_most_once:
+        return rule
+    if retry is not None and rule.attempts_max != 1:
+        raise ConfigurationError(
+            f"{where}: an at-most-once step is never retried, but its retry policy allows more than"
+            " one attempt. Remove either retry= or at_most_once=True"
+        )
+    return evolve(rule, attempts_max=1, at_most_once=True)
+
+
+# -- public API ---------------------------------------------------------------------------------
+
+
+STEP_NAMES: Final[set[str]] = set()
+"""The names of the steps that the program has defined, so that their metrics can start at 0."""
+STEPS_WITH_LABELS: Final[set[str]] = set()
+"""The names of the steps with ``on=``. Only the owner of a run knows what its workers are doing."""
+
+
+class Step(Generic[P, R]):
+    """A function that workflows call durably. Outside a workflow, calling it simply runs the
+    function. Await the call in both cases, even if the function is not async.
+
+    Attributes:
+        name: the name under which the step is recorded.
+        function: the undecorated function.
+    """
+
+    def __init__(
+        self,
+        function: Callable[P, Any],
+        *,
+        name: str | None,
+        retry: RetryPolicy | None,
+        start_to_close: Span | None,
+        schedule_to_close: Span | None,
+        heartbeat: Span | None = None,
+        slots: int = 1,
+        process: bool = False,
+        loop: LoopKind | None = None,
+        at_most_once: bool = False,
+        on: str | None = None,
+    ) -> None:
+        _check_function(function)
+        if loop is not None:
+            checked_loop(f"step {function.__qualname__}", loop)
+            if not looks_async(function):
+                raise ConfigurationError(
+                    f"{function.__qualname__} runs in no event loop, so it takes no loop={loop!r}:"
+                    " only async functions do"
+                )
+        if process:
+            _check_importable(function)
+        self.name = checked_name(name or function.__name__, "step", ConfigurationError)
+        if not str(getattr(function, "__module__", "")).startswith("flowactor."):
+            STEP_NAMES.add(self.name)
+        self.function = function
+        self.signature = Signature(function, f"arguments of step {self.name}")
+        if self.signature.names[:1] == ("self",):
+            raise ConfigurationError(
+                f"step {function.__qualname__} is a method; make it a function of its module, "
+                "so that any node can run it without the workflow object"
+            )
+        self._plan = _Plan(
+            self.name,
+            function,
+            _step_rule(f"step {self.name}", retry, at_most_once),
+            _limit_ns(f"step {self.name}", "start_to_close", start_to_close),
+            _limit_ns(f"step {self.name}", "schedule_to_close", schedule_to_close),
+            is_plain=not looks_async(function),
+            in_process=process,
+            loop=loop,
+            heartbeat=_limit_ns(f"step {self.name}", "heartbeat", heartbeat) / NANOSECONDS,
+            slots=_slots(f"step {self.name}", slots),
+            on="" if on is None else checked_label(f"step {self.name}: on", on),
+        )
+        if on is not None:
+            STEPS_WITH_LABELS.add(self.name)
+        functools.update_wrapper(self, function)
+
+    @property
+    def on(self) -> str | None:
+        """The label of the workers that execute the step, or None if the run's owner does."""
+        return self._plan.on or None
+
+    def options(
+        self,
+        *,
+        retry: RetryPolicy | None = None,
+        start_to_close: Span | None = None,
+        schedule_to_close: Span | None = None,
+        heartbeat: Span | None = None,
+        slots: int | None = None,
+    ) -> Self:
+        """Return the same step with different settings:
+        ``await charge.options(start_to_close=5)(order)``.
+
+        The arguments are the same as for ``step``. An argument that is omitted or None keeps its
+        current value, and ``math.inf`` removes a time limit. The step keeps its name, so you can
+        add or change options while runs are open.
+
+        Raises:
+            ConfigurationError: a setting is invalid.
+        """
+        plan, where = self._plan, self._plan.where
+        changes: dict[str, Any] = {"declared": plan.declared or plan}
+        if retry is not None:
+            changes["retry"] = _step_rule(where, retry, plan.retry.at_most_once)
+        if start_to_close is not None:
+            changes["start_to_close_ns"] = _limit_ns(where, "start_to_close", start_to_close)
+        if schedule_to_close is not None:
+            changes["schedule_to_close_ns"] = _limit_ns(
+                where, "schedule_to_close", schedule_to_close
+            )
+        if heartbeat is not None:
+            changes["heartbeat"] = _limit_ns(where, "heartbeat", heartbeat) / NANOSECONDS
+        if slots is not None:
+            changes["slots"] = _slots(where, slots)
+        variant = copy.copy(self)
+        vars(variant).pop("run", None)
+        variant._plan = evolve(plan, **changes)  # noqa: SLF001  # the same class
+        return variant
+
+    @functools.cached_property
+    def run(self) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]:
+        """A workflow that only calls this step: ``client.start(send_mail.run, "ann")``. The ``App``
+        must list the step.
+
+        Raises:
+            ConfigurationError: the step has ``options``, which the node would not know about.
+        """
+        if self._plan.declared is not None:
+            raise ConfigurationError(
+                f"{self.name}.options(...) cannot be started as a run by itself: await it in a"
+                " workflow, or put the options into @fa.step(...)"
+            )
+        run: Callable[..., Coroutine[Any, Any, R]] = single_step(self.name, self, self.signature)
+        return run
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+        if ACTIVE.scheduler is None:
+            if sys.is_finalizing():
+                # The interpreter is shutting down and closes suspended workflow code. Its
+                # ``finally`` blocks must not execute steps as if they were called outside a
+                # workflow.
+                raise GeneratorExit
+            is_plain = (self._plan.declared or self._plan).is_plain
+            direct = self._directly(args, kwargs) if is_plain else self.function(*args, **kwargs)
+            return watched_in_step(direct, self.name, sys._getframe(1), is_plain=is_plain)  # noqa: SLF001
+        body: Any = _perform(self._plan, self.signature, args, kwargs)
+        body.__qualname__ = f"step {self.name}"  # Python warns of coroutines by name
+        return watched(body, self.name, sys._getframe(1))  # noqa: SLF001
+
+    @contextmanager
+    def replaced(self, function: Callable[..., Any]) -> Iterator[None]:
+        """Make runs execute ``function`` instead of this step's body while the context is active.
+        This also applies to calls that are already waiting for an attempt.
+
+        Raises:
+            ConfigurationError: ``function`` does not take the arguments of this step.
+        """
+        _check_arguments(f"the replacement of step {self.name}", function, self.function)
+        plan = self._plan.declared or self._plan
+        before = plan.function, plan.is_plain, plan.in_process
+        plan.function, plan.is_plain, plan.in_process = function, not looks_async(function), False
+        was_replaced, plan.is_replaced = plan.is_replaced, True
+        try:
+            yield
+        finally:
+            plan.function, plan.is_plain, plan.in_process = before
+            plan.is_replaced = was_replaced
+
+    async def _directly(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
+        with StepBody(is_plain=True):
+            result: R = self.function(*args, **kwargs)
+        return result
+
+    def __repr__(self) -> str:
+        return f"<step {self.name}>"
+
+
+class PlainStep(Step[P, R]):
+    """A step defined by a synchronous function. Workflows await it like any other step."""
+
+    function: Callable[P, R]
+
+
+def has_options(step: Step[..., Any]) -> bool:
+    """True for the result of ``Step.options``."""
+    return step._plan.declared is not None  # noqa: SLF001  # one module, one owner
+
+
+def call_of(
+    step: Step[..., Any],
+    arguments: bytes,
+    run_level: int,
+    context: Context,
+    around: tuple[Hook, ...],
+) -> StepCall:
+    """How a worker executes a step. The slots and the time limits come from the node."""
+    plan = step._plan.declared or step._plan  # noqa: SLF001  # one module, one owner
+    return StepCall(
+        plan.name,
+        plan.function,
+        arguments,
+        step.signature,
+        plan.where,
+        plan.is_plain,
+        plan.in_process,
+        plan.loop,
+        run_level=run_level,
+        on=plan.on,
+        context=context,
+        around=around,
+        is_replaced=plan.is_replaced,
+    )
+
+
+class _AsyncDecorator(Protocol):
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Step[P, R]: ...
+
+
+class _PlainDecorator(Protocol):
+    def __call__(self, function: Callable[P, R], /) -> PlainStep[P, R]: ...
+
+
+class _Decorator(Protocol):
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Step[P, R]: ...  # type: ignore[overload-overlap]
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> PlainStep[P, R]: ...
+
+
+@overload
+def step(function: Callable[P, Coroutine[Any, Any, R]], /) -> Step[P, R]: ...  # type: ignore[overload-overlap]
+@overload
+def step(function: Callable[P, R], /) -> PlainStep[P, R]: ...
+@overload
+def step(
+    *,
+    name: str | None = None,
+    retry: RetryPolicy | None = None,
+    start_to_close: Span | None = None,
+    schedule_to_close: Span | None = None,
+    heartbeat: Span | None = None,
+    slots: int = 1,
+    at_most_once: bool = False,
+    on: str | None = None,
+) -> _Decorator: ...
+@overload
+def step(
+    *,
+    loop: LoopKind,
+    name: str | None = None,
+    retry: RetryPolicy | None = None,
+    start_to_close: Span | None = None,
+    schedule_to_close: Span | None = None,
+    heartbeat: Span | None = None,
+    slots: int = 1,
+    at_most_once: bool = False,
+    on: str | None = None,
+) -> _AsyncDecorator: ...
+@overload
+def step(
+    *,
+    process: Literal[True],
+    name: str | None = None,
+    retry: RetryPolicy | None = None,
+    start_to_close: Span | None = None,
+    schedule_to_close: Span | None = None,
+    heartbeat: Span | None = None,
+    slots: int = 1,
+    at_most_once: bool = False,
+    on: str | None = None,
+) -> _PlainDecorator: ...
+def step(
+    function: Callable[..., Any] | None = None,
+    /,
+    *,
+    name: str | None = None,
+    retry: RetryPolicy | None = None,
+    start_to_close: Span | None = None,
+    schedule_to_close: Span | None = None,
+    heartbeat: Span | None = None,
+    slots: int = 1,
+    process: bool = False,
+    loop: LoopKind | None = None,
+    at_most_once: bool = False,
+    on: str | None = None,
+) -> Any:
+    """Declare a function as a durable step.
+
+    An async function runs in an event loop, and a plain ``def`` function runs in a worker thread.
+    Use a plain function for code that blocks, as most database and HTTP libraries do.
+
+    With ``process=True``, worker processes are reused, so module globals, the environment and the
+    working directory carry over between attempts. Context variables do not. A worker is replaced if
+    it dies, if it is killed because its attempt was cancelled or timed out, or if its step leaves a
+    process running. Processes that the step starts are killed when the attempt ends, even if it
+    succeeds, so wait for them before you return.
+
+    Args:
+        function: the function, when used without parentheses.
+        name: the name under which the step is recorded; defaults to the function's name.
+        retry: the retry policy. By default, failed attempts are retried indefinitely.
+        start_to_close: the timeout for each attempt, in seconds.
+        schedule_to_close: the overall timeout for all attempts and the waits between them, in
+            seconds.
+        heartbeat: an attempt fails if it does not call ``fa.heartbeat`` for this many seconds.
+        slots: how many of a node's slots (``NodeConfig.slots``) the step takes while it runs. If
+            the node has fewer, the step takes all of them.
+        process: run the function in a worker process, which is killed when the step is cancelled.
+            Use it for CPU-heavy plain functions. The process imports the function's module.
+        loop: the kind of event loop that an async function needs; defaults to the app's ``loop``.
+        at_most_once: never start the body a second time for one call. An error raised by the body
+            is not retried. If a crash, a shutdown or a timeout interrupts the body, the workflow
+            gets ``StepOutcomeUnknown``.
+        on: a label, such as ``"gpu"``. The step then runs on a ``Worker`` that has this label, and
+            waits until there is one. A node executes it only if the label is among its own
+            ``NodeConfig.labels``. You can add, change or remove the label while runs are open.
+
+    Raises:
+        ConfigurationError: ``function`` is not a function, or a setting is invalid.
+    """
+
+    def decorate(function: Callable[..., Any]) -> Step[..., Any]:
+        kind = Step if looks_async(function) else PlainStep
+        return kind(
+            function,
+            name=name,
+            retry=retry,
+            start_to_close=start_to_close,
+            schedule_to_close=schedule_to_close,
+            heartbeat=heartbeat,
+            slots=slots,
+            process=process,
+            loop=loop,
+            at_most_once=at_most_once,
+            on=on,
+        )
+
+    return decorate if function is None else decorate(function)
+
+
+@overload
+async def compute(
+    name: str,
+    function: Callable[[*Ts], Coroutine[Any, Any, R]],
+    *args: *Ts,
+    retry: RetryPolicy | None = ...,
+) -> R: ...
+@overload
+async def compute(
+    name: str, function: Callable[[*Ts], R], *args: *Ts, retry: RetryPolicy | None = ...
+) -> R: ...
+@must_await  # type: ignore[misc]  # mypy cannot match *args: Any with a TypeVarTuple
+async def compute(
+    name: str, function: Callable[..., Any], *args: Any, retry: RetryPolicy | None = None
+) -> Any:
+    """Call ``function(*args)`` and record the result. ``function`` may be sync or async.
+
+    In workflow code, this is a step without a decorator, so ``function`` may be a lambda or a
+    method. It runs on the node that owns the run, and must not change the workflow's state.
+
+    Inside an async step, this is a checkpoint. The result is committed before the call returns,
+    and later attempts and forks of the step get it without calling ``function`` again. Calls are
+    matched by their name and by how many calls of that name came before, so concurrent calls need
+    different names. Errors are not recorded, and ``retry`` is not allowed.
+
+    Raises:
+        WorkflowMisuse: the caller is neither workflow code nor an async step, or a later attempt
+            could mistake this call for another one.
+        NonRetryableError: the results recorded in one step exceed 16 MiB.
+    """
+    if ACTIVE.scheduler is None:
+        return await compute_in_step(name, function, args, retry)
+    rule = _rule(f"compute {name}", retry)
+    plan = _Plan(checked_name(name, "compute"), function, rule, local=True)
+    return await _perform(
+        plan, signature_of(function, f"arguments of compute {name}", len(args)), args, {}
+    )
+
+
+# -- inside the interpreter ---------------------------------------------------------------------
+
+
+class AwaitedStep(Wait):
+    """A scheduled step without an outcome; the wait of its task."""
+
+    __slots__ = (
+        "_first_arguments",
+        "_identity",
+        "_scheduler",
+        "arguments",
+        "is_undo",
+        "key",
+        "plan",
+        "signature",
+        "site",
+        "task",
+    )
+
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        task: Task,
+        key: StepKey,
+        plan: _Plan,
+        signature: Signature | None,
+        arguments: bytes,
+        site: str,
+        identity: bytes,
+    ) -> None:
+        self._scheduler = scheduler
+        self._identity, self._first_arguments = identity, arguments
+        self.task = task
+        self.key = key
+        self.plan = plan
+        self.signature = signature
+        self.arguments = arguments
+        self.site = site
+        self.is_undo = IS_UNDOING.get()
+
+    def abort(self) -> bool:
+        del self._scheduler.steps[self.key]
+        self._scheduler.emit(CancelStep(self.key, self.site))
+        return True
+
+    def was_recorded(self, command: ScheduleStep) -> None:
+        """Take the idempotency key from the history, because newer code may encode the same
+        arguments differently.
+        """
+        self._identity = command.identity
+        if command.arguments != self.arguments:
+            self._first_arguments = command.arguments
+
+    def call(self, run_id: str) -> StepCall:
+        """How this run executes the step, with its own copy of the arguments."""
+        plan, prefix = self.plan, ""
+        if self._scheduler.level >= STABLE_KEYS:
+            prefix = key_prefix(run_id, self.key, self._identity, self._first_arguments)
+        body = plan.declared or plan
+        return StepCall(
+            plan.name,
+            body.function,
+            self.arguments,
+            self.signature,
+            plan.where,
+            body.is_plain,
+            body.in_process,
+            plan.loop,
+            plan.slots,
+            plan.heartbeat,
+            self.is_undo,
+            plan.retry.at_most_once,
+            self._scheduler.level,
+            plan.on,
+            self.task.values,
+            self._scheduler.around,
+            body.is_replaced,
+            prefix,
+        )
+
+
+async def _perform(
+    plan: _Plan, signature: Signature | None, args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Any:
+    scheduler = current(plan.where)
+    task = await scheduler.blocking_task(plan.where)
+    try:
+        if signature is not None:
+            arguments = signature.encode(args, kwargs, level=scheduler.level, compact=True)
+        else:
+            arguments = payloads.encode_payload(
+                list(args), None, f"arguments of {plan.where}", level=scheduler.level
+            )
+    except InvalidInput:
+        await scheduler.count_turn()  # the code may try it again and again
+        raise
+    if plan.retry.at_most_once:
+        note_call(plan.name)
+    key = task.next_key(plan.name)
+    site, identity = call_sites.here(task.site), scheduler.identity_of(task, key)
+    scheduler.emit(
+        ScheduleStep(
+            key,
+            plan.name,
+            arguments,
+            plan.retry_of_new_runs if scheduler.level >= ONLY_FAILURES_COUNT else plan.retry,
+            plan.start_to_close_ns,
+            plan.schedule_to_close_ns,
+            plan.local,
+            site,
+            identity,
+        ),
+        len(arguments),
+    )
+    pending = scheduler.steps[key] = AwaitedStep(
+        scheduler, task, key, plan, signature, arguments, site, identity
+    )
+    outcome: bytes | Failure = await suspend(pending)
+    if isinstance(outcome, Failure):
+        raise decode_failure(outcome)
+    return payloads.decode_payload(
+        outcome,
+        signature and signature.returns,
+        f"result of {plan.where}",
+        keeps_type=signature is None or signature.wrote_result,
+    )

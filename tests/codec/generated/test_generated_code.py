@@ -1,0 +1,365 @@
+"""Generated writers and readers agree with the reference on bytes, values and errors."""
+
+import collections
+import dataclasses
+import datetime as dt
+import decimal
+import enum
+import random
+import typing
+import uuid
+from typing import Annotated, Any, Literal, NewType, NotRequired
+
+import attrs
+import cbor2
+import pydantic
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+from typing_extensions import TypedDict
+
+import flowactor as fa
+from flowactor.codec.changes.envelope import without_description
+from flowactor.codec.generated import readers as payload_readers
+from flowactor.codec.generated import writers as payload_writers
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.api import (
+    decode_arguments,
+    decode_payload,
+    encode_arguments,
+    encode_payload,
+    payload_to_json,
+)
+from flowactor.codec.payloads.compact_form import comparable, without_short_models
+from tests.codec import random_classes
+from tests.codec.random_classes import ZONES, Colour, Mode, Name, Point, Right, Size, same
+
+Sku = NewType("Sku", str)
+
+
+class State(enum.Enum):
+    OPEN = "open"
+    DONE = 2
+
+
+@dataclasses.dataclass
+class Line:
+    sku: Sku
+    cents: Annotated[int, "cents"]
+    size: Size = Size.SMALL
+    note: str | None = None
+    count: int = None  # type: ignore[assignment]
+
+
+@dataclasses.dataclass
+class Gift(Line):
+    wrapped: bool = True
+
+
+@attrs.frozen
+class Box:
+    _lines: tuple[Line, ...]
+    weight: float = attrs.field(validator=attrs.validators.instance_of(object))
+    kind: Literal["small", "large", 3] = "small"
+
+
+class Row(TypedDict):
+    when: dt.datetime
+    id: uuid.UUID
+    tags: NotRequired[list[str]]
+
+
+class Item(pydantic.BaseModel):
+    title: str
+    price: decimal.Decimal
+    state: State = State.OPEN
+    data: dict[str, Any] = {}
+
+
+class Open(pydantic.BaseModel, extra="allow"):
+    name: str
+    _seen: int = 0
+
+
+class Order(pydantic.BaseModel, arbitrary_types_allowed=True):
+    items: list[Item]
+    parent: "Order | None" = None
+    pay: Item | Open | int | None = None
+
+
+ATOMS: dict[Any, list[Any]] = {
+    int: [0, 23, 24, 255, 256, 1023, 1024, 65536, 2**32, 2**64 - 1, 2**64, -1, -(2**70)],
+    float: [0.0, -0.0, 1.5, 0.1, 1e300, 2.0**-30, 100000.5, float("inf"), float("nan")],
+    str: ["", "a", "fast", "é" * 12, "x" * 256, "2027-01-01", "open"],
+    bytes: [b"", b"\xf7ab", b"\xd8\x1b\x83" * 90],
+    bool: [True, False],
+    type(None): [None],
+    dt.datetime: [
+        random_classes.AMBIGUOUS.replace(tzinfo=z, fold=f) for z in ZONES for f in (0, 1)
+    ],
+    dt.date: [dt.date(2027, 1, 1)],
+    dt.time: [dt.time(9, 30), dt.time(9, 30, tzinfo=ZONES[3])],
+    dt.timedelta: [dt.timedelta(seconds=-1.5)],
+    decimal.Decimal: [decimal.Decimal("1.50")],
+    uuid.UUID: [uuid.UUID(int=7)],
+    Point: [Point(1)],
+    Right: [Right.READ, Right.READ | Right.WRITE],
+    **{cls: list(cls) for cls in (State, Colour, Size, Mode)},
+}
+CLASSES = [Line, Box, Row, Item, Open, Order]
+STRAYS = [object(), "\ud800", Name("n"), {1, 2}, collections.OrderedDict(b=1), {True: 1, "a": 2}]
+STRAYS += [{Mode.FAST: 1}, {"a": 1, Name("n"): 2}, {dt.date.min: 1}, {(1, 2): None, None: 1.5}]
+
+
+def random_hint(rng: random.Random, depth: int = 3) -> Any:
+    if not depth or rng.random() < 0.3:
+        return rng.choice([*ATOMS, *CLASSES, *CLASSES, Any, Any, dict, list])
+    one, two = random_hint(rng, depth - 1), random_hint(rng, depth - 1)
+    key = rng.choice([str, str, int, Any, Mode])
+    return rng.choice(
+        [
+            list[one],
+            typing.Sequence[one],
+            tuple[one, ...],
+            tuple[one, two],
+            dict[key, one],
+            typing.Optional[one],  # noqa: UP045
+            typing.Union[one, two],  # noqa: UP007
+            typing.Union[one, two, str, None],  # noqa: UP007
+        ]
+    )
+
+
+def random_value(rng: random.Random, hint: Any, strays: float, depth: int = 5) -> Any:
+    """A value of the type, in which each part is something else with the probability ``strays``."""
+
+    def part(inner: Any) -> Any:
+        return random_value(rng, inner, strays, depth - 1)
+
+    if rng.random() < strays:
+        return rng.choice(STRAYS) if rng.random() < 0.3 else part(random_hint(rng, 1))
+    if hint is Any:
+        return part(rng.choice([int, str, dict, list, random_hint(rng, 1)])) if depth > 0 else 1
+    if hint in ATOMS:
+        return rng.choice(ATOMS[hint])
+    if hint in CLASSES:
+        return _random_object(rng, hint, part, depth)
+    origin, args = typing.get_origin(hint) or hint, typing.get_args(hint) or (Any, Any)
+    size = rng.choice([0, 1, 2, 3, 14 if depth > 3 else 1]) if depth > 0 else 0
+    if origin is typing.Union:
+        return part(rng.choice(args))
+    if origin is dict:
+        keys = [
+            part(rng.choice([str, str, int]) if args[0] is Any else args[0]) for _ in range(size)
+        ]
+        return {key: part(args[1]) for key in keys if isinstance(key, str | int)}
+    if origin is tuple and args[-1] is not Ellipsis:
+        return tuple(map(part, args))
+    return (tuple if origin is tuple else list)(part(args[0]) for _ in range(size))
+
+
+def _random_object(rng: random.Random, cls: Any, part: Any, depth: int) -> Any:
+    def some(**hints: Any) -> dict[str, Any]:
+        return {name: part(hint) for name, hint in hints.items() if rng.random() < 0.7}
+
+    if cls is Line:
+        made = rng.choice([Line, Line, Line, Gift])
+        return made(part(str), part(int), **some(size=Size, note=str, count=int))
+    if cls is Box:
+        return Box(part(tuple[Line, ...]), part(float), rng.choice(["small", "large", 3]))
+    if cls is Row:
+        return {"when": part(dt.datetime), **some(tags=list[str]), "id": part(uuid.UUID)}
+    if cls is Item:
+        rest = some(state=State, data=dict[str, Any])
+        return Item.model_construct(title=part(str), price=part(decimal.Decimal), **rest)
+    if cls is Open:
+        return Open.model_construct(name=part(str), **some(more=int))
+    rest = some(parent=Order, pay=rng.choice([Item, Open, int])) if depth > 0 else {}
+    return Order.model_construct(items=part(list[Item]), **rest)
+
+
+def outcome(function, *args, **kwargs):
+    try:
+        return function(*args, **kwargs)
+    except (fa.InvalidInput, TypeError) as error:
+        return Refused(type(error), str(error))
+
+
+@dataclasses.dataclass
+class Refused:
+    cls: type
+    message: str
+
+
+def _unavailable(*_: Any) -> Any:
+    raise NotImplementedError
+
+
+def by_reference(function, *args, **kwargs):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(payloads, "writer_of", _unavailable)
+        patch.setattr(payloads, "reader_of", _unavailable)
+        return outcome(function, *args, **kwargs)
+
+
+def check_reading(data: bytes, hint: Any) -> None:
+    for call in (
+        lambda: decode_payload(data, hint, "x"),
+        lambda: decode_payload(data, hint, "x", is_from_caller=True),
+        lambda: decode_arguments(b"\x81" + data, {"a": hint}, 1, "x", strict=True),
+    ):
+        assert same(outcome(call), by_reference(call)), (data, hint)
+
+
+def check(value: Any, hint: Any, other_hint: Any) -> None:
+    for level in (5, 6, 7):
+        data = by_reference(encode_payload, value, hint, "x", level=level, compact=False)
+        assert outcome(encode_payload, value, hint, "x", level=level, compact=False) == data
+    call = (payloads.for_request, encode_arguments, [1, value], {"n": int, "a": hint}, "x")
+    assert outcome(*call) == by_reference(*call)
+    compact = outcome(encode_payload, value, hint, "x", compact=True)
+    if isinstance(data, Refused):
+        assert compact == data
+        return
+    for each in (hint, other_hint, Any):
+        check_reading(data, each)
+        check_reading(compact, each)
+        check_reading(without_description(compact), each)
+    expected = by_reference(decode_payload, data, hint, "x")
+    if not isinstance(expected, Refused):
+        assert same(decode_payload(compact, hint, "x"), expected)
+        assert same(
+            by_reference(
+                decode_payload, without_short_models(without_description(compact)), hint, "x"
+            ),
+            expected,
+        )
+    assert same(payload_to_json(compact), payload_to_json(data)) or "nan" in repr(value)
+    assert comparable(data) == comparable(compact)
+    arguments = encode_arguments([value], {"a": hint}, "x", compact=True)
+    assert without_description(arguments) == b"\x81" + without_description(compact)
+
+
+def check_seed(seed: int) -> None:
+    rng = random.Random(seed)
+    hint = random_hint(rng)
+    check(random_value(rng, hint, rng.choice([0, 0, 0.03, 0.2])), hint, random_hint(rng, 1))
+
+
+def test_a_few_random_values_agree_with_the_reference():
+    """Both forms give the reference's values and errors, and the exact form has its bytes."""
+    for seed in range(12):
+        check_seed(seed)
+
+
+@pytest.mark.long
+def test_many_random_values_agree_with_the_reference():
+    """The same holds for many more types, with valid and invalid values."""
+    for seed in range(12, 400):
+        check_seed(seed)
+
+
+@pytest.mark.long
+@settings(max_examples=40, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
+@given(random_classes.typed, st.sampled_from([dict, list[Any], str]))
+def test_objects_of_random_classes_agree_with_the_reference(typed, other_hint):
+    """The same holds for newly defined classes of every kind."""
+    check(typed[1], typed[0], other_hint)
+
+
+@pytest.mark.long
+def test_damaged_payloads_are_read_as_the_reference_reads_them():
+    """After a byte has changed, generated code accepts nothing that the reference refuses."""
+    rng = random.Random(1)
+    for _ in range(300):
+        hint = random_hint(rng, 1)
+        data = outcome(
+            encode_payload, random_value(rng, hint, 0, 2), hint, "x", compact=rng.random() < 0.5
+        )
+        for _ in range(4 * isinstance(data, bytes)):
+            damaged = bytearray(data)
+            damaged[rng.randrange(len(data))] = rng.choice([*data, 0xF7, 0xF6, 0x80, 0xA0, 1])
+            check_reading(bytes(damaged), hint)
+
+
+ITEM = Item(title="tea", price=decimal.Decimal(3), data={"b": [1.5, None], "a": (1, "x")})
+LINE = Line(Sku("tea"), 450, count=1)
+
+
+@pytest.mark.parametrize("compact", [False, True])
+@pytest.mark.parametrize(
+    ("value", "hint"),
+    [
+        (Order(items=[ITEM], parent=Order(items=[], pay=3), pay=ITEM), Order),
+        (Open.model_validate({"name": "a", "more": 1}), Open),
+        (Box((LINE,), 0.5), Box),
+        ({"when": dt.datetime(2027, 1, 1, tzinfo=dt.UTC), "id": uuid.UUID(int=1)}, Row),
+        ([LINE, dt.date(2027, 1, 1), State.DONE, "x"], list[Line | dt.date | State | str]),
+        (
+            {2: (dt.timedelta(1), Mode.FAST), 1: (dt.timedelta(2), Mode.FAST)},
+            dict[int, tuple[dt.timedelta, Mode]],
+        ),
+        ({"z": [ITEM, LINE, State.OPEN], "a": decimal.Decimal(1)}, Any),
+    ],
+    ids=["model", "extra", "attrs", "typed dict", "union", "tuples", "no hint"],
+)
+def test_ordinary_values_do_not_need_the_reference(value, hint, compact, monkeypatch):
+    """Generated code alone writes and reads the usual types."""
+    encode_payload(value, hint, "x", compact=compact)  # an enum asks the reference once
+    monkeypatch.setattr(payload_writers, "to_wire", _unavailable)
+    monkeypatch.setattr(payload_readers, "decoder_of", _unavailable)
+    monkeypatch.setattr(payloads, "to_wire", _unavailable)
+    monkeypatch.setattr(payloads, "from_wire", _unavailable)
+    assert same(decode_payload(encode_payload(value, hint, "x", compact=compact), hint, "x"), value)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        lambda x: [x],
+        lambda x: {"b": x, "a": 1},
+        lambda x: (x,),
+        lambda x: Item.model_construct(title="", price=decimal.Decimal(1), data={"a": x}),
+    ],
+    ids=["list", "dict", "tuple", "model"],
+)
+def test_the_limit_on_depth_is_that_of_the_reference(wrap):
+    """At every depth around the limit, a value is refused exactly if the reference refuses it."""
+    value: Any = ITEM.price
+    for _ in range(102):
+        value = wrap(value)
+        expected = by_reference(encode_payload, value, Any, "x")
+        assert outcome(encode_payload, value, Any, "x", compact=False) == expected
+        assert type(outcome(encode_payload, value, Any, "x", compact=True)) is type(expected)
+        if isinstance(expected, Refused):
+            return
+    pytest.fail("nothing was refused")
+
+
+@pytest.mark.long
+def test_a_list_that_contains_itself_many_times_is_refused():
+    """The search for a plain tree does not multiply the list until the memory is full."""
+    value: list[Any] = []
+    value += [value] * 3000
+    with pytest.raises(fa.UnencodableValue, match="contains itself"):
+        encode_payload(value, Any, "x", compact=True)
+
+
+def test_a_surrogate_after_a_number_is_refused_with_its_path():
+    """The search for the string that has no UTF-8 form skips other values."""
+    with pytest.raises(fa.UnencodableValue, match=r"\$\[1\]: cannot be stored"):
+        encode_payload([1, "\ud800"], Any, "x")
+
+
+def test_a_new_converter_replaces_generated_code():
+    """A class that was already written and read gets its converter, also inside other types."""
+    cls: Any = dataclasses.make_dataclass("Late", [("n", int)])
+    hint = dict[str, list[cls | None]]
+    value = {"a": [cls(1)]}
+    before = encode_payload(value, hint, "x")
+    assert decode_payload(before, hint, "x") == value
+    fa.register_converter(cls, encode=lambda late: late.n, decode=cls)
+    after = encode_payload(value, hint, "x")
+    assert cbor2.loads(after)["a"][0].value[2] == {"$value": 1}
+    assert decode_payload(after, hint, "x") == decode_payload(before, hint, "x") == value
