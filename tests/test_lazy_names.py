@@ -9,14 +9,10 @@ from importlib import import_module
 from pathlib import Path
 from unittest import mock
 
-import click
 import pytest
 
 import flowactor as fa
 from flowactor._support import lazy_names
-from flowactor.cli.main import COMMAND_PATHS, main
-from flowactor.cli.summaries import SUMMARIES
-from flowactor.machine.requests import CONTROLS
 
 ROOT = Path(fa.__file__).parent
 LAZY_PACKAGES = sorted(
@@ -116,15 +112,6 @@ def test_a_package_that_pytest_has_rewritten_has_only_its_own_names(tmp_path, mo
     finally:
         for name in ("rewritten", "rewritten.part"):
             sys.modules.pop(name, None)
-
-
-def test_every_command_has_its_summary():
-    """``--help`` lists every command with the first sentence of its help (``cli/summaries.py``)."""
-    context = click.Context(main)
-    assert {
-        name: main.get_command(context, name).get_short_help_str(1000)
-        for name in (*COMMAND_PATHS, *(control.command for control in CONTROLS))
-    } == SUMMARIES
 
 
 @pytest.mark.long

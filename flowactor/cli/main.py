@@ -18,49 +18,81 @@ if TYPE_CHECKING:
     from flowactor.machine.requests import RunControl
 
 
-COMMAND_PATHS: Final = {
-    "backup": "commands.backup:backup",
-    "cert": "commands.cert:cert",
-    "check": "commands.check:check",
-    "debounce": "commands.debounce:debounce",
-    "demo": "demo.command:demo",
-    "dev": "dev.command:dev",
-    "events": "commands.cluster:events",
-    "export": "commands.export:export",
-    "groups": "commands.groups:groups",
-    "health": "commands.health:health",
-    "import": "commands.import_runs:import_runs",
-    "keys": "commands.keys:keys",
-    "level": "commands.level:level",
-    "list": "commands.search:list_runs",
-    "members": "commands.members:members",
-    "node": "commands.node:node",
-    "query": "commands.runs:query",
-    "queues": "commands.queues:queues",
-    "reject": "commands.calls:reject",
-    "replay": "commands.replay:replay",
-    "resolve": "commands.calls:resolve",
-    "restore": "commands.restore:restore",
-    "result": "commands.runs:result",
-    "retry": "commands.bulk:retry",
-    "schedules": "commands.schedules:schedules",
-    "show": "commands.runs:show",
-    "signal": "commands.runs:signal",
-    "signal-all": "commands.bulk:signal_all",
-    "fork": "commands.bulk:fork",
-    "bulk": "commands.bulk:bulk",
-    "simulate": "commands.simulate:simulate",
-    "start": "commands.runs:start",
-    "status": "commands.cluster:status",
-    "stream": "commands.calls:stream",
-    "update": "commands.calls:update",
-    "versions": "commands.search:versions",
-    "worker": "commands.worker:worker",
-    "workers": "commands.cluster:workers",
+_CONTROL: Final = ""
+"""Marks a command that is derived from its request in ``machine/requests/control.py``."""
+
+SECTIONS: Final = {
+    "Get started": {
+        "demo": "demo.command:demo",
+        "dev": "dev.command:dev",
+    },
+    "Start runs and send them messages": {
+        "start": "commands.runs:start",
+        "result": "commands.runs:result",
+        "signal": "commands.runs:signal",
+        "signal-all": "commands.bulk:signal_all",
+        "query": "commands.runs:query",
+        "update": "commands.calls:update",
+        "resolve": "commands.calls:resolve",
+        "reject": "commands.calls:reject",
+        "stream": "commands.calls:stream",
+        "debounce": "commands.debounce:debounce",
+    },
+    "Inspect runs": {
+        "list": "commands.search:list_runs",
+        "show": "commands.runs:show",
+        "events": "commands.cluster:events",
+        "versions": "commands.search:versions",
+        "export": "commands.export:export",
+        "import": "commands.import_runs:import_runs",
+    },
+    "Stop runs": {
+        "cancel": _CONTROL,
+        "terminate": _CONTROL,
+        "pause": _CONTROL,
+        "delete": _CONTROL,
+    },
+    "Repair runs": {
+        "retry-now": _CONTROL,
+        "resume": _CONTROL,
+        "fork": "commands.bulk:fork",
+        "retry": "commands.bulk:retry",
+        "redeliver": _CONTROL,
+        "skip": _CONTROL,
+        "discard": _CONTROL,
+        "bulk": "commands.bulk:bulk",
+    },
+    "Queues and schedules": {
+        "queues": "commands.queues:queues",
+        "schedules": "commands.schedules:schedules",
+    },
+    "Test before you deploy": {
+        "simulate": "commands.simulate:simulate",
+        "replay": "commands.replay:replay",
+        "check": "commands.check:check",
+    },
+    "Run a cluster": {
+        "node": "commands.node:node",
+        "worker": "commands.worker:worker",
+        "workers": "commands.cluster:workers",
+        "status": "commands.cluster:status",
+        "health": "commands.health:health",
+        "members": "commands.members:members",
+        "groups": "commands.groups:groups",
+        "level": "commands.level:level",
+    },
+    "Security and recovery": {
+        "cert": "commands.cert:cert",
+        "keys": "commands.keys:keys",
+        "backup": "commands.backup:backup",
+        "restore": "commands.restore:restore",
+    },
 }
-"""The module of each command. Commands that control a run are derived from their requests
-instead. Each command of either kind also has a line in ``SUMMARIES``.
+"""The headings of ``flowactor --help``, each with its commands and where they are defined.
+
+After adding a command, run ``python -m tests.cli.generate``.
 """
+COMMAND_PATHS: Final = {name: path for each in SECTIONS.values() for name, path in each.items()}
 
 EPILOG = """\b
 Exit codes:
@@ -174,22 +206,17 @@ class Commands(click.Group):
             gc.enable()
 
     def list_commands(self, _: click.Context) -> list[str]:
-        return sorted({*COMMAND_PATHS, *SUMMARIES})
+        return sorted(COMMAND_PATHS)
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the commands without importing them."""
-        listed = {
-            name: click.Command(name, help=SUMMARIES[name])
-            if name in SUMMARIES
-            else self.get_command(ctx, name)
-            for name in self.list_commands(ctx)
-        }
-        click.Group(commands={name: each for name, each in listed.items() if each}).format_commands(
-            ctx, formatter
-        )
+    def format_commands(self, _: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by task, without importing them."""
+        width = max(map(len, COMMAND_PATHS))
+        for heading, names in SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), SUMMARIES[name]) for name in names])
 
     def get_command(self, _: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in COMMAND_PATHS:
+        if not COMMAND_PATHS.get(cmd_name):
             control = _controls().get(cmd_name)
             if control is None:
                 return None

@@ -147,9 +147,11 @@ async def fork(
     new_id: str | None,
     version: int,
 ) -> Exit:
-    """Retry from the failed step, in a new run that keeps the earlier results.
+    """Retry a failed run from its failed step, as a new run.
 
-    If a saga has compensated, the new run starts before the first compensated step.
+    The new run keeps the results of the earlier steps. If a saga has compensated, it starts before
+    the first compensated step. If the run is still open, use retry-now to retry a step, or resume
+    if the run is paused or parked.
     """
     if where is not None:
         if new_id is not None or run_id:
@@ -169,5 +171,5 @@ retry: Final = click.Command(
     "retry",
     callback=fork.callback,
     params=fork.params,
-    help="Retry a failed run from its failed step. This is another name for fork.",
+    help="Another name for fork.",
 )

@@ -104,11 +104,11 @@ class TerminateRun(_Control):
 @record(737)
 @frozen
 class PauseRun(_Control):
-    """Hold a run where it is until it is resumed. Steps under way end; messages wait."""
+    """Pause a run until it is resumed. Steps in progress finish, and messages wait."""
 
     command = "pause"
     done = "paused"
-    otherwise = "paused already"
+    otherwise = "already paused"
     level = REPAIR
 
     reason: str
@@ -121,7 +121,11 @@ class PauseRun(_Control):
 @record(45)
 @frozen
 class ResumeRun(_Control):
-    """Continue a paused run, or a parked one after the cause has been fixed."""
+    """Continue a paused or parked run.
+
+    Fix the cause before you resume a parked run. If a step is waiting for its next attempt, use
+    retry-now instead. If the run has already failed, use fork.
+    """
 
     command = "resume"
     done = "resumed"
@@ -154,9 +158,10 @@ class ResumeRun(_Control):
 @record(48)
 @frozen
 class RetryRun(_Control):
-    """Retry the failed steps of a run now, without waiting for their back-off.
+    """Retry an open run's failed steps without waiting for the backoff.
 
-    If the start of the run is delayed, this ends the delay.
+    If the start of the run is delayed, this ends the delay. If the run has already failed, use
+    fork instead. If it is paused or parked, use resume.
     """
 
     command = "retry-now"
@@ -179,9 +184,11 @@ class RetryRun(_Control):
 @record(603)
 @frozen
 class SkipMessage(_Control):
-    """Give up the message in which a keyed actor waits or is parked. Its state stays as before.
+    """Skip the message that is blocking a keyed actor.
 
-    The caller of an update gets UpdateFailed, and the actor continues with the next message.
+    Use it when a handler is stuck waiting, or has parked the actor. The actor keeps the state that
+    it had before the message and continues with the next one, and the caller of an update gets
+    UpdateFailed. To try a parked message again instead, fix the cause and use resume.
     """
 
     command = "skip"
@@ -199,7 +206,11 @@ class SkipMessage(_Control):
 @record(913)
 @frozen
 class RedeliverMessages(_Control):
-    """Let a keyed actor handle its failed messages again, after the messages that are waiting."""
+    """Deliver a keyed actor's failed messages again.
+
+    Use it after fixing the cause of messages that have already failed. They are handled after the
+    messages that are waiting. If the actor is blocked by its current message, use skip instead.
+    """
 
     command = "redeliver"
     done = "redelivered"
@@ -229,7 +240,7 @@ class RedeliverMessages(_Control):
 @record(914)
 @frozen
 class DiscardMessages(_Control):
-    """Delete failed messages of a keyed actor permanently, without handling them."""
+    """Permanently delete a keyed actor's failed messages."""
 
     command = "discard"
     done = "discarded"
@@ -263,7 +274,7 @@ def _with_failed_message(
 @record(704)
 @frozen
 class DeleteRun(_Control):
-    """Delete a run that has ended, with its history and result. Its id can be used again."""
+    """Delete a finished run with its history and result. Its id can be used again."""
 
     command = "delete"
     done = "deleted"
