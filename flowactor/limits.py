@@ -200,6 +200,10 @@ FRAME_BYTES_TARGET: Final = 512 * 1024
 """A link adds no more messages to a frame beyond this size, so that heartbeats never wait long."""
 PAYLOAD_BYTES_MAX: Final = 4 * 1024 * 1024
 """One input, result, signal or variable value."""
+RECENT_ROWS_BYTES_MAX: Final = PAYLOAD_BYTES_MAX
+"""The encoded size of the query results that a process remembers. The rows themselves take about
+five times as much memory, most of which they share with the runs that use them.
+"""
 BLOB_BYTES_MAX: Final = 1024**3
 """One blob. A step that fails must transfer its blobs again from the beginning."""
 BLOB_GRACE_SECONDS: Final = 7 * 24 * 3600

@@ -174,7 +174,7 @@ def _are_referents_complete() -> bool:
     return {0.5, 1, 2, 3} <= {*gc.get_referents(vars(probe), {1: 2}, [3])}
 
 
-_CAN_FIND_TREES: Final = _are_referents_complete()
+CAN_FIND_TREES: Final = _are_referents_complete()
 
 
 def is_tree(value: Any) -> bool:
@@ -202,7 +202,7 @@ def tree_test(hint: Any) -> Callable[[Any], bool] | None:
     """A function that tells whether a value is a plain tree and matches the bare ``hint``. None if
     the hint demands more than a look at the top of the tree can confirm.
     """
-    if not _CAN_FIND_TREES:
+    if not CAN_FIND_TREES:
         return None
     if is_any(hint):
         return is_tree

@@ -36,6 +36,7 @@ from flowactor.codec.changes.reader import (
     read_undescribed,
     stored_arguments,
 )
+from flowactor.codec.generated import recent_rows
 from flowactor.codec.generated.readers import reader_of
 from flowactor.codec.generated.writers import head, writer_of
 from flowactor.codec.json.numbers import parse_number
@@ -217,6 +218,9 @@ def decode_payload(
     if is_from_caller:
         check_collections(data, where)
     data, tail = split_description(data)
+    if len(data) >= recent_rows.BYTES_MIN and not is_from_caller and not tail:
+        for placed in _known_tables(data, (hint,), in_array=False):
+            return _read_table(placed.table, hint, "$", where)
     plain = _read(data, where)
     kind = type(plain)
     if kind in _FLAT and (hint is kind or hint is None or hint is Any) and not tail:
@@ -375,6 +379,14 @@ def decode_arguments(
     if data[:1] == _TAG:
         context_of(data)  # whoever reads the context later can rely on this check
         data, tail = split_description(without_context(data))
+    is_large = len(data) >= recent_rows.BYTES_MIN
+    if is_large and not strict and (tables := _known_tables(data, [*hints.values()])):
+        rest, named = recent_rows.without_tables(data, tables), [*hints.items()]
+        values = [*decode_arguments(_with_tail(rest, tail), hints, required, where)]
+        for number, _, table in tables:
+            name, hint = named[number]
+            values[number] = _read_table(table, hint, f"$.{name}", where)
+        return tuple(values)
     plain = _read(data, where)
     if not tail and type(plain) is list and _are_flat(plain, hints):
         return tuple(plain)
@@ -389,6 +401,23 @@ def decode_arguments(
         return _arguments(plain, hints, required, where, strict=strict, short=short)
     except InvalidInput as error:
         raise _unreadable(error, "cbor" * strict) from error.__cause__
+
+
+def _known_tables(
+    data: bytes, hints: Sequence[Any], *, in_array: bool = True
+) -> list[recent_rows.Placed]:
+    """The tables in ``data`` that this process has just written, with the same hints."""
+    return [
+        each
+        for each in recent_rows.take(data)
+        if bool(each.start) == in_array
+        and each.argument < len(hints)
+        and each.table.write is writer_of(hints[each.argument] or Any, True)
+    ]
+
+
+def _read_table(table: recent_rows.Table, hint: Any, root: str, where: str) -> Any:
+    return table.read(lambda data: _decode_value(_read(data, where), hint or Any, root, where, ""))
 
 
 def with_description(data: bytes, hint: Any) -> bytes:
@@ -567,10 +596,15 @@ def _write_quickly(
     compact = compact and level >= COMPACT_VALUES and not CALL.is_request
     if level < DESCRIBED_VALUES:
         CALL.level = level
+    tables: list[recent_rows.Placed] = []
     try:
-        for value, hint in values:
+        for number, (value, hint) in enumerate(values):
             if value is LEFT_OUT and before:
                 out += _LEFT_OUT_BYTES
+            elif type(value) is list and compact and _may_be_table(value, hint):
+                start, write, lowest = len(out), writer_of(hint, compact), _lowest(level)
+                if table := recent_rows.write_rows(value, hint, write, lowest, out, depth):
+                    tables.append(recent_rows.Placed(number, start, table))
             else:
                 writer_of(hint, compact)(value, out, depth)
     except WorkflowMisuse:  # a call that was not awaited reports itself only once
@@ -579,7 +613,21 @@ def _write_quickly(
         return None
     finally:
         CALL.level = outer
-    return bytes(out) if len(out) <= PAYLOAD_BYTES_MAX else None
+    if len(out) > PAYLOAD_BYTES_MAX:
+        return None
+    data = bytes(out)
+    if tables:
+        recent_rows.expect(data, tables)
+    return data
+
+
+def _lowest(level: int) -> int:
+    return min(level, CALL.level, level_in_effect(level))
+
+
+def _may_be_table(value: list[Any], hint: Any) -> bool:
+    """A hint with a description has classes, which may have changed since a value was stored."""
+    return len(value) >= recent_rows.ROWS_MIN and not description_of(hint).tail
 
 
 def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> Any:

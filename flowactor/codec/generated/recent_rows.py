@@ -1,0 +1,163 @@
+"""Remembers recently encoded query results, so that passing them to several steps is cheap.
+
+A *table* is a list of dicts or tuples whose cells are immutable. Encoding and decoding it costs
+seven times as much as copying its rows, and a copy isolates it from mutation just as well. Both
+shortcuts give exactly the result of the codec, so a replay that misses them is no different:
+
+- Encoding reuses the earlier bytes if the rows still hold the very same keys and cells.
+- Decoding returns new rows with the cells of an earlier decode.
+
+``marshal`` would cover nested values too, but its fast format preserves shared references, which
+decoding does not, and it writes any buffer as ``bytes``.
+"""
+
+import gc
+from collections.abc import Callable, Sequence
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from itertools import chain
+from operator import is_
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from flowactor.codec.generated.common import ATOMS, CAN_FIND_TREES, Function, tree_test
+from flowactor.codec.payloads.context import CALL
+from flowactor.codec.payloads.types import bare
+from flowactor.limits import RECENT_ROWS_BYTES_MAX
+
+ROWS_MIN: Final = 32
+"""Shorter lists are encoded and decoded each time."""
+BYTES_MIN: Final = 2048
+"""So are smaller tables."""
+
+_IMMUTABLE: Final = ATOMS | {Decimal, UUID, date, datetime, time, timedelta}
+_KEPT_MAX: Final = 64
+_NANS: Final = (b"\xf9\x7e\x00", b"NaN")
+"""A NaN is equal only to itself, so code could tell a shared one from a decoded one."""
+_EMPTY_LIST: Final = b"\x80"
+
+
+def _cells(rows: Any) -> list[Any] | None:
+    """The cells of a list of dicts or tuples. They include the keys that are not plain strings."""
+    if type(rows) is list and {*map(type, rows)} in ({dict}, {tuple}):
+        return gc.get_referents(*rows)
+    return None
+
+
+def _copy(rows: list[Any]) -> list[Any]:
+    return [*map(dict.copy, rows)] if type(rows[0]) is dict else [*rows]
+
+
+class Table:
+    """The bytes of one table, and enough of its rows to recognize and to copy them.
+
+    Attributes:
+        write: the writer that produced ``data``, which stands for its type hint.
+        level: the level at which it did.
+    """
+
+    def __init__(
+        self, rows: list[Any], cells: list[Any], write: Function, level: int, data: bytes
+    ) -> None:
+        self.write: Final = write
+        self.level: Final = level
+        self.data: Final = data
+        self._decoded: list[Any] | None = None
+        self._cells: Final = cells
+        self._layout: Final = _layout(rows)
+
+    def is_table_of(self, rows: list[Any], cells: list[Any]) -> bool:
+        """True if nothing in ``rows`` has changed. Equality would confuse 1, 1.0 and True."""
+        is_same = len(cells) == len(self._cells) and all(map(is_, cells, self._cells))
+        return is_same and _layout(rows) == self._layout
+
+    def keep(self, decoded: list[Any]) -> None:
+        """Keep a copy of the decoded rows."""
+        self._decoded = _copy(decoded)
+
+    def read(self, decode: Callable[[bytes], Any]) -> Any:
+        """Return rows that nobody else has. Their receiver may well pass them on."""
+        if self._decoded is not None:
+            _remember(rows := _copy(self._decoded), self)
+            return rows
+        rows = decode(self.data)
+        if (cells := _cells(rows)) is not None and _IMMUTABLE.issuperset(map(type, cells)):
+            self.keep(rows)
+        return rows
+
+
+def _layout(rows: list[Any]) -> tuple[type, list[int], list[Any]]:
+    kind = type(rows[0])
+    return kind, [*map(len, rows)], [*chain.from_iterable(rows)] if kind is dict else []
+
+
+class Placed(NamedTuple):
+    """A table in a payload: the number of the argument, and the offset of its bytes."""
+
+    argument: int
+    start: int
+    table: Table
+
+
+# Several threads use these without a lock. A race loses an entry, which only costs time.
+_BY_LIST: Final[dict[int, Table]] = {}
+"""By the ``id`` of a list that had these rows. That is only a hint, as ids are reused."""
+_BY_PAYLOAD: Final[dict[bytes, Sequence[Placed]]] = {}
+"""The tables in payloads that have been encoded, but not yet decoded."""
+
+
+def write_rows(
+    rows: list[Any], hint: Any, write: Function, level: int, out: bytearray, depth: int
+) -> Table | None:
+    """Append the bytes of a list, as ``write`` does. Return its table, if it is one."""
+    cells, table = _cells(rows) if CAN_FIND_TREES else None, _BY_LIST.get(id(rows))
+    is_known = table is not None and table.write is write and table.level == level
+    if cells and table and is_known and table.is_table_of(rows, cells):
+        out += table.data
+        return table
+    start = len(out)
+    write(rows, out, depth)
+    if not cells or CALL.named or not (kinds := {*map(type, cells)}) <= _IMMUTABLE:
+        return None
+    data = bytes(out[start:])
+    if len(data) < BYTES_MIN or any(nan in data for nan in _NANS):
+        return None
+    table = Table(rows, cells, write, level, data)
+    if kinds <= ATOMS and type(rows[0]) is dict and tree_test(bare(hint)):
+        table.keep(rows)  # decoding would change nothing
+    _remember(rows, table)
+    return table
+
+
+def _remember(rows: list[Any], table: Table) -> None:
+    _BY_LIST.pop(id(rows), None)
+    _BY_LIST[id(rows)] = table
+    tables: set[Table] = set()
+    size = 0
+    for count, (key, each) in enumerate(reversed(_BY_LIST.copy().items())):
+        size += 0 if each in tables else len(each.data)
+        tables.add(each)
+        if size > RECENT_ROWS_BYTES_MAX or count >= _KEPT_MAX:
+            _BY_LIST.pop(key, None)
+
+
+def expect(payload: bytes, tables: Sequence[Placed]) -> None:
+    """Remember the tables in a payload, because this process will probably decode it soon."""
+    _BY_PAYLOAD[payload] = tables
+    size = 0
+    for count, key in enumerate(reversed(_BY_PAYLOAD.copy())):
+        size += len(key)
+        if size > RECENT_ROWS_BYTES_MAX or count >= _KEPT_MAX:
+            _BY_PAYLOAD.pop(key, None)
+
+
+def take(payload: bytes) -> Sequence[Placed]:
+    """Return the tables of a payload that this process has just encoded, and forget them."""
+    return _BY_PAYLOAD.pop(payload, ()) if _BY_PAYLOAD else ()
+
+
+def without_tables(payload: bytes, tables: Sequence[Placed]) -> bytes:
+    """Return the payload with an empty list in the place of each table."""
+    for _, start, table in reversed(tables):
+        payload = payload[:start] + _EMPTY_LIST + payload[start + len(table.data) :]
+    return payload
