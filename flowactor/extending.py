@@ -9,6 +9,7 @@ from flowactor.client.messages import Message, send_message
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.errors import InvalidInput
+from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.machine.level import CHECKPOINT_POSITIONS
 from flowactor.protocol import outboxes
 from flowactor.workflow.starting.calls import Call
@@ -78,11 +79,12 @@ def repeatable(call: Call, key: str) -> Call:
 
 async def deliver(client: "Client", message: Message, key: str) -> None:
     """Send a message. For 24 hours, a signal with the same ``key`` is not delivered again.
+    Never use a key for another message.
 
     Raises:
         FlowactorError: as for the method of the client that sends such a message.
     """
-    await send_message(client._sender, message, key)  # noqa: SLF001  # part of the client
+    await send_message(client._sender, message, UNIQUE_ID_PREFIX + key)  # noqa: SLF001
 
 
 async def lineage(client: "Client") -> tuple[str, str, tuple[float, ...]]:

@@ -25,6 +25,12 @@ StepKey = tuple[tuple[int, ...], str, int]
 TimerKey = StepKey
 
 
+UNIQUE_ID_PREFIX: Final = "flowactor."
+"""Begins the message ids that flowactor generates. They are never reused, so the cluster does not
+count their uses.
+"""
+
+
 def describe_key(key: StepKey) -> str:
     """Format a step or timer key for people: ``charge_card``, ``charge_card#2``,
     ``0.1/charge_card``.

@@ -393,6 +393,10 @@ ACTOR_ANSWER_SECONDS: Final = 86_400
 """How long a keyed actor remembers the id and the answer of an update, at least."""
 SIGNAL_ID_SECONDS: Final = 86_400
 """How long the id of a signal is remembered, as for the updates of an actor. A rule of level 6."""
+ID_USES_SECONDS: Final = 35 * 86_400
+"""How long after that the uses of an id are still counted, so that a message with a reused id gets
+new idempotency keys. It exceeds a month, the longest that payment providers keep keys. Level 7.
+"""
 SIGNAL_IDS_SWEPT: Final = 16
 """How many expired signal ids a log entry deletes beyond the number that it added. A low number
 keeps entries fast after a burst. A rule of level 6.

@@ -120,6 +120,8 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
         output.text(f"fork of   {origin.workflow_id}, run {origin.run_id}")
     if view.repair.replaced_by:
         output.text(f"replaced  by run {view.repair.replaced_by}")
+    if view.fork_id:
+        output.text(f"{sequel(view):<9} by {view.fork_id}, run {view.fork_run_id}")
     if view.family.parent:
         output.text(f"parent    {view.family.parent}")
     if view.replay_total:

@@ -6,7 +6,7 @@ restored cluster gives these numbers to other calls. An *identity* is made witho
 
     of a run      its run id; for a child, the identity of its start, its workflow id and its input
     of an actor   the origin of the cluster and its workflow id
-    of a message  its id; or its ``cause``, which is the identity of the call that sent it
+    of a message  its id, with a count if the id is reused; or the identity of the call that sent it
     of a call     the identity of its run, the message that it serves, and its place in that task
 
 Most calls are made by the main task of a run that a client has started. Their run id and key
@@ -44,6 +44,11 @@ def identity_of_call(run_id: str, key: StepKey, recorded: bytes) -> bytes:
 def new_cause(run: RunState, now_ns: int) -> bytes:
     """Return a cause that no other message to this run has, even in a restored cluster."""
     return encode_plain((now_ns, run.position, run.inbox_last))
+
+
+def reuse_cause(message_id: str, uses: int) -> bytes:
+    """Return the cause of a message that reuses an expired id. An id's first use needs none."""
+    return digest_of(message_id, uses) if uses > 1 else b""
 
 
 def key_prefix(run_id: str, step: StepKey, recorded: bytes, arguments: bytes) -> str:

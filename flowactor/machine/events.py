@@ -91,8 +91,8 @@ class TimerFired:
 @record(14)
 @frozen
 class SignalReceived:
-    """``arguments`` is the payload of the handler's argument tuple. A signal has either the ``id``
-    that its sender gave it, or a ``cause`` (see ``call_identities``).
+    """``arguments`` is the payload of the handler's argument tuple. A signal has the ``id``
+    that its sender gave it, or a ``cause`` (see ``call_identities``), or both if the id is reused.
     """
 
     name: str
@@ -106,7 +106,7 @@ class SignalReceived:
 @frozen
 class UpdateReceived:
     """``arguments`` is the payload of the handler's argument tuple. An update has a ``cause`` if a
-    run has sent it without giving it an id.
+    run has sent it without giving it an id, or if its id is reused.
     """
 
     id: str

@@ -322,6 +322,8 @@ class LiveState:
         self.drop_waits(run)
         self.updates.close(run)
         self.queued.left(run)
+        if report := self.lineage.report_of(run, self._level.number):
+            self.outbox.send(run, report)
         queue = self.queue_to_index(run)
         self.records.close(run.run_id)
         self.retention.closed(run, self.clock_ns, queue)

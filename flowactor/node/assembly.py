@@ -423,6 +423,7 @@ class Assembly:
                 nodes=lambda: (membership.identity.addresses, membership.identity.disks),
                 connected=links.connected,
                 groups=groups,
+                housekeeping=self._app.housekeeping_types,
             ),
             inspector=open_inspector(
                 self.node_id,

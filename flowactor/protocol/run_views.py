@@ -56,6 +56,7 @@ class RunView:
         fork_status: the status of the fork that has taken over the workflow id of a run that did
             not complete. If that fork was forked in turn, it is the status of the latest fork.
             It is empty if there is no such fork.
+        fork_id, fork_run_id: set if ``fork_status`` is that of a fork with another workflow id.
     """
 
     workflow_id: str
@@ -83,6 +84,8 @@ class RunView:
     replay_total: int = since(4, default=0)
     failed_messages: int = since(6, default=0)
     fork_status: str = since(FORK_STATUSES, default="")
+    fork_id: str = since(FORK_STATUSES, default="")
+    fork_run_id: str = since(FORK_STATUSES, default="")
 
     @property
     def attributes(self) -> dict[str, Attribute]:

@@ -56,8 +56,8 @@ class GroupView:
         role: the role of this replica.
         voters: may include a change that is not committed yet.
         lags: how many entries each follower is behind. Only the leader knows.
-        runs: the number of open runs.
-        owned: how many of them each node owns, if any.
+        runs: the number of open runs, without flowactor's own housekeeping.
+        owned: how many open runs each node owns, if any. Housekeeping counts here.
         by_leader: whether the view comes from the leader.
         undelivered, waited_ms: the messages that its runs have sent and that have no answer, and
             how long the oldest has waited.

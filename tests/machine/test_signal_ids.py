@@ -2,8 +2,8 @@
 
 import pytest
 
-from flowactor.identity import slot_of
-from flowactor.limits import LEVEL, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
+from flowactor.identity import UNIQUE_ID_PREFIX, slot_of
+from flowactor.limits import ID_USES_SECONDS, LEVEL, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
 from flowactor.machine import TABLES
 from flowactor.machine.commands import CompleteRun, ContinueAsNew, Send
 from flowactor.machine.entries import ClientOperation
@@ -27,7 +27,7 @@ def group(group):
 
 
 def signal(signal_id, name="paid", to="w", start=None):
-    return SignalRun(to, "", name, b"", start, id=signal_id)
+    return SignalRun(to, "", name, b"", start, id=signal_id and UNIQUE_ID_PREFIX + signal_id)
 
 
 def start(run_id, **options):
@@ -118,6 +118,21 @@ def test_ids_expire_and_their_rows_are_deleted_in_batches(group):
     assert delivered(group) == 6 * SIGNAL_IDS_SWEPT
     for _ in range(3):
         group.apply(at=2 * SIGNAL_ID_SECONDS)
+    assert stored(group) == [0, 0]
+
+
+def test_the_uses_of_a_chosen_id_are_counted_for_longer(group):
+    """Each reuse has a cause of its own. The row goes once the id is no longer used."""
+    group.start()
+    for day in range(3):
+        group.apply(at=day * SIGNAL_ID_SECONDS)
+        group.apply(OpenSession("s"))
+        assert group.ask(SignalRun("w", "", "paid", b"", id="daily")) == Done()
+    causes = [x.cause for x in group.run("w").inbox.values() if isinstance(x, SignalReceived)]
+    assert (causes[0], len(set(causes))) == (b"", 3)
+    group.apply(at=3 * SIGNAL_ID_SECONDS + ID_USES_SECONDS - 1)
+    assert stored(group) == [1, 1]
+    group.apply(at=3 * SIGNAL_ID_SECONDS + ID_USES_SECONDS)
     assert stored(group) == [0, 0]
 
 

@@ -145,7 +145,7 @@ def _show(
         output.table("", run_tables.FAILING_COLUMNS, rows)
     else:
         optional = {
-            "successor": [run.repair.replaced_by for run in runs],
+            "successor": [run.fork_id or run.repair.replaced_by for run in runs],
             "attributes": [
                 describe_attributes(x.filing.attributes) if x.filing else "" for x in runs
             ],

@@ -12,6 +12,7 @@ from flowactor.client.connection.request_sender import RequestSender, ValidatorR
 from flowactor.client.streams import POLL_SECONDS
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import DeadlineExceeded, InvalidInput, WorldError
+from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.requests import UpdateRun
 from flowactor.ports import Entropy
@@ -27,7 +28,7 @@ def update_id(given: object, entropy: Entropy) -> str:
         InvalidInput: it is not a text, or empty.
     """
     if given is None:
-        return entropy.token_hex(12)
+        return UNIQUE_ID_PREFIX + entropy.token_hex(12)
     if not isinstance(given, str) or not given:
         raise InvalidInput(f"the id of an update is a text that is not empty, not {given!r:.80}")
     return given

@@ -93,6 +93,8 @@ def run(view: RunView) -> Json:
         document["replaced_by"] = view.repair.replaced_by
     if view.fork_status:
         document["fork_status"] = view.fork_status
+    if view.fork_id:
+        document |= {"fork_id": view.fork_id, "fork_run_id": view.fork_run_id}
     if view.filing is None:
         return document
     attributes = {
@@ -129,7 +131,7 @@ def run_in_full(
 
 
 def sequel(view: RunView) -> str:
-    """One word for what has become of a run whose workflow id another run has taken over."""
+    """One word for what has become of a run that was forked or replaced."""
     if not view.fork_status:
         return "replaced" if view.repair.replaced_by else ""
     return "repaired" if view.fork_status == RunStatus.COMPLETED.value else "retried"

@@ -14,8 +14,9 @@ from flowactor.cluster.api.replica_reports import (
 )
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.cluster.group.findings import findings_of, outboxes_of
-from flowactor.identity import ClusterId, GroupId, NodeId, describe_version
+from flowactor.identity import BUILT_IN_TYPES, ClusterId, GroupId, NodeId, describe_version
 from flowactor.machine import Machine
+from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RegisteredNode
 from flowactor.placement import MANAGEMENT_GROUP, GroupRecord, Pin, SlotMove, Topology
 from flowactor.placement.level_hold import is_level_held, supported_level
@@ -39,6 +40,7 @@ class ClusterStatus:
         nodes: returns the addresses and the data directories of all known nodes.
         connected: returns whether there is a connection to a node.
         groups: returns the groups with a replica here, by id.
+        housekeeping: the workflow types that do not count as open runs, besides the built-in ones.
     """
 
     def __init__(
@@ -50,7 +52,9 @@ class ClusterStatus:
         nodes: Callable[[], tuple[Mapping[NodeId, str], Mapping[NodeId, str]]],
         connected: Callable[[NodeId], bool],
         groups: Callable[[], Mapping[GroupId, GroupActor[Any]]],
+        housekeeping: Collection[str],
     ) -> None:
+        self._hidden: Final = frozenset({*housekeeping, *BUILT_IN_TYPES})
         self._cluster: Final = cluster
         self._node: Final = node
         self._version: Final = version
@@ -67,7 +71,7 @@ class ClusterStatus:
                 workflows.setdefault(node, set()).update(state.workflows)
         return ReplicasView(
             self._node,
-            tuple(map(_group_view, groups)),
+            tuple(_group_view(group, self._hidden) for group in groups),
             tuple((node, tuple(sorted(known))) for node, known in sorted(workflows.items())),
         )
 
@@ -162,7 +166,14 @@ def _with_topology(view: NodeView, topology: Topology, roles: Mapping[NodeId, st
     )
 
 
-def _group_view(group: GroupActor[Any]) -> GroupView:
+def _open_runs(machine: Machine, hidden: Collection[str]) -> int:
+    """Count the open runs that a list would show. Parked housekeeping needs attention."""
+    others = [run for run in machine.runs.values() if run.workflow_type in hidden]
+    parked = sum(run.status is RunStatus.PARKED for run in others)
+    return len(machine.runs) - len(others) + parked
+
+
+def _group_view(group: GroupActor[Any], hidden: Collection[str]) -> GroupView:
     status = group.progress()
     outbox = group.machine.outbox if isinstance(group.machine, Machine) else None
     return GroupView(
@@ -178,7 +189,7 @@ def _group_view(group: GroupActor[Any]) -> GroupView:
             (peer, max(0, status.last_index - known.match_index)) for peer, known in status.peers
         ),
         tuple(sorted(status.configuration.learners)),
-        len(group.machine.runs) if isinstance(group.machine, Machine) else 0,
+        _open_runs(group.machine, hidden) if isinstance(group.machine, Machine) else 0,
         tuple((node, state.owned) for node, state in _members_of(group) if state.owned),
         by_leader=status.role is Role.LEADER,
         undelivered=outbox.unanswered if outbox else 0,

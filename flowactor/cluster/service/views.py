@@ -277,7 +277,15 @@ def with_successor(machine: Machine, view: RunView) -> RunView:
         if fork.status is RunStatus.COMPLETED:
             break
         successor = lineage.successor_of(workflow_id, latest)
-    return evolve(view, repair=evolve(view.repair, replaced_by=replaced_by), fork_status=status)
+    view = evolve(view, repair=evolve(view.repair, replaced_by=replaced_by), fork_status=status)
+    noted = lineage.noted_fork(view.run_id)
+    if noted is None or status == RunStatus.COMPLETED.value:
+        return view
+    if status and noted.status is not RunStatus.COMPLETED:
+        return view
+    return evolve(
+        view, fork_status=noted.status.value, fork_id=noted.workflow_id, fork_run_id=noted.run_id
+    )
 
 
 def details_of(machine: Machine, run: RunSummary) -> RunDetails | None:

@@ -9,12 +9,21 @@ from flowactor.codec.records import decode
 from flowactor.identity import RunId, StepKey, slot_of
 from flowactor.machine.commands import Send
 from flowactor.machine.forks.plan import ForkedFrom
-from flowactor.machine.messages.kinds import Address, Rerun, StartChild, id_of_message
+from flowactor.machine.messages.kinds import (
+    Address,
+    Rerun,
+    StartChild,
+    TellOrigin,
+    Wanted,
+    id_of_message,
+)
 from flowactor.machine.messages.relations import Relations
+from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords, StoredTable
 from flowactor.machine.rows.schema import RUN_ID, SLOT, declare_table
 from flowactor.machine.start_policy import IfTaken
+from flowactor.machine.state import RunState
 
 PAST_RUNS: Final = declare_table(
     "past_runs", (SLOT, RUN_ID), (("workflow_id", "TEXT"), ("successor", "TEXT")), order=11
@@ -65,10 +74,20 @@ class ResumedStep:
     first_run: RunId
 
 
+@record(1761)
+@frozen
+class NotedFork:
+    """A fork with another workflow id, as its origin knows it. Since level 7."""
+
+    workflow_id: str
+    run_id: RunId
+    status: RunStatus
+
+
 OPEN_FORKS: Final = ResidentTable[ForkedFrom | Rerun]("open_forks", order=30)
-ORIGINS: Final = StoredTable[ForkedFrom | NamedChild | Rerun | KeptStarts | Starter | ResumedStep](
-    "origins", order=43
-)
+ORIGINS: Final = StoredTable[
+    ForkedFrom | NamedChild | Rerun | KeptStarts | Starter | ResumedStep | NotedFork
+]("origins", order=43)
 
 
 class Lineage:
@@ -101,6 +120,30 @@ class Lineage:
     def origin_of(self, run_id: RunId) -> ForkedFrom | None:
         """The origin of an open or closed run, if it is a fork."""
         return self._origins.get_as(ForkedFrom, run_id)
+
+    def report_of(self, run: RunState, level: int) -> Send | None:
+        """The message that tells a fork's status to its origin, if that has another workflow id."""
+        if not self.is_open_fork(run.run_id) or level < TellOrigin.level:
+            return None
+        origin = self.origin_of(run.run_id)
+        if origin is None or origin.workflow_id == run.workflow_id:
+            return None
+        message = TellOrigin(RunStatus.RUNNING if run.status.is_open else run.status)
+        key = ((), f"fork {message.status.value}", 0)
+        return Send(key, origin.workflow_id, origin.run_id, message, Wanted.NONE)
+
+    def note_fork(self, origin: RunId, fork: NotedFork) -> None:
+        """Of several forks, the origin keeps the first that completed, or else the latest."""
+        known = self.noted_fork(origin)
+        is_news = fork.status in (RunStatus.RUNNING, RunStatus.COMPLETED)
+        if known is None or (
+            known.status is not RunStatus.COMPLETED and (is_news or known.run_id == fork.run_id)
+        ):
+            self._origins.put(origin, "fork", fork)
+
+    def noted_fork(self, origin: RunId) -> NotedFork | None:
+        """See ``note_fork``."""
+        return self._origins.get_as(NotedFork, origin, "fork")
 
     def descends_from(self, run_id: RunId, ancestor: RunId) -> bool:
         """True if the run is ``ancestor`` itself, or was forked from it, directly or indirectly."""

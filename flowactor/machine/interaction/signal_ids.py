@@ -5,7 +5,9 @@ An id is stored under its workflow id and hash slot, not among the rows of a run
 memory. They expire after ``SIGNAL_ID_SECONDS``, and later log entries delete their rows, so an idle
 group is not woken for that.
 
-Since level 7, the idempotency keys of starts are stored in the same way.
+Since level 7, the idempotency keys of starts are stored in the same way. The uses of the id of a
+signal or an update are counted for ``ID_USES_SECONDS`` longer, because a message that reuses an
+expired id is another message (see ``call_identities``).
 """
 
 from hashlib import blake2b
@@ -16,9 +18,10 @@ from attrs import frozen
 from flowactor.codec import records
 from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since
-from flowactor.identity import RunId, Slot, slot_of
-from flowactor.limits import NANOSECONDS, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
+from flowactor.identity import ACTOR_VERSION, UNIQUE_ID_PREFIX, RunId, Slot, slot_of
+from flowactor.limits import ID_USES_SECONDS, NANOSECONDS, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
 from flowactor.machine.actors.reminders import Reminders
+from flowactor.machine.call_identities import STABLE_KEYS
 from flowactor.machine.fingerprints import FINGERPRINTS
 from flowactor.machine.history import Journal
 from flowactor.machine.migration.slots import Slots
@@ -35,17 +38,21 @@ SIGNAL_ID_EXPIRIES: Final = declare_table(
 )
 _START: Final = "start"
 """Keeps the key of a start apart from a signal id with the same text."""
+_UPDATE: Final = "update"
 
 
 @record(1020)
 @frozen
 class AcceptedSignal:
-    """The run that accepted a signal with an id, the signal's name, and when the id expires."""
+    """The run that accepted a signal with an id, the signal's name, and when the id expires.
+    ``uses`` is how many messages have had this id, or 0 if they are not counted.
+    """
 
     run_id: RunId
     name: str
     expires_ns: int
     fingerprint: NotPayload = since(FINGERPRINTS, default=b"")  # noqa: RUF009
+    uses: int = since(STABLE_KEYS, default=0)
 
 
 @record(1551)
@@ -83,11 +90,32 @@ class SignalIds:
         return found if isinstance(found, AcceptedStart) and now_ns < found.expires_ns else None
 
     def add(
-        self, run: RunState, signal_id: str, name: str, now_ns: int, fingerprint: bytes = b""
+        self, run: RunState, signal_id: str, name: str, now_ns: int, fingerprint: bytes, uses: int
     ) -> None:
         """Remember that a run has accepted a signal. This replaces an earlier use of the id."""
-        accepted = AcceptedSignal(run.run_id, name, _expiry(max(now_ns, run.floor_ns)), fingerprint)
+        expires_ns = _expiry(max(now_ns, run.floor_ns))
+        accepted = AcceptedSignal(run.run_id, name, expires_ns, fingerprint, uses)
         self._put(run.workflow_id, _key(run.workflow_id, signal_id), accepted)
+
+    def add_update(self, run: RunState, update_id: str, now_ns: int, level: int) -> int:
+        """Count a use of an update's id, and return its number as ``next_use`` does."""
+        if uses := self.next_use(run, update_id, level, _UPDATE):
+            accepted = AcceptedSignal(run.run_id, "", _expiry(now_ns), uses=uses)
+            self._put(run.workflow_id, _key(run.workflow_id, update_id, _UPDATE), accepted)
+        return uses
+
+    def next_use(self, run: RunState, message_id: str, level: int, *kind: str) -> int:
+        """The number of the next message with this id, from 1; 0 if its uses are not counted.
+
+        Each run has its own identity and its own count, but a deleted actor keeps both.
+        """
+        if level < STABLE_KEYS or message_id.startswith(UNIQUE_ID_PREFIX):
+            return 0
+        earlier = self._read(_key(run.workflow_id, message_id, *kind))
+        if not isinstance(earlier, AcceptedSignal):
+            return 1
+        is_same = run.version == ACTOR_VERSION or earlier.run_id == run.run_id
+        return earlier.uses + 1 if is_same else 1
 
     def add_start(self, started: Started, key: str, now_ns: int, fingerprint: bytes) -> None:
         """Remember the reply to a start with an idempotency key."""
@@ -100,9 +128,9 @@ class SignalIds:
         slot, digest = key
         owner = RunId(workflow_id)  # this index has workflow ids where others have run ids
         if earlier := self._read(key):
-            self._expiries.discard(slot, earlier.expires_ns, owner, digest)
+            self._expiries.discard(slot, _deleted_ns(earlier), owner, digest)
         self._rows.put(SIGNAL_IDS.name, key, (records.encode(accepted),))
-        self._expiries.add(slot, accepted.expires_ns, owner, digest)
+        self._expiries.add(slot, _deleted_ns(accepted), owner, digest)
         self._added += 1
 
     def sweep(self, now_ns: int) -> None:
@@ -118,6 +146,12 @@ class SignalIds:
     def _read(self, key: tuple[Slot, bytes]) -> AcceptedSignal | AcceptedStart | None:
         values = self._rows.get(SIGNAL_IDS.name, key)
         return None if values is None else records.decode(values[0])
+
+
+def _deleted_ns(accepted: AcceptedSignal | AcceptedStart) -> int:
+    if isinstance(accepted, AcceptedSignal) and accepted.uses:
+        return min(accepted.expires_ns + ID_USES_SECONDS * NANOSECONDS, INTEGER_MAX)
+    return accepted.expires_ns
 
 
 def _expiry(now_ns: int) -> int:

@@ -14,6 +14,7 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.events import Outcome
+from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Filing
 from flowactor.machine.start_policy import IfTaken, QueuePlace
 
@@ -197,8 +198,19 @@ class Postpone:
         return 6 if self.digest else 4
 
 
+@record(1760)
+@frozen
+class TellOrigin:
+    """Tell a run the status of its fork, which has another id. Only the machine sends this."""
+
+    level = 7
+
+    status: RunStatus
+
+
 Message = (
     TellQueue
+    | TellOrigin
     | Admit
     | Postpone
     | StartChild
@@ -245,6 +257,8 @@ def describe_message(message: Message) -> str:
             return "terminate"
         case TellQueue():
             return f"queue {message.what}"
+        case TellOrigin():
+            return f"fork {message.status.value}"
         case Admit():
             return "admit"
         case Postpone():

@@ -9,6 +9,7 @@ from flowactor.codec import records
 from flowactor.machine import holds
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
+from flowactor.machine.forks.lineage import NotedFork
 from flowactor.machine.input_digests import input_digest
 from flowactor.machine.level import REPEATABLE_SIGNALS
 from flowactor.machine.messages.kinds import (
@@ -22,6 +23,7 @@ from flowactor.machine.messages.kinds import (
     SendTerminate,
     SendUpdate,
     StartChild,
+    TellOrigin,
     TellQueue,
     id_of_message,
 )
@@ -69,6 +71,8 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
             return TerminateRun(send.target, send.run_id, reason).apply(state)
         case TellQueue():
             return state.declarations.note(send.target, sender, message)
+        case TellOrigin():
+            return _note_fork(state, sender, send, message)
         case Admit() | Postpone():
             run = state.open_run(send.target, send.run_id)
             if isinstance(run, Rejected):
@@ -94,6 +98,15 @@ def _reply(state: MachineState, sender: Address, send: Send, reply: SendReply) -
     )
     state.live.awaited.remove(run.run_id, send.key)
     state.live.enqueue(run, event)
+    return Done()
+
+
+def _note_fork(state: MachineState, fork: Address, send: Send, message: TellOrigin) -> Reply:
+    if state.live.level < message.level:  # the fork's group was upgraded first
+        return Rejected("Overloaded", f"the group of {send.target!r} is being upgraded")
+    if origin := state.live.find(send.target, send.run_id):
+        noted = NotedFork(fork.workflow_id, fork.run_id, message.status)
+        state.live.lineage.note_fork(origin.run_id, noted)
     return Done()
 
 

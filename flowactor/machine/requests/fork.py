@@ -97,6 +97,8 @@ class ForkRun:
         if isinstance(run, Rejected):
             return run
         live.lineage.forked(run.run_id, plan.origin)
+        if report := live.lineage.report_of(run, live.level):
+            live.outbox.send(run, report)
         if live.level >= FAITHFUL_FORKS:
             _note_rerun(live, run, plan, takes_over=current is not None)
             _inherit_answers(live, run, plan)

@@ -7,7 +7,7 @@ from attrs import frozen
 from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.limits import ENDS_REFUSED_MAX, INBOX_ITEMS_MAX
-from flowactor.machine.call_identities import STABLE_KEYS, new_cause
+from flowactor.machine.call_identities import STABLE_KEYS, new_cause, reuse_cause
 from flowactor.machine.events import SignalReceived
 from flowactor.machine.fingerprints import FINGERPRINTS, KEY_REUSED, contradict
 from flowactor.machine.interaction.signal_ids import AcceptedSignal
@@ -77,17 +77,17 @@ class SignalRun:
             )
         if run.refused_ends >= ENDS_REFUSED_MAX:
             return Ending(run.run_id)
-        state.live.enqueue(run, self._event(state.live, run, cause))
+        live = state.live
+        uses = live.signal_ids.next_use(run, self.id, live.level) if self.id else 0
+        live.enqueue(run, self._event(live, run, reuse_cause(self.id, uses) if self.id else cause))
         if self.id:
-            state.live.signal_ids.add(
-                run, self.id, self.name, state.live.clock_ns, self.fingerprint
-            )
+            live.signal_ids.add(run, self.id, self.name, live.clock_ns, self.fingerprint, uses)
         return Done()
 
     def _event(self, live: "LiveState", run: RunState, cause: bytes) -> SignalReceived:
         if live.level < STABLE_KEYS:
             return SignalReceived(self.name, self.arguments, self.trace)
-        cause = b"" if self.id else cause or new_cause(run, live.clock_ns)
+        cause = cause if self.id else cause or new_cause(run, live.clock_ns)
         return SignalReceived(self.name, self.arguments, self.trace, cause, self.id)
 
     def _repeated(self, live: "LiveState") -> AcceptedSignal | None:

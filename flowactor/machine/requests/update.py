@@ -5,6 +5,7 @@ from attrs import frozen
 from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.limits import INBOX_ITEMS_MAX, UPDATES_PENDING_MAX
+from flowactor.machine.call_identities import reuse_cause
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import UpdateReceived
 from flowactor.machine.failures import Failure
@@ -71,6 +72,9 @@ class UpdateRun:
         accepted = PendingUpdate(self.name, live.clock_ns, (), self.fingerprint)
         live.updates.accept(run.run_id, self.id, accepted)
         if self.refusal is None:
+            if not cause:
+                uses = live.signal_ids.add_update(run, self.id, live.clock_ns, live.level)
+                cause = reuse_cause(self.id, uses)
             live.enqueue(run, UpdateReceived(self.id, self.name, self.arguments, self.trace, cause))
         else:
             live.updates.answer(run, AnswerUpdate(self.id, failure=self.refusal, refused=True))

@@ -1,5 +1,6 @@
 """``once`` and ``start`` keep their promises however the databases are configured."""
 
+import asyncio
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -11,11 +12,14 @@ from django.db import connections, transaction
 from django.test import override_settings
 
 import flowactor as fa
-from flowactor.ext.django import once, routing
+from flowactor.ext.django import models, once, routing, send, start
 from flowactor.ext.django.hook import OwnConnections
+from flowactor.ext.django.tables import Tables
+from flowactor.ext.outbox.relay import Round
 from flowactor.testing import step_attempt
 from tests.ext.django import setups
 from tests.ext.django.shop.models import Entry
+from tests.ext.django.test_messages import Order, note
 from tests.ext.killing import is_killed
 
 pytestmark = pytest.mark.processes
@@ -48,6 +52,39 @@ def test_once_is_killed_at_every_statement(setup, request):
         winners.append(attempt(write, key, key=key, number=2))
         assert count(setup, key) == 1
     assert (winners[0], winners[-1]) == (2, 1)
+
+
+def test_the_relay_is_killed_at_every_statement(setup, tmp_path):
+    """Twice in a row, in a process of its own. The next round delivers each row exactly once."""
+    config = fa.NodeConfig(data=tmp_path / "node", listen="127.0.0.1:0", bootstrap=True)
+    tables = [model.objects.using(setup) for model in (models.Start, models.Message)]
+
+    async def relay():
+        async with fa.connect(address) as client:
+            use = Tables(setup).use
+            await Round("outbox", client, use, 60).run(is_told=True, is_scheduled=False)
+
+    def run():
+        asyncio.run(relay())
+
+    with fa.sync.Node(fa.App([Order]), config) as node:
+        address = node.address
+        for number in itertools.count():
+            name = f"killed-{number}"
+            with transaction.atomic(setup):
+                start(fa.call(Order.run), id=name, using=setup)
+                for text in "12":
+                    send(note(text, name), using=setup)
+            connections[setup].commit()  # needed without autocommit
+            setups.disconnect()
+            kills = [is_killed(number, run, setups.watch_statements) for _ in range(2)]
+            is_killed(0, run, lambda _: None)  # only after it has finished
+            node.client.get_handle(name).signal(Order.note, "end")
+            assert node.client.get_handle(name).result(30) == ["1", "2", "end"]
+            if not kills[0]:
+                break
+    assert number > 10
+    assert not any(rows.filter(workflow_id__startswith="killed-") for rows in tables)
 
 
 def test_a_callback_that_fails_fails_the_step_for_good(setup, request):

@@ -27,8 +27,10 @@ async def play(seeds):
             raise
 
 
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("seeds", [range(8), range(8, 400)], ids=["few", "many"])
+MANY = [pytest.param(range(at, at + 50), id=f"many-{at}") for at in range(4, 404, 50)]
+
+
+@pytest.mark.parametrize("seeds", [pytest.param(range(4), id="few"), *MANY])
 async def test_every_committed_row_arrives_once_and_in_order(seeds, autojump_clock):
     """Relays die and overlap, answers get lost, and any backup is restored, also days later."""
     await play(seeds)

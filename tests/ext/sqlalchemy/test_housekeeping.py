@@ -24,3 +24,13 @@ def test_only_a_specific_search_finds_the_relay(small_shop):
     hour = timedelta(hours=1)
     figures = client.cluster.statistics(datetime.now(UTC) - hour, 2 * hour, 1)
     assert (sum(figures.started), figures.retention_ns) == (1, 0)
+
+
+def test_an_open_relay_is_not_an_open_run(small_shop):
+    """Neither are the schedules themselves."""
+    db = small_shop.db
+    client = small_shop.client(poll, schedules=[db.schedule])
+    for call in (db.schedule.call, fa.call(poll.run)):
+        client.start(call, delay=3600)
+    status = client.status()
+    assert status.runs_open == sum(group.runs for group in status.groups) == 1

@@ -271,3 +271,35 @@ def test_repeatable_needs_a_call_and_a_key():
     for wrong in ((fa.call(purchase), ""), (purchase, "key"), (fa.call(purchase), 7)):
         with pytest.raises(fa.InvalidInput, match="repeatable takes"):
             repeatable(*wrong)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", [Purse, Tab])
+async def test_a_reused_id_names_another_message(tmp_path, autojump_clock, monkeypatch, kind):
+    """Its steps get new keys, and keep those after a restore."""
+    monkeypatch.setattr("flowactor.machine.interaction.signal_ids.SIGNAL_ID_SECONDS", 2)
+    for module in ("retention.old_answers", "actors.lifecycle"):
+        monkeypatch.setattr(f"flowactor.machine.{module}.ANSWER_NS", 2 * 10**9)
+    monkeypatch.setattr("flowactor.machine.actors.lifecycle.ACTOR_HISTORY_ROWS", 2)
+
+    async def use_id(client, day):
+        handle = client.get_actor(Purse, "ann") if kind is Purse else client.get_handle("tab")
+        for number in range(3):  # answers expire after later updates and a continue-as-new
+            await client.get_handle("tab").signal(Tab.order, f"{day} {number}")
+            await trio.sleep(3)
+            with fa.context({"for": "other"}):
+                await handle.update(kind.pay)
+        with fa.context({"for": f"{day} update"}):
+            await handle.update(kind.pay, id="daily")
+        with fa.context({"for": f"{day} signal"}):
+            await handle.signal(kind.tip, id="daily")
+        await trio.sleep(0.5)
+
+    async with restorable(tmp_path) as (client, store, restore):
+        await client.start(Tab, id="tab")
+        await use_id(client, "monday")
+        backup = await client.backup(store)
+        await use_id(client, "tuesday")
+        await use_id(await restore(backup), "tuesday")
+    CALLS[:] = [call for call in CALLS if call[0].endswith(("update handler", "signal handler"))]
+    check_calls(repeated=2, distinct=4)

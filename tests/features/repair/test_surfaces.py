@@ -175,3 +175,22 @@ def test_commands_and_the_dashboard_fork_a_saga_before_its_compensated_steps(tmp
             fork()
             own.client.get_handle(name).result(30)
             sagas.assert_everything_once()
+
+
+@pytest.mark.long
+def test_a_fork_with_another_id_marks_its_origin(node):
+    """A later fork that fails does not undo the repair."""
+    command = Commands(node.address)
+    fail(node, "marked")
+    origin, seen = node.client.get_handle("marked"), []
+    for name in ("copy-1", "copy-2", "copy-3"):
+        BROKEN.update("b" * (name != "copy-2"))
+        origin.fork(id=name).wait(30)
+        BROKEN.clear()
+        (run,) = command.json("list", "id_prefix=marked")["runs"]
+        seen.append((run["fork_id"], run["fork_status"]))
+    assert seen == [("copy-1", "failed"), ("copy-2", "completed"), ("copy-2", "completed")]
+    assert "repaired  by copy-2" in command("show", "marked").stdout
+    with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+        assert "repaired by copy-2</a>" in visitor.get("/?status=failed").text
+        assert "Repaired by" in visitor.get("/run?id=marked").text
