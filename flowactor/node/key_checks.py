@@ -4,8 +4,11 @@ A node that has encrypted remembers that in its data directory. A new node, and 
 shares a node, compare their keys with the hello of a node that is already running. Running members
 never stop each other, which could cost the cluster its majority. Instead, a member learns from the
 hellos of its peers that they encrypt. It then uses their key, or stores no values if it lacks it.
+It remembers that across restarts, and tells members that cannot reach the peers which encrypt.
 """
 
+import json
+import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -17,11 +20,13 @@ from flowactor.observability.connection_events import KeysProblem
 from flowactor.observability.events import Observer
 from flowactor.placement import Topology
 from flowactor.security.keys import KeyRing, fingerprint
-from flowactor.storage.directory import ENCRYPTED_FILE
+from flowactor.storage.directory import ENCRYPTED_FILE, PEER_KEYS_FILE
 from flowactor.transport import Hello, facts_of
 
 _FACT: Final = "keys"
 _KEY_FACT: Final = "key"
+_SEEN_FACT: Final = "seen"
+_SEEN_MAX: Final = 4
 _OPTION: Final = "--keys (keys= in Python)"
 
 
@@ -32,7 +37,33 @@ class EncryptionMarker:
 
     def __init__(self, data: Path | None, sealer: Sealer) -> None:
         self._path = None if data is None else data / ENCRYPTED_FILE
+        self._peers_path: Final = None if data is None else data / PEER_KEYS_FILE
+        self._saved: dict[int, str] = {}
         self._sealer: Final = sealer
+
+    def load_peer_keys(self) -> dict[int, str]:
+        """Return what was last saved. Raises ``ConfigurationError`` if the file is damaged."""
+        if self._peers_path is not None and self._peers_path.exists():
+            try:
+                self._saved = dict(json.loads(self._peers_path.read_bytes()))
+            except (OSError, TypeError, ValueError) as error:
+                raise ConfigurationError(
+                    f"cannot read {self._peers_path} ({error}): run `flowactor keys use` with the"
+                    " cluster's key, and delete that file"
+                ) from None
+        return dict(self._saved)
+
+    def save_peer_keys(self, keys: dict[int, str]) -> None:
+        """Store the key id of each member, atomically."""
+        if self._peers_path is None or keys == self._saved:
+            return
+        with suppress(OSError):  # as in ``update``
+            with (new := self._peers_path.with_suffix(".new")).open("w") as file:
+                json.dump(sorted(keys.items()), file)
+                file.flush()
+                os.fsync(file)
+            new.replace(self._peers_path)
+            self._saved = keys
 
     def check(self) -> None:
         """Raise ``ConfigurationError`` if this node used to encrypt, but would not do so now."""
@@ -65,13 +96,28 @@ class PeerKeys:
         self._sealer: Final = sealer
         self._marker: Final = marker
         self._observer: Final = observer
-        self._keys: Final[dict[int, str]] = {}
+        self._keys: Final = self._usable(marker.load_peer_keys())
+        self._relayed: Final[dict[int, str]] = {}  # about members that have not greeted this node
+        self._known: Final[set[int]] = set()  # members that have greeted it, or are gone
         self._can_encrypt = True
+        self._update()
 
-    def on_greeted(self, theirs: Hello) -> None:
+    def facts(self) -> dict[str, str]:
+        """What this node adds to its hello: its own key, or else the keys that it has seen."""
+        ring = self._sealer.ring
+        if (own := key_facts(ring)) or not self._keys:
+            return own
+        seen = (f"{node}:{key}" for node, key in sorted(self._keys.items())[:_SEEN_MAX])
+        return {_SEEN_FACT: ":".join([_family(ring) if ring else "", *seen])}
+
+    def on_greeted(self, theirs: Hello, own_id: int) -> None:
         """Must be called before any message is sent to this peer."""
         facts, ring = facts_of(theirs), self._sealer.ring
-        self._keys.pop(theirs.node, None)
+        self._forget(theirs.node)
+        family, *seen = facts.get(_SEEN_FACT, "").split(":")
+        for node, key in zip(seen[::2], seen[1::2], strict=False):
+            if node.isdecimal() and int(node) not in (own_id, *self._known):
+                self._relayed[int(node)] = key if ring and family == _family(ring) else ""
         if _FACT in facts:
             is_copy = ring is not None and facts[_FACT] == _family(ring)
             self._keys[theirs.node] = facts.get(_KEY_FACT, "") if is_copy else ""
@@ -82,15 +128,28 @@ class PeerKeys:
         self._can_encrypt = topology.feature_level >= SEALED_VALUES
         for node in topology.nodes.values():
             if node.state.is_gone:
-                self._keys.pop(node.id, None)
+                self._forget(node.id)
         self._update()
+
+    def _forget(self, node: int) -> None:
+        self._known.add(node)
+        self._keys.pop(node, None)
+        self._relayed.pop(node, None)
+
+    def _usable(self, keys: dict[int, str]) -> dict[int, str]:
+        """The keys that this node would follow. If it lacks them, it has the marker instead."""
+        ring = self._sealer.ring
+        secrets = ring.secrets if ring and not ring.active else {}
+        return {node: key for node, key in keys.items() if key in secrets}
 
     def _update(self) -> None:
         lacked = self._sealer.lacks_key
-        self._sealer.peer_keys = tuple(self._keys.values()) if self._can_encrypt else ()
+        keys = self._relayed | self._keys if self._can_encrypt else {}
+        self._sealer.peer_keys = tuple(keys.values())
+        self._marker.save_peer_keys(self._usable(keys))
         if self._sealer.lacks_key and not lacked:
             self._marker.update()
-            peer = min(self._keys)
+            peer = min(keys)
             self._observer(KeysProblem(f"node {peer} encrypts, so this node {KEY_LACKING}"))
 
 

@@ -16,7 +16,7 @@ from flowactor.concurrency import Promise
 from flowactor.errors import ConfigurationError, Refused, StorageError, StorageFull, StorageRefused
 from flowactor.identity import NodeId
 from flowactor.limits import RESEND_SECONDS
-from flowactor.node.key_checks import PeerKeys, check_new_node, key_facts
+from flowactor.node.key_checks import PeerKeys, check_new_node
 from flowactor.node_config import World
 from flowactor.observability.events import Observer, StorageFailed
 from flowactor.placement import NodeState, Topology
@@ -103,7 +103,7 @@ class Membership:
         )
         extras = {"mark": self.disk_marks.own} if world.level >= MARKS_LEVEL else {}
         self._sealer.refresh()
-        extras |= key_facts(self._sealer.ring)
+        extras |= self._peer_keys.facts()
         return with_facts(hello, level=world.level, clock=world.clock.now_ns(), **extras)
 
     def check_hello(self, theirs: Hello) -> str | None:
@@ -118,7 +118,7 @@ class Membership:
 
     def on_greeted(self, theirs: Hello) -> None:
         """Called when another node and this one have accepted each other."""
-        self._peer_keys.on_greeted(theirs)
+        self._peer_keys.on_greeted(theirs, self.identity.node)
         self._bootstrap.on_greeted(theirs)
         self.disk_marks.on_greeted(theirs)
 

@@ -17,6 +17,8 @@ from flowactor.storage.workers import ThreadWorker
 
 ENCRYPTED_FILE: Final = "encrypted"
 """An empty file that marks a data directory whose node encrypts values."""
+PEER_KEYS_FILE: Final = "peer-keys"
+"""The ids of the keys that other members had in use, kept by a node with no key in use itself."""
 LOCK_FILE: Final = "lock"
 STATEMENTS_CACHED: Final = 256
 """Enough to keep the INSERT statements for every number of rows prepared."""

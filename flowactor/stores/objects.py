@@ -2,8 +2,11 @@
 
 import os
 import re
+import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import Future, wait
 from contextlib import suppress
+from contextvars import copy_context
 from datetime import timedelta
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
@@ -24,7 +27,8 @@ SILENCE_SECONDS_MAX: Final = 60
 """A request fails if the server sends nothing for this long. Its total time may be much longer."""
 UPLOAD_BYTES_PER_SECOND_MIN: Final = 8192
 """obstore cannot see the progress of an upload, and counts the time that it takes as silence. So an
-upload gets additional time, which is enough at this speed.
+upload gets additional time, which is enough at this speed, as long as the server answers other
+requests.
 """
 LISTING_ROUNDS_MAX: Final = 8
 """How often a listing is repeated if its end cannot be confirmed."""
@@ -42,6 +46,7 @@ _NO_OBJECT: Final = re.compile("NoSuchKey|BlobNotFound")
 """Only the store's own error code shows that an object is missing. A gateway can send a 404 too."""
 _NO_BUCKET: Final = re.compile("NoSuchBucket|ContainerNotFound")
 _REFUSED: Final = re.compile(r"status code: (?:30\d|40[0-35-7])|redirect|builder error")
+_UNASKED: Final = re.compile("status code: (?:405|501)")
 _TRANSIENT: Final = re.compile("RequestTimeout|NoSuchUpload")
 """The second is the answer if a slow request to complete an upload was repeated."""
 
@@ -78,24 +83,32 @@ class ObjectStore:
     def put(self, key: str, data: bytes | Iterable[bytes]) -> None:
         """See ``Store``."""
         checked_key(key)
-        if isinstance(data, bytes):
-            self._call(
-                "write", key, lambda store: store.put(key, data, use_multipart=False), len(data)
-            )
+        if not isinstance(data, bytes):
+            self._confirm(key, self._put_chunks(key, data))
             return
+        self._upload(key, lambda store: store.put(key, data, use_multipart=False), len(data))
+        self._confirm(key, len(data), data if len(data) <= _SMALL_BYTES else None)
+
+    def _put_chunks(self, key: str, data: Iterable[bytes]) -> int:
+        """Returns the size of the object."""
         raised: list[BaseException] = []
+        size, is_abandoned = 0, False
 
         def chunks() -> Iterator[bytes]:
+            nonlocal size
             try:
-                yield from filter(None, data)
+                for chunk in filter(None, data):
+                    size += len(chunk)
+                    yield chunk
+                    if is_abandoned:
+                        raise Unavailable("the upload was abandoned")  # noqa: TRY301
             except Exception as error:  # obstore would report it as an error of its own
                 raised.append(error)
                 raise
 
         limits = {"chunk_size": UPLOAD_PART_BYTES, "max_concurrency": UPLOADS_AT_ONCE}
         try:
-            self._call(
-                "write",
+            self._upload(
                 key,
                 lambda store: store.put(key, chunks(), **limits),
                 UPLOAD_PART_BYTES * UPLOADS_AT_ONCE,
@@ -103,8 +116,61 @@ class ObjectStore:
         except FlowactorError:
             if not raised:
                 raise
+        finally:
+            is_abandoned = True
         if raised:
             raise raised[0]
+        return size
+
+    def _upload(self, key: str, request: Callable[[Any], object], size: int) -> None:
+        """Make a request that may take long, and give it up if the server stops answering."""
+        if size <= _SMALL_BYTES:
+            self._call("write", key, request)
+            return
+        done: Future[object] = Future()
+
+        def upload() -> None:
+            try:
+                done.set_result(self._call("write", key, request, size))
+            except BaseException as error:  # noqa: BLE001  # the caller raises it
+                done.set_exception(error)
+
+        def probe(store: Any) -> None:
+            try:
+                store.head(key)
+            except Exception as error:
+                if not (done.done() or _is_answer(error)):
+                    raise
+
+        # The caller's iterator runs in that thread, and may need its context variables.
+        run = copy_context().run
+        threading.Thread(target=run, args=(upload,), name="flowactor upload", daemon=True).start()
+        while not wait([done], SILENCE_SECONDS_MAX).done:
+            self._call("write", key, probe)
+        done.result()
+
+    def _confirm(self, key: str, size: int, content: bytes | None = None) -> None:
+        """A gateway can answer an upload with 200 and an ETag, so ask for the object. A small one
+        may have replaced another of the same size, so its ``content`` is compared.
+        """
+
+        def confirm(store: Any) -> None:
+            try:
+                if content is None:
+                    is_stored = store.head(key)["size"] == size
+                else:
+                    found = store.get(key)
+                    is_stored = found.meta["size"] == size and bytes(found.bytes()) == content
+            except FileNotFoundError:
+                is_stored = False
+            except Exception as error:
+                if type(error).__name__ == "PermissionDeniedError" or _UNASKED.search(str(error)):
+                    return  # the credentials may only write, or the server knows only uploads
+                raise
+            if not is_stored:
+                raise ValueError("the upload was accepted, but the store does not have it")
+
+        self._call("write", key, confirm)
 
     def get(self, key: str) -> Iterator[bytes]:
         """See ``Store``."""
@@ -250,6 +316,11 @@ class ObjectStore:
                 message = message.replace(secret, "***").replace(quote(secret, safe=""), "***")
         message = re.sub(r"(?<=://)[^/\s]*@|\?\S+", "", message)
         return " ".join(message.split())[:300]
+
+
+def _is_answer(error: Exception) -> bool:
+    """True if the error is the server's own, and not a timeout or a broken connection."""
+    return isinstance(error, FileNotFoundError) or "status code" in str(error)
 
 
 def _whole_listing(client: Any, prefix: str | None) -> list[Any]:

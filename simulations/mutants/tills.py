@@ -36,10 +36,11 @@ def signal_forgets_its_fingerprint(
     key: str,
     name: str,
     now_ns: int,
-    fingerprint: bytes = b"",
+    fingerprint: bytes,
+    uses: int,
 ) -> None:
     """A signal with a known key and other arguments is acknowledged, and never delivered."""
-    original(ids, run, key, name, now_ns)
+    original(ids, run, key, name, now_ns, b"", uses)
 
 
 @mutant(Updates.answer_of, rule="key_names_one_request", workload=TILLS)

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.codec import encode_payload
+from flowactor.codec import encode_payload, input_shape
 from flowactor.identity import SessionId
 from flowactor.limits import (
     FRAME_BYTES_MAX,
@@ -42,6 +42,12 @@ class HeavyError(Exception):
 async def produce(size: int) -> bytes:
     await trio.lowlevel.checkpoint()
     return bytes(size)
+
+
+@fa.step
+async def many_lists() -> list[list[int]]:
+    await trio.lowlevel.checkpoint()
+    return [[] for _ in range(5000)]
 
 
 @fa.step
@@ -352,3 +358,27 @@ def test_numbers_out_of_range_are_refused(limit):
     body = requests.ListRuns("", "", 0, limit)
     with pytest.raises(fa.InvalidInput, match=f"limit is {limit}, .* -1 to {REQUEST_NUMBER_MAX}"):
         check_limits(Request(0, 1000, "", 0, 0, body))
+
+
+@pytest.mark.long
+async def test_variables_and_imports_have_the_limits_on_input(
+    tmp_path, autojump_clock, monkeypatch
+):
+    """The node checks them, whatever the client does."""
+    async with cluster(tmp_path, fa.App([many_lists]), 1) as c:
+        client = c.client(1)
+        run = await client.start(many_lists.run)
+        value = await run.result()
+        history = await run.export()
+        await run.delete()
+        monkeypatch.setattr(input_shape, "COLLECTIONS_MAX", len(value) - 100)
+        monkeypatch.setattr("flowactor.codec.payloads.check_collections", lambda *_: None)
+        variable = client.variable("v", list[list[int]])
+        for refused in (
+            lambda: variable.set(value),
+            lambda: variable.compare_and_set(0, value),
+            lambda: client.import_run(history),
+        ):
+            with pytest.raises(fa.InvalidInput, match="lists, maps and objects"):
+                await refused()
+        await variable.set(value[200:])

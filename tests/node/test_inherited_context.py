@@ -112,3 +112,20 @@ def test_a_thread_of_a_server_passes_on_nothing():
     with ThreadPoolExecutor(1) as threads:
         inherited = threads.submit(as_user, "ann", InheritedContext).result()
     assert WHO not in inherited.for_start()
+
+
+def test_a_request_on_the_main_thread_passes_on_nothing():
+    """Gunicorn's default workers and uvicorn serve there. A lifespan is not a request."""
+
+    def wsgi(environ, start_response):
+        return InheritedContext()
+
+    async def asgi(scope, receive, send):
+        return InheritedContext()
+
+    def serve(kind):
+        return asyncio.run(asgi({"type": kind}, None, None))
+
+    assert WHO not in as_user("ann", wsgi, {}, None).for_start()
+    assert WHO not in as_user("ann", serve, "http").for_start()
+    assert as_user("program", serve, "lifespan").for_start()[WHO] == "program"

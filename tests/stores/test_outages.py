@@ -34,7 +34,7 @@ class Forwarder(BaseHTTPRequestHandler):
         while len(body) < left and (piece := self.rfile.read(min(8192, left - len(body)))):
             body += piece
             time.sleep(self.server.pause)
-        if answer := self.server.instead(self.path):
+        if answer := self.server.instead(self.path) or (self.command == "PUT" and self.server.put):
             status, kind, data = answer
             headers = [("Content-Type", kind), ("ETag", '"1"'), ("Content-Length", len(data))]
         else:
@@ -48,9 +48,9 @@ class Forwarder(BaseHTTPRequestHandler):
         for header in headers:
             self.send_header(*header)
         self.end_headers()
-        self.wfile.write(data)
+        self.wfile.write(b"" if self.command == "HEAD" else data)
 
-    do_GET = do_PUT = do_POST = do_DELETE = forward  # noqa: N815
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = forward  # noqa: N815
 
 
 @pytest.fixture
@@ -58,6 +58,7 @@ def gateway(s3, monkeypatch):
     with ThreadingHTTPServer(("127.0.0.1", 0), Forwarder) as server:
         server.upstream = s3.endpoint.removeprefix("http://")
         server.instead, server.pause, server.bucket = lambda _: None, 0, s3.new_bucket()
+        server.put = None
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
@@ -115,3 +116,27 @@ def test_a_slow_upload_is_not_taken_for_silence(gateway, monkeypatch):
     gateway.pause = 1
     with pytest.raises(Unavailable):
         store.put("stalled", b"small")
+
+
+@pytest.mark.parametrize("size", [4, 100_000])
+def test_an_upload_that_a_gateway_swallows_fails(gateway, size):
+    """The gateway answers it with 200 and an ETag, and may answer the other requests too."""
+    store = open_store(f"s3://{gateway.bucket}")
+    store.put("old", b"1234")
+    for gateway.put, gateway.instead in ((PAGE, lambda _: None), (None, lambda _: PAGE)):
+        for key, data in (("new", bytes(size)), ("new", [bytes(size)]), ("old", bytes(size))):
+            with pytest.raises(Unavailable):
+                store.put(key, data)
+
+
+def test_a_large_upload_fails_soon_if_the_server_hangs(gateway, monkeypatch):
+    """At the lowest speed, it would have half an hour."""
+    monkeypatch.setattr(objects, "SILENCE_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(objects, "RETRIES_MAX", 0)
+    released = threading.Event()
+    gateway.instead = lambda _: released.wait(60) and PAGE
+    began = time.monotonic()
+    with pytest.raises(Unavailable):
+        open_store(f"s3://{gateway.bucket}").put("large", iter([bytes(100_000)]))
+    released.set()
+    assert time.monotonic() - began < 30

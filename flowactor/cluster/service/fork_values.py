@@ -3,8 +3,8 @@
 A replay decodes these values, so like any other input they must not run code of undeclared classes.
 Their types are not known before the replay, so each object is checked against the class it names.
 
-Imports are not checked. A genuine export may contain objects that need their constructor, and there
-is no original run to compare it with.
+An import is checked only for the cost of its values. A genuine export may contain objects that need
+their constructor, and there is no original run to compare it with.
 """
 
 from collections import Counter, OrderedDict, deque
@@ -25,6 +25,7 @@ from flowactor.codec.payloads.decoder import from_wire
 from flowactor.codec.payloads.forms import DEPTH_MAX
 from flowactor.codec.payloads.guard import check_hashing, from_caller, with_work_limit
 from flowactor.codec.payloads.types import TypeMismatch, find_imported
+from flowactor.codec.sealing import Sealer, key_id_of
 from flowactor.errors import InvalidInput, MalformedDataError, by_code
 from flowactor.identity import SessionId
 from flowactor.machine.forks.plan import ForkedFrom
@@ -53,6 +54,15 @@ def refusals_in(record: object) -> dict[bytes, str]:
         except (TypeMismatch, InvalidInput) as error:
             found[data] = str(error)
     return found
+
+
+def check_imported(record: object, sealer: Sealer) -> None:
+    """Raise ``InvalidInput`` if a payload in a record exceeds the limits on input. An encrypted
+    payload was written by a node, since nobody else has the key.
+    """
+    for data in dict.fromkeys(_payloads_in(record)):
+        if not key_id_of(data):
+            check_collections(sealer.open(data), "a value in the imported history")
 
 
 async def check_recorded(

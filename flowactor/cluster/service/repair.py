@@ -7,7 +7,7 @@ from attrs import evolve
 
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.service.context import RequestContext
-from flowactor.cluster.service.fork_values import check_recorded, refusals_in
+from flowactor.cluster.service.fork_values import check_imported, check_recorded, refusals_in
 from flowactor.cluster.service.listing import check_selection
 from flowactor.cluster.service.repeated_starts import with_digest
 from flowactor.codec import records
@@ -77,6 +77,7 @@ async def import_run(context: RequestContext, request: Request, body: ImportRun)
     await context.leases.announced()
     context.check_level(body)
     check_piece(body, context.group.machine.level)
+    await context.code.call(partial(check_imported, body, context.group.sealer))
     return await context.change(request, body)
 
 

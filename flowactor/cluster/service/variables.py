@@ -1,13 +1,16 @@
 """Handles requests about cluster variables. Each request goes through the variable's actor."""
 
+from functools import partial
 from typing import Final, get_args
 
 import trio
 
 from flowactor.cluster.service.context import RequestContext, check_complete, handler_table
+from flowactor.codec.cbor import HARMLESS_BYTES
+from flowactor.codec.payloads import check_collections
 from flowactor.errors import Unavailable
 from flowactor.identity import Slot
-from flowactor.limits import PAGE_ITEMS_MAX, SLOTS
+from flowactor.limits import LARGE_BYTES_MIN, PAGE_ITEMS_MAX, SLOTS
 from flowactor.machine.cluster_variables import VARIABLES
 from flowactor.machine.migration.slots import SlotState
 from flowactor.machine.replies import Done
@@ -40,7 +43,13 @@ _ROWS_AT_ONCE: Final = 16
 async def write(
     context: RequestContext, request: Request, body: WriteVariable | CompareAndSetVariable
 ) -> Answer:
-    """Propose the new value."""
+    """Propose the new value, unless it would exhaust the memory of its readers."""
+    if body.value is not None and len(body.value) > HARMLESS_BYTES:
+        check = partial(check_collections, body.value, f"variable {body.name!r}")
+        if len(body.value) < LARGE_BYTES_MIN:
+            check()
+        else:
+            await context.code.call(check)
     return await context.change(request, body)
 
 

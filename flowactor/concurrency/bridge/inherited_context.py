@@ -1,5 +1,6 @@
 """Decides which of the program's context variables the steps of a node or a worker see."""
 
+import inspect
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
@@ -14,12 +15,14 @@ class InheritedContext:
     """The context variables of the code that creates this object.
 
     A node is often created at module level and started by the first web request. It then serves
-    all later requests, so it must not inherit the variables of the code that starts it. A thread
-    other than the main thread may be serving a request, so its variables count only for a block.
+    all later requests, so it must not inherit the variables of the code that starts it. Code
+    that may be serving a request passes its variables only to a block. That is any thread other
+    than the main thread, and whatever a WSGI or ASGI server has called for a request.
     """
 
     def __init__(self) -> None:
-        self._created: Final = copy_context() if current_thread() is main_thread() else Context()
+        is_program = current_thread() is main_thread() and not _is_in_request()
+        self._created: Final = copy_context() if is_program else Context()
         self._token = _MARK.set(None)
 
     def for_start(self) -> Context:
@@ -35,6 +38,20 @@ class InheritedContext:
             self._token = _MARK.set(None)
             return copy_context()
         return self.for_start()
+
+
+def _is_in_request() -> bool:
+    """Neither interface has another sign of a request than the arguments of the application."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        names = frame.f_code.co_varnames[: frame.f_code.co_argcount]
+        if "start_response" in names:
+            return True
+        if {"scope", "receive", "send"}.issubset(names):
+            scope = frame.f_locals.get("scope")
+            return isinstance(scope, dict) and scope.get("type") != "lifespan"
+        frame = frame.f_back
+    return False
 
 
 @contextmanager

@@ -195,3 +195,23 @@ async def test_a_member_uses_the_key_of_the_others(nodes, tmp_path, autojump_clo
         await trio.sleep(3)
         assert await c.client(2).execute(SealedChild.run, SECRET) == SECRET
         assert files_with_secret(tmp_path) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("was_down", [False, True])
+async def test_members_remember_who_encrypts(nodes, tmp_path, autojump_clock, was_down):
+    """They restart while the only member with a key in use is down. One may never have met it."""
+    async with nodes(3, app=APP, ring=UNUSED) as c:
+        for number in (2, 3):
+            await restart(c, UNUSED, number)
+            await c.settle()
+        if was_down:
+            await c.stop(3)
+        c.members[1].keys.ring = K1
+        await trio.sleep(3)
+        await c.stop()
+        for number in (2, 3):
+            await c.start(number)
+        for number in (2, 3):
+            assert await c.client(number).execute(SealedChild.run, SECRET) == SECRET
+        assert files_with_secret(tmp_path) == []
