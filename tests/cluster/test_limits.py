@@ -7,7 +7,8 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.codec import encode_payload, input_shape
+from flowactor.codec import encode_payload
+from flowactor.codec.payloads import input_shape
 from flowactor.identity import SessionId
 from flowactor.limits import (
     FRAME_BYTES_MAX,
@@ -372,7 +373,7 @@ async def test_variables_and_imports_have_the_limits_on_input(
         history = await run.export()
         await run.delete()
         monkeypatch.setattr(input_shape, "COLLECTIONS_MAX", len(value) - 100)
-        monkeypatch.setattr("flowactor.codec.payloads.check_collections", lambda *_: None)
+        monkeypatch.setattr("flowactor.codec.payloads.api.check_collections", lambda *_: None)
         variable = client.variable("v", list[list[int]])
         for refused in (
             lambda: variable.set(value),

@@ -7,7 +7,7 @@ import trio
 
 from flowactor.cluster.service.context import RequestContext, check_complete, handler_table
 from flowactor.codec.cbor import HARMLESS_BYTES
-from flowactor.codec.payloads import check_collections
+from flowactor.codec.payloads.api import check_collections
 from flowactor.errors import Unavailable
 from flowactor.identity import Slot
 from flowactor.limits import LARGE_BYTES_MIN, PAGE_ITEMS_MAX, SLOTS
