@@ -100,6 +100,7 @@ def pytest_collection_modifyitems(items):
                 item.add_marker(pytest.mark.soak)
         elif folder_of(item) == "ext" and is_soak(item.nodeid):
             item.add_marker(pytest.mark.long)
+            item.add_marker(pytest.mark.timeout(LONG_SECONDS_MAX))
             item.add_marker(pytest.mark.soak)
     items.sort(key=urgency)
 

@@ -7,7 +7,8 @@ It handles the common case without a task. In every other case the client falls 
 from collections.abc import Callable
 
 from flowactor.cluster.service.context import RequestContext
-from flowactor.codec.payloads.api import at_level
+from flowactor.codec.cbor import HARMLESS_BYTES
+from flowactor.codec.payloads.api import at_level, check_collections
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine.entries import ClientOperation
@@ -33,10 +34,13 @@ def begin_change(
         FlowactorError: the change is refused, and nothing happened.
     """
     body = at_level(body, context.group.machine.level)
-    if context.group.sealer.lacks_key:
+    size = len(body.value or b"")
+    if context.group.sealer.lacks_key or size >= LARGE_BYTES_MIN:
         return None
+    if size > HARMLESS_BYTES:
+        check_collections(body.value or b"", f"variable {body.name!r}")
     if context.group.sealer.is_on:
-        if context.leases.awaits_sealing or len(body.value or b"") >= LARGE_BYTES_MIN:
+        if context.leases.awaits_sealing:
             return None
         body = sealed_change(context, body)
     operation = ClientOperation(request.session, request.sequence, request.acknowledged, body)

@@ -5,7 +5,8 @@ a lookup would not find it.
 """
 
 import typing
-from typing import Any
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
 
 from flowactor.codec.changes.classes import match_names, member_for, names_of
 from flowactor.codec.changes.descriptions import (
@@ -18,11 +19,14 @@ from flowactor.codec.changes.descriptions import (
 from flowactor.codec.payloads.declared_classes import classes_in
 from flowactor.codec.payloads.types import (
     TypeMismatch,
+    find_imported,
     is_enum,
     is_named_tuple,
     same_name,
     type_name,
 )
+
+_PLAIN: Final = frozenset({str, int, bytes, tuple})
 
 
 def changed_keys(tail: bytes, hint: Any) -> str:
@@ -41,6 +45,25 @@ def changed_keys(tail: bytes, hint: Any) -> str:
         for cls in named or classes[: len(classes) == 1]:
             if problem := (_of_enum if old.kind == ENUM else _of_named_tuple)(old, cls):
                 return problem
+    return ""
+
+
+def classes_of_keys(keys: Iterable[Any]) -> dict[str, bytes]:
+    """The descriptions of the enums and named tuples in these keys, by the names of the classes."""
+    found = {}
+    for key in keys:
+        if isinstance(key, tuple):
+            found |= classes_of_keys(key)
+        if (cls := type(key)) not in _PLAIN and (is_enum(cls) or is_named_tuple(cls)):
+            found[type_name(cls)] = description_of(cls).tail
+    return found
+
+
+def changed_classes(classes: Mapping[str, bytes]) -> str:
+    """Like ``changed_keys``, for a result of ``classes_of_keys``."""
+    for name, tail in classes.items():
+        if isinstance(cls := find_imported(name), type) and (problem := changed_keys(tail, cls)):
+            return problem
     return ""
 
 

@@ -486,7 +486,10 @@ def payload_from_json(
     except RecursionError:
         raise InvalidInput(f"{where}: {_TOO_DEEP}") from None
     count = len(hints) if required is None else required
-    return encode_arguments(_arguments(plain, hints, count, where, from_json=True), hints, where)
+    del source  # each form of a large value takes up to 70 MB
+    values = _arguments(plain, hints, count, where, from_json=True)
+    del plain
+    return encode_arguments(values, hints, where)
 
 
 def parse_json(text: str, where: str) -> Any:

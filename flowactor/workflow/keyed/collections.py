@@ -7,10 +7,13 @@ from typing import Any, Final, Generic, TypeVar, overload
 
 from attrs import frozen
 
+from flowactor.codec.changes.keys import changed_classes, classes_of_keys
 from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.errors import InvalidInput
 from flowactor.machine.level import TYPED_MAP_KEYS
 from flowactor.workflow.engine.context import ACTIVE
+from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.keyed.key_types import KeyType
 from flowactor.workflow.keyed.map_keys import key_mismatch, pack_key, unpack_key
 from flowactor.workflow.keyed.rows import StateRows
@@ -68,6 +71,7 @@ class Map(MutableMapping[K, V], Generic[K, V]):
         self._length = 0
         self._key_type: KeyType | None = None
         self._given: dict[bytes, K] = {}  # the keys as they were added, if no type is declared
+        self._classes: Mapping[str, bytes] = {}  # of such keys that are stored
         if entries:
             self.update(entries)
 
@@ -142,6 +146,7 @@ class Map(MutableMapping[K, V], Generic[K, V]):
     def clear(self) -> None:
         """Remove all entries, without reading them."""
         self._stored, self._used, self._given, self._length = None, {}, {}, 0
+        self._classes = {}
 
 
 class Log(Sequence[T], Generic[T]):
@@ -206,7 +211,8 @@ def is_unused(collection: Map[Any, Any] | Log[Any]) -> bool:
 @frozen
 class Entries:
     """The rows of the collection in one attribute. Its *head* is ``{"entries": n}``, and for a
-    ``Log`` also has ``"first"``.
+    ``Log`` also has ``"first"``. If the type of the keys is not declared, the head also describes
+    the enums and named tuples among them, under the names of these classes.
 
     Attributes:
         prefix: the beginning of their keys.
@@ -248,12 +254,16 @@ class Entries:
         """Let a ``Map`` that is not stored yet return its keys as it will once it is stored."""
         entries._key_type = self.key_type
 
-    def load(self, head: Mapping[str, int]) -> Map[Any, Any] | Log[Any]:
+    def load(self, head: Mapping[str, Any]) -> Map[Any, Any] | Log[Any]:
         """The stored collection. Reads no entry."""
         entries: Map[Any, Any] = Map()
         entries._stored, entries._length = self, head["entries"]
         if "first" not in head:
             entries._key_type = self.key_type
+            if len(head) > 1 and entries._length:
+                entries._classes = {name: tail for name, tail in head.items() if name != "entries"}
+                if problem := changed_classes(entries._classes):
+                    raise lose(self.rows, f"the keys of {self.where} cannot be read: {problem}")
             return entries
         log: Log[Any] = Log()
         log._map, log._first = entries, head["first"]
@@ -261,13 +271,15 @@ class Entries:
 
     def store(
         self, collection: Map[Any, Any] | Log[Any], writes: dict[bytes, bytes]
-    ) -> tuple[dict[str, int], bool]:
+    ) -> tuple[dict[str, Any], bool]:
         """Add the entries that have changed to ``writes``. Return the head, and whether the
         collection replaces all stored entries.
         """
-        head = {"entries": len(collection)}
+        head: dict[str, Any] = {"entries": len(collection)}
         if isinstance(collection, Log):
             head["first"], collection = collection._first, collection._map
+        elif (collection._given or collection._classes) and has_level(DESCRIBED_VALUES):
+            head |= {**collection._classes, **classes_of_keys(collection._given.values())}
         replaces = collection._stored != self
         for packed, value in (Map(collection) if replaces else collection)._used.items():
             data = b""

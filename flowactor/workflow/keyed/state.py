@@ -249,10 +249,10 @@ class ActorObject:
 
 # Each message reads the heads of all collections, and most have not changed.
 @lru_cache(1024)
-def _read_head(row: bytes) -> Mapping[str, int]:
-    return dict(payloads.decode_payload(row, dict[str, int], "head"))
+def _read_head(row: bytes) -> Mapping[str, Any]:
+    return dict(payloads.decode_payload(row, dict[str, Any], "head"))
 
 
 @lru_cache(1024)
-def _write_head(*sizes: tuple[str, int]) -> bytes:
-    return payloads.encode_exact(dict(sizes), dict[str, int], "head")
+def _write_head(*sizes: tuple[str, Any]) -> bytes:
+    return payloads.encode_exact(dict(sizes), dict[str, Any], "head")

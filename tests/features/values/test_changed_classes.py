@@ -261,3 +261,22 @@ async def test_results_keep_their_types_under_wider_hints(tmp_path, autojump_clo
         client = await deploy(c, load(wider))
         expected = "[Line(price=Decimal('1')), Line(price=Decimal('2')), ['1.5']]"
         assert await client.get_handle("parent").result() == expected
+
+
+@pytest.mark.long
+async def test_renumbered_keys_without_a_hint_park_the_actor(tmp_path, autojump_clock, load):
+    """The map remembers the classes of its keys, also inside tuples."""
+    untyped = PROGRAM.replace("fa.Map[Status, int]", "fa.Map[Any, int]")
+    untyped = untyped.replace("counts[Status.PAID]", 'counts["a", Status.PAID]')
+    untyped = untyped.replace("key.name for", "Status(key[1]).name for")
+    async with cluster(tmp_path, load(untyped).app, 1) as c:
+        await c.client(1).get_actor("Tally", "a").update("count")
+        client = await deploy(c, load(untyped.replace("NEW PAID", "NEW PAID CANCELLED")))
+        assert await client.get_actor("Tally", "a").update("count") == ["PAID"]
+        renumbered = load(untyped.replace("NEW PAID", "NEW CANCELLED PAID"))
+        report = await check_deployment(renumbered.app, client)
+        assert "Status.PAID had the value 2" in str(report)
+        tally = (await deploy(c, renumbered)).get_actor("Tally", "a")
+        with pytest.raises(fa.DeadlineExceeded):
+            await tally.update("count", timeout=5)
+        assert "Status.PAID had the value 2" in (await tally.describe()).reason
