@@ -50,7 +50,7 @@ def changed_keys(tail: bytes, hint: Any) -> str:
 
 def classes_of_keys(keys: Iterable[Any]) -> dict[str, bytes]:
     """The descriptions of the enums and named tuples in these keys, by the names of the classes."""
-    found = {}
+    found: dict[str, bytes] = {}
     for key in keys:
         if isinstance(key, tuple):
             found |= classes_of_keys(key)
