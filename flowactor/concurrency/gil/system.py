@@ -104,7 +104,9 @@ else:
     _STATES: Final[dict[int, int]] = {}
     """The address of the ``PyThreadState`` of each living thread that has a hook."""
     _IN_USE: Final = threading.RLock()
-    """No thread ends while its state is used. Audit hooks let Python switch threads meanwhile."""
+    """Held while a trace function changes, since audit hooks let Python switch threads meanwhile.
+    The thread must not end then, and a second change would raise ``RuntimeError`` in user code.
+    """
     os.register_at_fork(
         before=_IN_USE.acquire, after_in_parent=_IN_USE.release, after_in_child=_IN_USE.release
     )
@@ -162,7 +164,8 @@ else:
             if self._is_attached:
                 self._on_line(sys._getframe(1))  # noqa: SLF001
             else:
-                sys.settrace(None)  # only here is it certain that no debugger has taken over
+                with _IN_USE:
+                    sys.settrace(None)  # only here is it certain that no debugger has taken over
             return False
 
         def __call__(self, *_: object) -> None:

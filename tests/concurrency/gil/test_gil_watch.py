@@ -1,6 +1,7 @@
 """Threads that keep the interpreter's lock, beside one that needs it often."""
 
 import ctypes
+import subprocess
 import sys
 import threading
 import time
@@ -172,3 +173,37 @@ def test_a_watch_that_is_switched_off_leaves_threads_alone():
     with GIL_WATCH.switched_off(), threads(work):
         pass
     assert set(seen) == {(False, 0)}
+
+
+ATTACHES_WHILE_ANOTHER_THREAD_DETACHES = """
+import sys, threading
+from flowactor.concurrency.gil.system import LineHook
+
+is_detaching, is_attached = threading.Event(), threading.Event()
+
+def audit(event, _):
+    if event == "sys.settrace" and sys._getframe(1).f_code.co_name == "__bool__":
+        is_detaching.set()
+        is_attached.wait(0.05)
+
+def work():
+    hook = LineHook(lambda _: None)
+    hook.attach(sys._getframe())
+    hook.detach()
+
+sys.addaudithook(audit)
+hook, thread = LineHook(lambda _: None), threading.Thread(target=work)
+thread.start()
+is_detaching.wait()
+hook.attach(sys._getframe())
+is_attached.set()
+thread.join()
+"""
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="only 3.11 uses trace functions")
+def test_hooks_of_two_threads_change_at_the_same_time():
+    """Python 3.11 raises an error in the user's thread if two changes overlap in an audit hook."""
+    program = [sys.executable, "-c", ATTACHES_WHILE_ANOTHER_THREAD_DETACHES]
+    result = subprocess.run(program, capture_output=True, text=True, timeout=30, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
