@@ -13,6 +13,8 @@ of leader, the next controller continues.
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol, assert_never, cast
 
+from attrs import evolve
+
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.cluster.slot_migration import SlotMigrator
 from flowactor.codec.records import encode
@@ -37,7 +39,7 @@ from flowactor.placement import (
 )
 from flowactor.placement import GroupMembers as Members
 from flowactor.placement.level_hold import to_announce
-from flowactor.placement.operations import AnnounceMember, FoundCluster
+from flowactor.placement.operations import AnnounceMember, FoundCluster, ReportGroup
 from flowactor.ports import Clock
 from flowactor.raft import Configuration, Status
 
@@ -345,12 +347,14 @@ class NodeController:
 
     def _propose(self, operation: object) -> None:
         """Propose an operation to the management group, at most once per ``RESEND_SECONDS``."""
-        now = self._clock.monotonic_ns()
-        proposed_ns = self._proposed_ns.get(operation)
+        now, key = self._clock.monotonic_ns(), operation
+        if isinstance(operation, ReportGroup):  # its sizes change with every run
+            key = evolve(operation, index=0, runs=0, bytes=0)
+        proposed_ns = self._proposed_ns.get(key)
         if proposed_ns is None or now - proposed_ns >= RESEND_SECONDS * NANOSECONDS:
             if len(self._proposed_ns) > _PROPOSALS_REMEMBERED_MAX:
                 self._proposed_ns.clear()
-            self._proposed_ns[operation] = now
+            self._proposed_ns[key] = now
             self._management.propose(encode(operation))
 
 

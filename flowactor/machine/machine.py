@@ -203,7 +203,8 @@ class Machine:
         self._sweeper.sweep(before_ns)
         self._live.signal_ids.sweep(self._clock_ns)
         self._journal.end()
-        return Applied(tuple(self._take_replies()), tuple(self._take_notices()))
+        replies, self._replies = self._replies, []
+        return Applied(tuple(replies), tuple(self._take_notices()))
 
     def configured(self, index: int, voters: tuple[NodeId, ...]) -> Applied:
         """Apply the configuration at ``index``, in log order with the batches. From then on only
@@ -312,10 +313,6 @@ class Machine:
         run = self._live.find("", body.run_id)
         return Moved(NOBODY, 0) if run is None else self._slots.elsewhere(run.workflow_id)
 
-    def _take_replies(self) -> list[tuple[SessionId, int, Reply | Delivered]]:
-        replies, self._replies = self._replies, []
-        return replies
-
     def _take_notices(self) -> list[Notice]:
         notices = self._live.take_notices()
         changed = self._variables.changed
@@ -347,11 +344,17 @@ class Machine:
         proposes no batch for a time that it has stamped already, so work that an entry has left
         over would wait forever, and hide all later timers.
         """
-        due_ns = earliest(self._live.due.next_ns, self.actors.next_due_ns)
-        due_ns = earliest(due_ns, self._imports.next_due_ns)
-        due_ns = earliest(due_ns, self._sweeper.next_due_ns)
-        due_ns = earliest(due_ns, self._deletion.next_due_ns)
-        return due_ns if due_ns is None or due_ns > self._clock_ns else self._clock_ns + 1
+        first_ns = None
+        for due_ns in (
+            self._live.due.next_ns,
+            self.actors.next_due_ns,
+            self._imports.next_due_ns,
+            self._sweeper.next_due_ns,
+            self._deletion.next_due_ns,
+        ):
+            if due_ns is not None:
+                first_ns = earliest(first_ns, max(due_ns, self._clock_ns + 1))
+        return first_ns
 
     def find(self, workflow_id: str, run_id: str) -> RunSummary | None:
         """Find an open or closed run.

@@ -93,6 +93,7 @@ _WITH_PAYLOADS: Final = (
     FollowedEvents,
     VariableView,
 )
+_REQUEST_FIELDS: Final[tuple[tuple[str, type], ...]] = (("session", str), ("timeout_ms", int))
 _TEXT_LIMITS: Final = {"reason": TEXT_BYTES_MAX, "arguments": OPERATION_BYTES_MAX}
 """Limits for texts that are not names."""
 _NESTING_MAX: Final = 40
@@ -163,12 +164,12 @@ def check_limits(request: Request) -> None:
     Raises:
         InvalidInput: a value is out of range; the message names the field and its limit.
     """
-    body = request.body
-    _check("session", request.session, str)
-    _check("timeout_ms", request.timeout_ms, int)
-    cls: type = type(body)
-    for name, kind in _fields(cls):
-        _check(name, getattr(body, name), kind)
+    cls: type = type(request.body)
+    for holder, fields in ((request, _REQUEST_FIELDS), (request.body, _fields(cls))):
+        for name, kind in fields:
+            value = getattr(holder, name)
+            if value or (value is not None and type(value) is not kind):  # most are empty
+                _check(name, value, kind)
 
 
 @cache

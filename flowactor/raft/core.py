@@ -107,10 +107,10 @@ class Raft:
         elif isinstance(event, Propose):
             replication.propose(state, event)
         elif isinstance(event, WritePersisted):
-            took_ticks = state.durable.waiting_ticks(state.ticks)
             had_term = state.term_is_durable
+            took_ticks = 0 if had_term else state.durable.waiting_ticks(state.ticks)
             state.durable.persisted(event.number)
-            if state.term_is_durable and not had_term:
+            if not had_term and state.term_is_durable:
                 state.delay_next_campaign(took_ticks)
             if isinstance(state.role, Follower):
                 state.role.synced = True
@@ -187,10 +187,7 @@ class Raft:
         if type(state.role) is Candidate:
             election.count_own_vote(state, state.role)
         if type(state.role) is Leader:
-            replication.settle(state, state.role)
-            changes.settle(state, state.role)
-            handover.settle(state, state.role)
-            quiescence.settle(state, state.role)
+            self._settle(state.role)
         log, durable = state.log, state.durable
         state.effects.write = durable.flush(state.term, state.vote, state.commit, log, state.ticks)
         if state.held:
@@ -200,10 +197,21 @@ class Raft:
             follower.answer(state, role)
         elif isinstance(role, Leader):
             replication.send_appends(state, role)
-            handover.leave_if_removed(state, role)
+            if role.transfer is not None:
+                handover.leave_if_removed(state, role)
         self._emit_committed()
         if log.bytes > state.config.cache_bytes_max:
             log.shrink(state.config.cache_bytes_max * 3 // 4, state.emitted)
+
+    def _settle(self, role: Leader) -> None:
+        """Act on what the leader has learned in this step."""
+        state = self._state
+        replication.settle(state, role)
+        changes.settle(state, role)
+        if role.transfer is not None or not state.membership.is_voter:
+            handover.settle(state, role)
+        if role.quiet_round:
+            quiescence.settle(state, role)
 
     def _release_held(self) -> None:
         """Send the held messages if term and vote are durable. Drop messages from earlier terms."""

@@ -63,10 +63,10 @@ class ConfigurationHistory:
 
     def append(self, entries: Iterable[Entry]) -> None:
         """Entries were appended to the log."""
-        found = [entry for entry in entries if entry.kind is EntryKind.CONFIGURATION]
-        if found:
-            self.history += [(entry.index, decode(entry.data)) for entry in found]
-            self._update_current()
+        for entry in entries:
+            if entry.kind is EntryKind.CONFIGURATION:
+                self.history.append((entry.index, decode(entry.data)))
+                self._update_current()
 
     def cut_from(self, first: int) -> None:
         """Entries from ``first`` on were removed: return to the configuration before them."""

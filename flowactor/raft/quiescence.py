@@ -132,8 +132,8 @@ def tick(state: RaftState, role: Leader) -> None:
 
 
 def settle(state: RaftState, role: Leader) -> None:
-    """Go quiet once all live members are."""
-    if role.quiet_round and not state.quiet and _is_idle(state, role):
+    """Go quiet once all live members are. The leader must have begun a quiet round."""
+    if not state.quiet and _is_idle(state, role):
         members = [role.peers[peer] for peer in state.membership.peers]
         state.quiet = all(
             member.quiet_round >= role.quiet_round or _is_dead(state, member) for member in members

@@ -2,6 +2,7 @@
 
 import enum
 from collections.abc import Mapping, Sequence
+from itertools import repeat
 
 from flowactor.identity import NodeId
 from flowactor.raft.configuration import Configuration
@@ -30,9 +31,7 @@ def reached(configuration: Configuration, values: Mapping[NodeId, int]) -> int:
 
 def _reached(voters: Sequence[NodeId], values: Mapping[NodeId, int]) -> int:
     assert voters, "a quorum of nobody agrees to everything"
-    ordered = [values.get(voter, 0) for voter in voters]
-    ordered.sort()
-    return ordered[-majority(len(ordered))]
+    return sorted(map(values.get, voters, repeat(0)))[-majority(len(voters))]
 
 
 def verdict(configuration: Configuration, answers: Mapping[NodeId, bool]) -> VoteResult:

@@ -259,10 +259,12 @@ def settle(state: RaftState, role: Leader) -> None:
 
 
 def _advance_commit(state: RaftState, role: Leader) -> None:
-    node, configuration = state.config.node, state.membership.current
-    match = {peer: progress.match_index for peer, progress in role.peers.items()}
-    match[node] = state.durable.index
-    index = reached(configuration, match)
+    match = {state.config.node: state.durable.index}
+    for peer, progress in role.peers.items():
+        match[peer] = progress.match_index
+    if max(match.values()) <= state.commit:
+        return  # the usual case when an entry has just been appended
+    index = reached(state.membership.current, match)
     if index > state.commit and index >= role.first_index:  # rule commit_only_own_term
         assert state.log.term_at(index) == state.term, "the own term's entries come last"
         state.commit_to(index)

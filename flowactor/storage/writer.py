@@ -7,7 +7,6 @@ from typing import Any, Final, Protocol
 
 from attrs import define, frozen
 
-from flowactor._support.fast_frozen import fast_frozen
 from flowactor.errors import StorageCorrupt, StorageError, StorageFull, StoragePoisoned
 from flowactor.identity import GroupId
 from flowactor.limits import NANOSECONDS
@@ -52,7 +51,7 @@ class LogStatistics:
     full: bool
 
 
-@fast_frozen
+@define
 class _Persisted:
     """The result of a group commit: the callbacks to call, the (group, index) of installed
     snapshots, and whether a checkpoint is due.
@@ -248,12 +247,15 @@ class LogWriter:
         # Clear the flag before emptying the queue: a ``submit`` that still sees it set has added
         # its write already, and this job takes it.
         self._job_queued = False
-        batch = [self._waiting.popleft() for _ in range(len(self._waiting))]
+        batch, writes, outcome = [], [], _Persisted([], [], False)
+        for _ in range(len(self._waiting)):
+            batch.append(waiting := self._waiting.popleft())
+            writes.append(waiting[:2])
         if not batch:
-            return _Persisted([], [], False)
+            return outcome
         begun = self._clock.monotonic_ns()
         try:
-            self._store.persist([(group, write) for group, write, _ in batch])
+            self._store.persist(writes)
         except StorageFull:
             self._waiting.extendleft(reversed(batch))
             raise
@@ -262,14 +264,15 @@ class LogWriter:
         count.nanoseconds += count.nanoseconds_last
         self.durations.add(count.nanoseconds_last / NANOSECONDS)
         count.persists += 1
-        for _, write, _ in batch:
+        for group, write, done in batch:
+            outcome.acknowledgements.append(done)
             count.entries += len(write.entries)
-            count.bytes += sum(len(entry.data) for entry in write.entries)
-        return _Persisted(
-            [done for _, _, done in batch],
-            [(group, write.snapshot.index) for group, write, _ in batch if write.snapshot],
-            self._store.checkpoint_due(),
-        )
+            for entry in write.entries:
+                count.bytes += len(entry.data)
+            if write.snapshot:
+                outcome.installed.append((group, write.snapshot.index))
+        outcome.checkpoint_due = self._store.checkpoint_due()
+        return outcome
 
     def _compact_step(self, group: GroupId, index: int) -> tuple[bool, bool]:
         """Delete a slice. Returns whether there is more to delete, and if a checkpoint is due."""

@@ -55,7 +55,7 @@ async def wait_for_end(
             is_last = left < POLL_SECONDS
             wait = min(left, POLL_SECONDS)
             body = GetResult(workflow_id, run_id, int(wait * 1000))
-            ended = expect(await sender.read(body, wait_seconds=wait), Ended)
+            ended = expect(await sender.send_read(body, wait), Ended)
             if not ended.status.is_open:
                 return ended
             is_parked = ended.status is RunStatus.PARKED

@@ -488,13 +488,16 @@ class GroupActor(Generic[M]):
         if self.sealer.peer_keys and self.sealer.lacks_key:
             batch.operations = [each for each in batch.operations if not has_new_values(each)]
         if self.is_leader:
-            self._large.exchange(batch, may_send=not self._unstored.is_full)
+            if batch.operations or batch.forwarded or self._large:
+                self._large.exchange(batch, may_send=not self._unstored.is_full)
             if self._next.paused_until_ns and self._next.pauses(batch):
                 return
-            self._next.exchange(batch, self.applied)
+            if batch.operations or batch.forwarded or self._next.is_holding:
+                self._next.exchange(batch, self.applied)
             operations = batch.operations + batch.forwarded
-            due_ns = self._stamps.next_due_ns(self.machine, self.applied)
-            if operations or self._stamps.is_due(due_ns):
+            if operations or self._stamps.is_due(
+                self._stamps.next_due_ns(self.machine, self.applied)
+            ):
                 payloads = self._stamps.encode(operations, self.machine.clock_ns)
                 batch.events.append(Propose(_PROPOSAL_TOKEN, payloads))
         elif self.leader and (batch.operations or self._large):
@@ -592,7 +595,7 @@ class GroupActor(Generic[M]):
                 self.applied = entry.index
                 if outcome.notices:
                     self._callbacks.notices(outcome.notices)
-                    if self.is_leader:
+                    if self.is_leader and self.status.peers:
                         busy = nodes_with_work(self.machine, outcome.notices, self.leader)
                         share.update(dict.fromkeys(busy))
             self.applied = entry.index

@@ -7,6 +7,7 @@ applied.
 """
 
 from collections.abc import Callable, Sequence
+from itertools import repeat
 from typing import Final
 
 from flowactor.cluster.group.log_clock import LogClock
@@ -152,11 +153,8 @@ class BatchStamps:
 
         No stamp is lower than ``machine_ns`` or the stamp before it.
         """
-        return tuple(self._encode(chunk, machine_ns) for chunk in [*chunks(operations)] or [[]])
-
-    def _encode(self, operations: Sequence[bytes], machine_ns: int) -> bytes:
         self._last_ns = max(self._last_ns, self._clock.stamp(), machine_ns)
-        return encode_batch(self._last_ns, operations)
+        return tuple(map(encode_batch, repeat(self._last_ns), chunks(operations) or [[]]))
 
     def forget(self) -> None:
         """Forget the last stamp, as its batch may be lost: due timers must be proposed again."""

@@ -1,6 +1,6 @@
 """The messages in a group's mailbox, and their sorting into one batch of input."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 
 from attrs import Factory, define, frozen
 
@@ -64,17 +64,14 @@ class BatchInput:
     deferred: list[Callable[[], None]] = Factory(list)
 
 
-def chunks(operations: Sequence[bytes]) -> Iterator[list[bytes]]:
+def chunks(operations: Sequence[bytes]) -> list[list[bytes]]:
     """Split operations into batches within the limits. An operation above the limit is alone."""
-    chunk: list[bytes] = []
+    found: list[list[bytes]] = []
     size = 0
     for operation in operations:
-        if chunk and (
-            size + len(operation) > BATCH_BYTES_MAX or len(chunk) >= BATCH_OPERATIONS_MAX
-        ):
-            yield chunk
-            chunk, size = [], 0
-        chunk.append(operation)
         size += len(operation)
-    if chunk:
-        yield chunk
+        if not found or size > BATCH_BYTES_MAX or len(found[-1]) >= BATCH_OPERATIONS_MAX:
+            found.append([])
+            size = len(operation)
+        found[-1].append(operation)
+    return found

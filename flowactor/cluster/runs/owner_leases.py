@@ -271,9 +271,11 @@ class OwnerLeases:
 
     async def announced(self) -> None:
         """Return once the group has registered the workflows of this process, and has the level
-        that all nodes support.
+        that all nodes support. After that it is not a checkpoint, which would cost every start a
+        pass of the event loop.
         """
-        await self._registered.wait()
+        if not self._registered.done:
+            await self._registered.wait()
 
     def leader_changed(self) -> None:
         """Propose again at once, as proposals to the old leader may be lost."""
