@@ -6,10 +6,12 @@ import os
 import signal
 import socket
 import sys
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 from trio._core import _run
 
 from flowactor._support.lazy_names import import_everything
@@ -32,6 +34,10 @@ settings.register_profile(
     "nightly", settings.get_profile("fast"), max_examples=10_000, derandomize=False
 )
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "fast"))
+if settings.default is settings.get_profile("fast"):
+    # Hypothesis would parse every module for constants to try. That takes seconds, and lets an edit
+    # anywhere change the examples of every test.
+    providers._get_local_constants = lambda: providers._local_constants
 
 STARTING_PROCESSES = frozenset({"cli", "docs", "examples", "processes"})
 SHARING = frozenset(
@@ -114,6 +120,11 @@ def pytest_xdist_make_scheduler(config, log):
         def _split_scope(self, nodeid):
             return shared_by(nodeid)
 
+        def _pending_of(self, workload):
+            """The inherited method scans all finished tests after each test."""
+            pending = (list(scope.values()).count(False) for scope in reversed(workload.values()))
+            return sum(takewhile(bool, pending))
+
     return Scheduling(config, log)
 
 
@@ -132,16 +143,12 @@ def shared_by(nodeid):
 
 def pytest_collection_finish():
     """Garbage collection was off while the tests were imported."""
-    freeze_survivors()
+    gc.freeze()
     gc.set_threshold(10_000)
     gc.enable()
 
 
 def pytest_runtest_logfinish():
-    freeze_survivors()
-
-
-def freeze_survivors():
     """Every simulation ends with a full garbage collection. That would take seconds if it had to
     scan the modules and caches that earlier tests have left behind.
     """
@@ -155,7 +162,7 @@ def urgency(item):
 
 
 def folder_of(item):
-    return Path(item.path).relative_to(Path(__file__).parent).parts[0]
+    return item.nodeid.removeprefix("tests/").partition("/")[0]
 
 
 @pytest.fixture(scope="session")
