@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
-from hypothesis.internal.conjecture import providers
 from trio._core import _run
 
 from flowactor._support.lazy_names import import_everything
@@ -34,7 +33,8 @@ settings.register_profile(
     "nightly", settings.get_profile("fast"), max_examples=10_000, derandomize=False
 )
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "fast"))
-if settings.default is settings.get_profile("fast"):
+providers = sys.modules.get("hypothesis.internal.conjecture.providers")
+if hasattr(providers, "_local_constants") and settings.default is settings.get_profile("fast"):
     # Hypothesis would parse every module for constants to try. That takes seconds, and lets an edit
     # anywhere change the examples of every test.
     providers._get_local_constants = lambda: providers._local_constants
