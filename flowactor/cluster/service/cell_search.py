@@ -126,6 +126,14 @@ class CellSearch:
         self._all: Final = (
             self._others if is_implied and not self._conditions else runs + self._others
         )
+        self.is_by_id_alone: Final = bool(criteria.id_prefix) and not (
+            self._others
+            or among is not None
+            or _CLOSED in self._conditions
+            or criteria.started_since_ns
+            or criteria.started_before_ns
+        )
+        """True if only the index of ids can help. It then counts and pages without a lookup."""
         self._short: Final = self._shortest() if among is None else _Source(_GIVEN, "TRUE")
         if criteria.id_prefix and self._short is None:
             self._skip_to_oldest()
@@ -211,6 +219,8 @@ class CellSearch:
 
     def _shortest(self) -> _Source | None:
         """Return the source with the fewest entries, if it is short and there is a choice."""
+        if self.is_by_id_alone:
+            return next(self._narrow_indexes())
         sized = [(each, each.bounds) for each in self._narrow_indexes()]
         included = (each for each in reversed(self._all) if not each.is_excluded)
         sized += [(each, f"{each.bounds} AND {_STARTED}") for each in included]
@@ -263,10 +273,12 @@ class CellSearch:
             return self._keys(f"{self._matches()} ORDER BY 1, 2", most), False
         return self.page(None, most), True
 
-    def page(self, after: ListPlace | None, limit: int) -> list[Key]:
-        """Return the first ``limit`` matches after a place, and perhaps more, in any order."""
+    def page(self, after: ListPlace | None, limit: int, last_id: str = "") -> list[Key]:
+        """Return the first ``limit`` matches after a place, and perhaps more, in any order. A list
+        by id may leave out the ids after ``last_id``.
+        """
         if self._criteria.id_prefix:
-            return self._page_by_id(after, limit)
+            return self._page_by_id(after, limit, last_id or self._criteria.id_prefix)
         more: tuple[str, ...] = ()
         place: dict[str, Any] = {}
         if after is not None:
@@ -283,11 +295,11 @@ class CellSearch:
             return list({*keys, *self._keys(f"{matches} ORDER BY 1, 2", limit, **place)})
         return keys
 
-    def _page_by_id(self, after: ListPlace | None, limit: int) -> list[Key]:
-        place: dict[str, Any] = {}
+    def _page_by_id(self, after: ListPlace | None, limit: int, last_prefix: str) -> list[Key]:
+        place: dict[str, Any] = {"prefix": last_prefix}
         is_later = "TRUE"
         if after is not None:
-            place = {"at_ns": after.started_ns, "at_id": after.workflow_id, "at_run": after.run_id}
+            place |= {"at_ns": after.started_ns, "at_id": after.workflow_id, "at_run": after.run_id}
             place["from_id"] = max(self._criteria.id_prefix, after.workflow_id)
             is_later = f"(workflow_id != :at_id OR {_AFTER})"
         if self._short is not None and self._short.table != BY_ID:

@@ -262,7 +262,7 @@ class _Found:
         after = self._asked.after
         if size is not None or not self.is_exact:
             self.counts[cell] += size or 0
-        elif not self._limit:
+        elif not self._limit or search.is_by_id_alone:
             self._count(cell, search.count(self._left + 1))
         else:
             most = max(min(self._left, SHORT_MAX) + 1, 0 if after else self._limit)
@@ -275,7 +275,9 @@ class _Found:
                 self.keys.extend(key for key in keys if place is None or key > place)
                 return
         if self._limit:
-            self.keys.extend(search.page(after, self._limit))
+            self.keys.sort()
+            last_id = self.keys[self._limit - 1][0] if len(self.keys) >= self._limit else ""
+            self.keys.extend(search.page(after, self._limit, last_id))
 
     def _count(self, cell: Cell, found: int) -> None:
         counted = min(found, self._left)
