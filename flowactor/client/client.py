@@ -7,8 +7,6 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 from urllib.parse import quote
 
-from attrs import evolve
-
 from flowactor._support.conversions import to_seconds
 from flowactor.client.actor_handle import ActorHandle
 from flowactor.client.bulk import BulkOperation
@@ -21,6 +19,7 @@ from flowactor.client.calls.start_policy import (
     StartOptions,
     start_fields,
 )
+from flowactor.client.calls.status import read_status
 from flowactor.client.cluster import Cluster
 from flowactor.client.cluster_variable import ClusterVariable
 from flowactor.client.connection.channel import Channel
@@ -51,7 +50,6 @@ from flowactor.concurrency.bridge import Home
 from flowactor.identity import DEBOUNCE_TYPE, NodeId, RunId
 from flowactor.limits import REQUEST_TIMEOUT_SECONDS
 from flowactor.machine.interaction.promises import parse_token
-from flowactor.machine.level import WORKERS
 from flowactor.machine.replies import Done, Received, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.machine.retention.attributes import Attribute
@@ -59,7 +57,6 @@ from flowactor.observability.tracing import is_tracing
 from flowactor.placement.operations import ManagementBody
 from flowactor.ports import Entropy
 from flowactor.protocol.calls import SettlePromiseJson
-from flowactor.protocol.key_views import DescribeKeys, KeysView
 from flowactor.protocol.requests import Answer, EventPlace, ListRuns, StartJson
 from flowactor.protocol.run_views import RunPage, SelectedRuns
 from flowactor.protocol.selection import Criteria, SelectRuns
@@ -519,15 +516,7 @@ class Client:
         do about it. The contacted node asks the others about their workers and keys, and about the
         groups that it does not have. It waits at most a second for each of these answers.
         """
-        view = await self.cluster.view()
-        if view.level >= WORKERS:
-            keys = expect(await self._sender.read(DescribeKeys()), KeysView)
-            view = evolve(view, workers=await self.workers(), keys=keys)
-        local = {each.group for each in view.groups}
-        if all(each.group in local for each in view.placements):
-            return view
-        groups = (await self.cluster.view(everywhere=True)).groups
-        return evolve(view, remote_groups=tuple(each for each in groups if each.group not in local))
+        return await self._sender.run(read_status)
 
     async def workers(self) -> WorkersView:
         """Return the connected ``workers``, and for each of the ``labels`` how many steps are

@@ -10,8 +10,6 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 from urllib.parse import quote
 
-from attrs import evolve
-
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.calls import typed as typed_calls
 from flowactor.client.calls.results import outcome, start_and_wait, wait_for_end
@@ -19,6 +17,7 @@ from flowactor.client.calls.start_policy import (
     StartOptions,
     start_fields,
 )
+from flowactor.client.calls.status import read_status
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.connection.system import wall_time
 from flowactor.client.exports import ExportedHistory
@@ -39,14 +38,12 @@ from flowactor.client.version_uses import VersionUse, version_uses
 from flowactor.codec.payloads import api as payloads
 from flowactor.identity import DEBOUNCE_TYPE, NodeId, RunId
 from flowactor.machine.interaction.promises import parse_token
-from flowactor.machine.level import WORKERS
 from flowactor.machine.replies import Done, Received, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
 from flowactor.machine.retention.attributes import Attribute
 from flowactor.observability.tracing import is_tracing
 from flowactor.placement.operations import ManagementBody
 from flowactor.protocol.calls import SettlePromiseJson
-from flowactor.protocol.key_views import DescribeKeys, KeysView
 from flowactor.protocol.requests import Answer, EventPlace, ListRuns, StartJson
 from flowactor.protocol.run_views import RunPage, SelectedRuns
 from flowactor.protocol.selection import Criteria, SelectRuns
@@ -509,15 +506,7 @@ class Client:
         do about it. The contacted node asks the others about their workers and keys, and about the
         groups that it does not have. It waits at most a second for each of these answers.
         """
-        view = self.cluster.view()
-        if view.level >= WORKERS:
-            keys = expect(self._sender.read(DescribeKeys()), KeysView)
-            view = evolve(view, workers=self.workers(), keys=keys)
-        local = {each.group for each in view.groups}
-        if all(each.group in local for each in view.placements):
-            return view
-        groups = (self.cluster.view(everywhere=True)).groups
-        return evolve(view, remote_groups=tuple(each for each in groups if each.group not in local))
+        return self._sender.run(read_status)
 
     def workers(self) -> WorkersView:
         """Return the connected ``workers``, and for each of the ``labels`` how many steps are

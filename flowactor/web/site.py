@@ -7,6 +7,7 @@ from typing import Final
 
 from attrs import evolve
 from starlette.applications import Starlette
+from starlette.background import BackgroundTask
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
@@ -27,6 +28,7 @@ from flowactor.security.tokens import without_tokens
 from flowactor.web.cookies import FORM_COOKIE, set_cookie
 from flowactor.web.guard import FORM_FIELD, Guard, is_from_this_site
 from flowactor.web.proxies import BelowPrefix
+from flowactor.web.rendering import RUN_PAGE_COMPILED, compile_run_page
 from flowactor.web.request_input import check_address, read_form
 from flowactor.web.revocation import RightsLost, while_allowed
 from flowactor.web.routes import PAGES, Page
@@ -100,6 +102,8 @@ class _Answering:
         except Exception:
             _log.exception("the page %r failed", without_tokens(visit.here))
             raise
+        if response.background is None and not RUN_PAGE_COMPILED.is_set():
+            response.background = BackgroundTask(compile_run_page)
         if not token:
             set_cookie(visit, response, FORM_COOKIE, form_token)
         return response

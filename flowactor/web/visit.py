@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 from urllib.parse import urlencode
 
-import jinja2
 from attrs import field, frozen
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
@@ -21,10 +20,10 @@ from flowactor.observability.events import AccountRefused
 from flowactor.ports import Clock, Entropy
 from flowactor.protocol.key_views import DescribeKeys, KeysView
 from flowactor.security import Account, Role
-from flowactor.web import texts
 from flowactor.web.assets import Assets
 from flowactor.web.guard import FORM_FIELD
 from flowactor.web.histories import Histories
+from flowactor.web.rendering import TEMPLATES
 from flowactor.web.visitors import ANYBODY, Visitors, remote_of
 
 _FOLDER: Final = Path(__file__).parent
@@ -51,20 +50,6 @@ class Site:
     without_graph: set[tuple[str, int]] = field(factory=set)
     """Workflow types and versions that are no graphs."""
     histories: Histories = field(factory=Histories)
-    templates: jinja2.Environment = field(init=False)
-
-    @templates.default
-    def _load_templates(self) -> jinja2.Environment:
-        environment = jinja2.Environment(
-            loader=jinja2.FileSystemLoader(_FOLDER / "templates"),
-            autoescape=True,
-            undefined=jinja2.StrictUndefined,
-            trim_blocks=True,
-            lstrip_blocks=True,
-            auto_reload=False,
-        )
-        environment.filters |= texts.FILTERS
-        return environment
 
 
 @frozen(eq=False)
@@ -160,7 +145,7 @@ class Visit:
 
     def render(self, template: str, **values: Any) -> str:
         """A template as text."""
-        return self.site.templates.get_template(template).render(
+        return TEMPLATES.get_template(template).render(
             visit=self,
             url=self.url,
             assets=self.site.assets,

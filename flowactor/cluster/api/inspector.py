@@ -72,22 +72,26 @@ class Inspector:
             return await self._checks.safe_to_stop()
         answers: dict[NodeId, Answer] = {}
         asked = sorted({self._node, *(nodes if body.everywhere else ())})
-        onward = evolve(request, body=evolve(body, everywhere=False))
         is_routine = isinstance(body, DescribeWorkers | DescribeKeys)
 
         async def ask(node: NodeId) -> None:
             with suppress(FlowactorError):
                 sent_ns = self._clock.now_ns()
-                answer = await (
-                    self._own(body) if node == self._node else peers.relay(node, onward)
-                )
+                if node == self._node:
+                    answer = await self._own(body)
+                else:
+                    onward = evolve(request, body=evolve(body, everywhere=False))
+                    answer = await peers.relay(node, onward)
                 answers[node] = _compared(answer, sent_ns, self._clock.now_ns())
 
-        with trio.move_on_after(_ANSWER_SECONDS):
-            async with trio.open_nursery() as nursery:
-                for node in asked:
-                    # Every status asks for these, and must not wait for a dead node.
-                    if node == self._node or not is_routine or peers.is_alive(node):
+        to_ask = asked
+        if is_routine:  # every status asks for these, and must not wait for a dead node
+            await ask(self._node)
+            to_ask = [node for node in asked if node != self._node and peers.is_alive(node)]
+        if to_ask:
+            with trio.move_on_after(_ANSWER_SECONDS):
+                async with trio.open_nursery() as nursery:
+                    for node in to_ask:
                         nursery.start_soon(ask, node)
         found = [(node, answers.get(node)) for node in asked]
         if isinstance(body, ReadLogs):

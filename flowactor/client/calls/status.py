@@ -1,0 +1,24 @@
+"""Collects the status of a cluster, with requests that the contacted node's version knows."""
+
+from attrs import evolve
+
+from flowactor.client.connection.request_sender import RequestSender, expect
+from flowactor.machine.level import WORKERS
+from flowactor.protocol.key_views import DescribeKeys, KeysView
+from flowactor.protocol.requests import DescribeCluster
+from flowactor.protocol.views import ClusterView
+from flowactor.protocol.worker_views import DescribeWorkers, WorkersView
+
+
+async def read_status(sender: RequestSender) -> ClusterView:
+    """Runs in the event loop of the channel, so that all requests share one switch of threads."""
+    view = expect(await sender.send_read(DescribeCluster(), 0), ClusterView)
+    if view.level >= WORKERS:
+        keys = expect(await sender.send_read(DescribeKeys(), 0), KeysView)
+        workers = expect(await sender.send_read(DescribeWorkers(), 0), WorkersView)
+        view = evolve(view, workers=workers, keys=keys)
+    local = {each.group for each in view.groups}
+    if all(each.group in local for each in view.placements):
+        return view
+    groups = expect(await sender.send_read(DescribeCluster(everywhere=True), 0), ClusterView).groups
+    return evolve(view, remote_groups=tuple(each for each in groups if each.group not in local))
