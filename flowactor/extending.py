@@ -73,7 +73,7 @@ def repeatable(call: Call, key: str) -> Call:
     """
     given: tuple[object, object] = (call, key)  # callers need not respect the annotations
     if not (isinstance(given[0], Call) and isinstance(given[1], str) and key):
-        raise InvalidInput("repeatable takes the result of fa.call and a string that is not empty")
+        raise InvalidInput("repeatable takes the result of fa.call and a non-empty string")
     return evolve(call, start_key=key)
 
 

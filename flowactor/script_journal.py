@@ -137,7 +137,7 @@ class ScriptJournal:
                 return None, runs
             if not self._reused:
                 _LOGGER.warning(
-                    "the previous execution of this script was cut short, so fa.run returns the"
+                    "the previous execution of this script was interrupted, so fa.run returns the"
                     " outcomes of the runs that had finished. To repeat them instead, delete %s",
                     self._path,
                 )

@@ -167,7 +167,7 @@ def _run(depth: Depth, scenario: Scenario) -> Outcome:
     except (_Hung, BaseExceptionGroup) as error:
         if isinstance(error, BaseExceptionGroup) and not error.subgroup(_Hung):
             raise
-        failure = Failure(HANG, f"no end after {CPU_SECONDS_MAX:g} s of processor time", 0.0)
+        failure = Failure(HANG, f"no end after {CPU_SECONDS_MAX:g} s of CPU time", 0.0)
         return Outcome(
             seed=scenario.seed, digest="", failure=failure, events=0, virtual_seconds=0.0
         )

@@ -277,7 +277,9 @@ class BlobCollector:
             if not is_current:  # it may have overwritten the list of a newer backup
                 store.put(key, unknown)
         if not is_current:
-            raise _Doubt("another backup has finished meanwhile. A later backup will delete them")
+            raise _Doubt(
+                "another backup has finished in the meantime. A later backup will delete them"
+            )
 
     def _select_own(
         self, store: Store, new: Backup, blobs: list[StoredObject], *, is_owner: bool
@@ -308,7 +310,7 @@ def _is_owner(store: Store, we: dict[str, str]) -> bool:
     if owner.keys() != we.keys():
         problem = "its owner cannot be read"
     elif (owner["cluster"], owner["origin"]) != (we["cluster"], we["origin"]):
-        problem = f"they belong to another cluster ({owner['cluster']}), which may still run"
+        problem = f"they belong to another cluster ({owner['cluster']}), which may still be running"
     else:
         problem = f"the backups in another location ({owner['backups']}) collect them"
     raise _Doubt(f"{problem}. {_TAKE_OVER}")

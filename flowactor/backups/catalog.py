@@ -84,7 +84,7 @@ def find_backup(store: Store, name: str | None = None) -> Backup:
             choices = ", ".join(f"{each.name} ({each.size_bytes:,} bytes)" for each in newest)
             raise InvalidInput(
                 f"{store.where} has backups of {len(newest)} clusters, such as a test copy or a"
-                " cluster that was restored or founded again: add the name of the backup after the"
+                " cluster that was restored or recreated: add the name of the backup after the"
                 f" URL. The newest backup of each cluster: {choices}"
             )
         return newest[0]

@@ -238,7 +238,7 @@ class GroupWriter:
         state, entries = await self._state.finish(), await self._entries.finish()
         if self._state.digest.digest() != image.digest:
             raise Unavailable(
-                f"the state of group {self._group} was damaged on its way from the leader: try"
+                f"the state of group {self._group} was corrupted in transit from the leader: try"
                 " again, and check the leader's disk if this happens again"
             )
         self._copy = GroupCopy(self._group, self._start, last_index, state, entries)

@@ -55,7 +55,7 @@ class ForcedEnd:
         def handle(number: int, frame: FrameType | None) -> None:
             limit = next(limits, None)
             if limit is not None:
-                reason = f"the node did not stop within {limit:g} s of a signal: its process ends"
+                reason = f"the node did not stop within {limit:g} s of a signal: exiting now"
                 self.within(limit, Exit.NODE_FAILED, reason)
             handler = handlers[number]
             assert callable(handler), "signals are handled before they are followed"

@@ -187,7 +187,7 @@ def _print(line: str, *, to_stderr: bool) -> None:
             raise
     except OSError as error:
         if not to_stderr:
-            lost = Unavailable(f"stdout cannot be written to: {error.strerror}")
+            lost = Unavailable(f"cannot write to stdout: {error.strerror}")
             lost.outcome_unknown = True
             raise lost from error
 

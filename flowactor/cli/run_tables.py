@@ -171,7 +171,9 @@ def print_failed_messages(output: Output, view: RunView, messages: Sequence[Fail
             f"{len(messages)} of {failed_count(view)}; later ones with --failed-after"
             f" {messages[-1].number}"
         )
-    output.text("Fix the cause and run `flowactor redeliver`, or give up with `flowactor discard`.")
+    output.text(
+        "Fix the cause and run `flowactor redeliver`, or delete them with `flowactor discard`."
+    )
 
 
 def print_calls(output: Output, calls: CallsView) -> None:

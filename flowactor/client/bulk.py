@@ -38,7 +38,7 @@ class BulkOperation:
         """
         view = await self.run.describe()
         if view.workflow_type != BULK_TYPE:
-            raise NotFound(f"{self.id!r} is a run of {view.workflow_type}, and no bulk operation")
+            raise NotFound(f"{self.id!r} is a run of {view.workflow_type}, not a bulk operation")
         report = BulkReport()
         if view.status in (RunStatus.COMPLETED, RunStatus.FAILED):
             report = await self.run.result()
@@ -63,4 +63,6 @@ class BulkOperation:
 def check_progress(progress: object) -> None:
     """Raise ``InvalidInput`` unless this is None or a function."""
     if progress is not None and not callable(progress):
-        raise InvalidInput(f"progress is {progress!r:.80}, it must be a function of (done, total)")
+        raise InvalidInput(
+            f"progress is {progress!r:.80}, but it must be a function of (done, total)"
+        )

@@ -138,7 +138,7 @@ class ExportedHistory:
         """
         found = list(read_histories(data.splitlines()))
         if len(found) != 1:
-            raise MalformedDataError(f"one history is due, {len(found)} are there")
+            raise MalformedDataError(f"expected one history, found {len(found)}")
         if isinstance(found[0], MalformedDataError):
             raise found[0]
         return found[0]
@@ -174,8 +174,8 @@ def _history(block: Sequence[bytes]) -> ExportedHistory:
     header, rows, end = _header(block[0]), block[1:-1], _value(block[-1])
     if not isinstance(end, dict) or _END not in end:
         raise MalformedDataError(
-            f"{_name(header)} is cut short, or in disorder: {header.get('rows')} rows and an end "
-            f"are due, and {len(block) - 1} lines follow the header"
+            f"{_name(header)} is truncated or out of order: expected {header.get('rows')} rows and"
+            f" an end marker, but {len(block) - 1} lines follow the header"
         )
     digest = blake2b(digest_size=16)
     for line in block[:-1]:
@@ -184,7 +184,7 @@ def _history(block: Sequence[bytes]) -> ExportedHistory:
         raise MalformedDataError(f"{_name(header)} was changed since it was exported")
     run_id, started_ns = header.get("run_id"), header.get("started_ns")
     if not isinstance(run_id, str) or type(started_ns) is not int:
-        raise MalformedDataError(f"{_name(header)} does not say which run it is of")
+        raise MalformedDataError(f"{_name(header)} does not name its run")
     history = ExportedHistory(RunId(run_id), started_ns, tuple(map(_row, rows)))
     if _IMPORT not in header:
         return history
@@ -197,10 +197,10 @@ def _history(block: Sequence[bytes]) -> ExportedHistory:
 def _header(line: bytes) -> dict[str, Any]:
     header = _value(line) if line.startswith(_HEADER_START) else None
     if not isinstance(header, dict):
-        raise MalformedDataError("this is no exported history")
+        raise MalformedDataError("this is not an exported history")
     if header[_FORMAT] != FORMAT_VERSION:
         raise MalformedDataError(
-            f"{_name(header)} is of format {header[_FORMAT]!r:.20}, this flowactor reads format "
+            f"{_name(header)} has format {header[_FORMAT]!r:.20}, but this flowactor reads format "
             f"{FORMAT_VERSION}: use flowactor {header.get('written_by')!s:.20}, which wrote it"
         )
     return header
@@ -241,7 +241,7 @@ def _record(value: Any) -> object:
 def _row(line: bytes) -> HistoryRecord:
     row = _record(_value(line))
     if not isinstance(row, HistoryRecord):
-        raise MalformedDataError(f"a {type(row).__name__} is no row of a history")
+        raise MalformedDataError(f"a {type(row).__name__} is not a valid history row")
     return row
 
 

@@ -87,7 +87,8 @@ def _closed_history(given: object) -> ExportedHistory:
     history = ExportedHistory.from_bytes(given) if isinstance(given, bytes) else given
     if not isinstance(history, ExportedHistory):
         raise InvalidInput(
-            f"history is {given!r:.80}, it must be what export() returns, or the bytes of its file"
+            f"history is {given!r:.80}, but it must be what export() returns, or the bytes of its"
+            " file"
         )
     if not isinstance(history.rows[-1], Closed):
         raise InvalidInput(
@@ -95,7 +96,7 @@ def _closed_history(given: object) -> ExportedHistory:
             " clusters: terminate it, export it again, import that and fork it"
         )
     if history.stamps and len(history.stamps) != len(history.rows):
-        raise MalformedDataError(f"run {history.run_id} has not one time for each row")
+        raise MalformedDataError(f"run {history.run_id} does not have a timestamp for each row")
     return history
 
 

@@ -84,7 +84,7 @@ class Message:
         message = Message(CancelRun(_checked_id(id), "", reason))
         message.to_bytes()  # validates the reason
         if (size := len(reason.encode())) > TEXT_BYTES_MAX:
-            raise InvalidInput(f"reason has {size} bytes, {TEXT_BYTES_MAX} are allowed")
+            raise InvalidInput(f"reason has {size} bytes, but the limit is {TEXT_BYTES_MAX}")
         return message
 
     @property

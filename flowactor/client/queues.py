@@ -32,7 +32,9 @@ class Queues:
         view = await self._view(name := queue_name(queue))
         if view is None:
             known = ", ".join([each.name for each in await self.list()]) or "none"
-            raise NotFound(f"no node has declared a queue {name!r}; declared are: {known}")
+            raise NotFound(
+                f"no node has declared a queue {name!r}; the declared queues are: {known}"
+            )
         return view
 
     async def change(

@@ -161,7 +161,7 @@ def _value(name: str, text: str, now: datetime) -> object:
         return [status for word in text.split(",") for status in _STATUSES.get(word, [word])]
     if name == "version":
         if not re.fullmatch(r"[1-9][0-9]{0,17}", text):
-            raise InvalidInput(f"version={text:.80}: it must be a whole number from 1 up")
+            raise InvalidInput(f"version={text:.80}: it must be a positive integer")
         return int(text)
     if name in _FLAGS:
         if text != "true":
@@ -201,7 +201,7 @@ def error_name(given: object) -> str:
 
 def _not_empty(name: str, given: object, wanted: str) -> str:
     if not isinstance(given, str) or not given:  # an empty string would select all runs
-        raise InvalidInput(f"{name} is {given!r:.80}, it must be {wanted}")
+        raise InvalidInput(f"{name} is {given!r:.80}, but it must be {wanted}")
     return str(given)
 
 
@@ -246,7 +246,7 @@ def moment_ns(name: str, given: object) -> int:
         return 0
     if not isinstance(given, datetime) or given.utcoffset() is None:
         raise InvalidInput(
-            f"{name} is {given!r}, it must be a datetime with a time zone, such as"
+            f"{name} is {given!r}, but it must be a datetime with a time zone, such as"
             " datetime.now(UTC) - timedelta(hours=2)"
         )
     return min(max(1, (given - _EPOCH) // timedelta(microseconds=1) * 1000), REQUEST_NUMBER_MAX)

@@ -153,7 +153,10 @@ class ConnectionAcceptor:
             else:
                 return None
         elif certified is not None and certified.role is not Role.NODE:
-            reason = f"the certificate of {certified.name} is that of a client, not of a node"
+            reason = (
+                f"the certificate of {certified.name} is a client certificate, not a node"
+                " certificate"
+            )
         else:
             return self._links.refusal_for(theirs)
         name, role = (certified.name, certified.role.value) if certified else (EVERYTHING.name, "")

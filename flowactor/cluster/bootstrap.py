@@ -133,8 +133,8 @@ def check_usable(identity: Identity, membership: NodeIdentity, where: str) -> No
         raise old_copy(where, identity.node)
     if identity.node not in membership.addresses:
         raise Refused(
-            f"{where} was node {identity.node}, which was taken out of the cluster for good: to let"
-            " it join as a new node, start with an empty directory"
+            f"{where} was node {identity.node}, which was permanently removed from the cluster: to"
+            " let it join as a new node, start with an empty directory"
         )
 
 
@@ -229,16 +229,17 @@ class Bootstrap:
         known = self._disks.setdefault(NodeId(theirs.node), theirs.disk)
         if known != theirs.disk:
             return (
-                f"node {theirs.node} has another data directory than before, which lacks its votes"
-                " and acknowledgements: start it with its own directory, or, if that is lost, let"
-                " it join as a new node"
+                f"node {theirs.node} has a different data directory than before, which lacks its"
+                " votes and acknowledgements: start it with its own directory, or, if that is"
+                " lost, let it join as a new node"
             )
         if theirs.founding:
             self._digests_heard.add(theirs.founding)
         if self.digest and theirs.founding not in ("", self.digest):
             return (
                 f"node {theirs.node} has recorded other data directories of the founders: one was"
-                " lost while the cluster was being founded; found it again, with empty directories"
+                " lost while the cluster was being founded; create the cluster again with empty"
+                " directories"
             )
         return None
 

@@ -155,7 +155,7 @@ def make_plan(
         if nodes.count(node) > 1:
             both = " and ".join(d.where for d in directories if d.identity.node == node)
             raise ConfigurationError(
-                f"{both} are both of node {node}: give only the one that was used last"
+                f"{both} both belong to node {node}: give only the one that was used last"
             )
     clusters = {directory.identity.cluster for directory in directories}
     plans = {d.identity.facts[RESTORING] for d in directories if RESTORING in d.identity.facts}
@@ -283,8 +283,8 @@ def inspect(disk: Disk) -> Directory:
     membership = stored_identity(identity, disk.describe())
     if identity.node not in membership.addresses:
         raise ConfigurationError(
-            f"{disk.describe()} was node {identity.node}, which was taken out of the cluster for"
-            " good: omit it"
+            f"{disk.describe()} was node {identity.node}, which was permanently removed from the"
+            " cluster: omit it"
         )
     with closing(open_log(disk)) as store:
         replicas = {group: _replica(store, group) for group in store.groups()}

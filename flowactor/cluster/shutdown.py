@@ -72,7 +72,7 @@ async def transfer(
     if not await _wait_for_new_leader(group, node):
         raise Refused(
             f"node {' or '.join(map(str, candidates))} did not become leader of group"
-            f" {group.group} in time; `status` shows whether it runs and how far it is behind"
+            f" {group.group} in time; `status` shows whether it is running and how far it is behind"
         )
     if to not in (NodeId(0), group.leader):
         raise Unavailable(

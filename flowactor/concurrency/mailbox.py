@@ -123,7 +123,7 @@ class Mailbox(Generic[M]):
 
     def _refusal(self) -> Exception:
         if self.closed:
-            return MailboxClosed(f"{self.name} has stopped and takes no more messages")
+            return MailboxClosed(f"{self.name} has stopped and accepts no more messages")
         return Overloaded(f"{self.name} has {self._capacity} messages waiting: try again later")
 
     def _wake_reader(self) -> None:

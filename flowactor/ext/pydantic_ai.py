@@ -350,8 +350,8 @@ class Durable(BaseDurabilityCapability[Any]):
     ) -> None:
         if type(maximum_attempts) is not int or maximum_attempts < 0:
             raise fa.ConfigurationError(
-                f"Durable: maximum_attempts is {maximum_attempts!r}, it must be a whole number from"
-                " 0 up"
+                f"Durable: maximum_attempts is {maximum_attempts!r}, but it must be a non-negative"
+                " integer"
             )
         handler = partial(_send_text, event_stream_handler) if stream else event_stream_handler
         super().__init__(models=models, event_stream_handler=handler, name=name)

@@ -46,8 +46,8 @@ def add_signals(known: dict[str, Any], function: Any, where: str) -> None:
     for name, kind in graph.__flowactor_signals__.items():
         if known.setdefault(name, kind) != kind:
             raise ConfigurationError(
-                f"{where}: the signal {name!r} is {shown(known[name])}, but {graph.__name__} wants "
-                f"{shown(kind)}"
+                f"{where}: the signal {name!r} is {shown(known[name])}, but {graph.__name__}"
+                f" expects {shown(kind)}"
             )
 
 

@@ -151,7 +151,8 @@ class FlowPlan:
     def _connect(self, edge: Edge[Any]) -> None:
         if not isinstance(edge, Edge):
             raise ConfigurationError(
-                f"{self.name}: {edge!r:.80} is no edge: make it with edge, join or fallback"
+                f"{self.name}: {edge!r:.80} is not an edge: create one with edge(), join() or"
+                " fallback()"
             )
         source = self._node(edge.source)
         if edge.when is not None:
@@ -175,7 +176,7 @@ class FlowPlan:
     def _check_guard(self, source: FlowNode, guard: Callable[[Any], bool]) -> None:
         name = name_of(guard)
         if is_async(guard):  # what it returns would always be true
-            raise ConfigurationError(f"{self.name}: {name} decides at once: write 'def {name}'")
+            raise ConfigurationError(f"{self.name}: {name} must not be async: write 'def {name}'")
         where = f"{self.name}: an edge of {source.name}"
         check_call(guard, [source.gives], where, [f"from {source.name}"])
 
@@ -241,8 +242,8 @@ class FlowPlan:
             for way in node.edges:
                 if way.kind == EdgeKind.BACK and not _leads_to(way.target, node):
                     raise ConfigurationError(
-                        f"{self.name}: {node.name} -> {way.target.name} closes no cycle: leave "
-                        "back=True out"
+                        f"{self.name}: {node.name} -> {way.target.name} does not close a cycle:"
+                        " remove back=True"
                     )
 
     def _find_joins(self, order: Sequence[FlowNode]) -> tuple[str, ...]:

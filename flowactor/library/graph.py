@@ -179,12 +179,12 @@ class Graph(Generic[I]):
         """Call ``function`` for each item, at most ``limit`` at once. The results are in order."""
         if limit is not None and (type(limit) is not int or limit < 1):
             raise ConfigurationError(
-                f"{self.name}: limit is {limit!r}, it must be a whole number from 1 up"
+                f"{self.name}: limit is {limit!r}, it must be a positive integer"
             )
         given = self._type_of(items)
         if not fits(given, Iterable):
             raise ConfigurationError(
-                f"{self.name}: map wants a list, but {self._names_in(items)} is {shown(given)}"
+                f"{self.name}: map needs a list, but {self._names_in(items)} is {shown(given)}"
             )
         element = (*typing.get_args(given), Any)[0] if typing.get_origin(given) else Any
         result: Any = self._check_types(
@@ -204,7 +204,7 @@ class Graph(Generic[I]):
     def signal(self, name: str, type: type[T], /) -> T:  # noqa: A002  # as in fa.variable
         """Wait until somebody sends the signal: ``await run.signal("approve", decision)``."""
         if name in self._signals:
-            raise ConfigurationError(f"{self.name}: the signal {name!r} has a node already")
+            raise ConfigurationError(f"{self.name}: the signal {name!r} already has a node")
         self._signals[name] = type
 
         async def wait() -> Any:
@@ -291,7 +291,7 @@ class Graph(Generic[I]):
     ) -> Any:
         name = name_of(shown)
         if is_async(shown):
-            raise ConfigurationError(f"{self.name}: {name} decides at once: write 'def {name}'")
+            raise ConfigurationError(f"{self.name}: {name} must not be async: write 'def {name}'")
         self._check_types(shown, *self._described(args), wants_async=False)
         ways = [
             Way(label, function) for label, function in zip(labels, cases.values(), strict=True)

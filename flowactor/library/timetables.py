@@ -17,6 +17,7 @@ from flowactor.workflow import (
     checked_cron,
     has_level,
     span_seconds,
+    worded,
 )
 
 _TIME: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)")
@@ -101,7 +102,9 @@ def monthly(day: int, time: str, timezone: str = "UTC") -> Timetable:
 def _clock(time: str) -> str:
     match = _TIME.fullmatch(time)
     if match is None:
-        raise ConfigurationError(f"{time!r} is no time of day: write it as '02:30'")
+        raise ConfigurationError(
+            f"{time!r} {worded('is not a valid time of day')}: write it as '02:30'"
+        )
     return f"{int(match[2])} {int(match[1])}"
 
 

@@ -38,7 +38,7 @@ _ALL: Final = (
     _gauge("flowactor_outbox_refused_rows", "Rows that the cluster has refused.", "outbox"),
     _gauge("flowactor_outbox_needs_attention", "1 if the relay reports a problem.", "outbox"),
     _gauge("flowactor_queue_runs", "Runs that are waiting or running.", "queue", "state"),
-    _gauge("flowactor_queue_stalled", "1 if runs wait and the queue does not move.", "queue"),
+    _gauge("flowactor_queue_stalled", "1 if runs wait and the queue is stalled.", "queue"),
     _gauge("flowactor_schedule_failing", "1 if the schedule cannot start its runs.", "schedule"),
     _counter(
         "flowactor_schedule_times_total",

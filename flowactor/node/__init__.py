@@ -396,7 +396,9 @@ class Node:
             raise CallerError("the node is not running: call drain() inside the block of the node")
         timeout = to_optional_seconds(timeout)
         if timeout is not None and not is_seconds(timeout):
-            raise InvalidInput(f"timeout is {timeout!r}, it must be a number of seconds from 0 up")
+            raise InvalidInput(
+                f"timeout is {timeout!r}, it must be a non-negative number of seconds"
+            )
         return math.inf if timeout is None else timeout
 
     async def _drain(self, seconds: float) -> None:

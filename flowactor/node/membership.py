@@ -174,8 +174,8 @@ class Membership:
         if topology.feature_level > self._world.level:
             self._failure.fail(
                 StorageRefused(
-                    f"the cluster is at level {topology.feature_level}, this flowactor knows level"
-                    f" {self._world.level}: install the version of the other nodes"
+                    f"the cluster is at level {topology.feature_level}, but this flowactor supports"
+                    f" only level {self._world.level}: install the version of the other nodes"
                 )
             )
         if topology.groups:

@@ -8,6 +8,7 @@ from attrs import evolve
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.limits import NAME_BYTES_MAX, SLOTS, TEXT_BYTES_MAX
 from flowactor.machine.level import MOVES_AFTER_A_SPLIT
+from flowactor.machine.old_wording import worded
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement import planner
 from flowactor.placement.operations import (
@@ -380,7 +381,10 @@ def _move_slots(topology: Topology, body: MoveSlots, clock_ns: int) -> Done | Re
     if topology.feature_level >= MOVES_AFTER_A_SPLIT:
         wanted -= topology.arriving_slots(target.id)
     if moving := sorted(topology.moving_slots() & wanted):
-        message = f"slot {moving[0]} is on its way already: wait, or abort its move"
+        message = (
+            f"slot {moving[0]} {worded('is already being moved', topology.feature_level)}:"
+            " wait, or abort its move"
+        )
         return Rejected("AlreadyExists", message)
     by_source: dict[GroupId, list[Slot]] = {}
     for slot in sorted(wanted):
@@ -395,7 +399,10 @@ def _move_slots(topology: Topology, body: MoveSlots, clock_ns: int) -> Done | Re
 def _abort(topology: Topology, body: AbortMove) -> Done | Rejected:
     move = topology.moves.get(body.move)
     if move is None:
-        return Rejected("NotFound", f"there is no move {body.move}, or no more")
+        return Rejected(
+            "NotFound",
+            f"there is no move {body.move}{worded(', or it has finished', topology.feature_level)}",
+        )
     if not move.can_abort:
         message = f"the slots of move {move.id} are in group {move.target} already: move them back"
         return Rejected("AlreadyClosed", message)

@@ -6,6 +6,7 @@ from attrs import evolve
 
 from flowactor.identity import NodeId
 from flowactor.limits import NAME_BYTES_MAX, NANOSECONDS
+from flowactor.machine.old_wording import worded
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement.groups import set_members
 from flowactor.placement.operations import (
@@ -264,7 +265,10 @@ def pin(topology: Topology, body: PinNode) -> Done | Rejected:
     }
     pins[node.id] = body.pin
     if all(value is Pin.LEARNER for value in pins.values()):
-        message = "somebody has to vote: pin another node as a voter first, or unpin one"
+        message = (
+            f"{worded('at least one node must vote', topology.feature_level)}: pin another"
+            " node as a voter first, or unpin one"
+        )
         return Rejected("InvalidInput", message)
     voters = sum(value is Pin.VOTER for value in pins.values())
     if body.pin is Pin.VOTER and voters > topology.settings.management_voters_max:

@@ -24,13 +24,13 @@ def check_piece(piece: ImportRun, level: int) -> None:
         Refused: the run began at a later level.
     """
     if piece.version == ACTOR_VERSION or piece.workflow_type in BUILT_IN_TYPES:
-        raise InvalidInput(f"{piece.workflow_type} is no workflow of an app: it is not imported")
+        raise InvalidInput(f"{piece.workflow_type} is a built-in type, which cannot be imported")
     if not (piece.workflow_id and piece.run_id and piece.workflow_type) or piece.version < 1:
         raise InvalidInput("an imported run needs a workflow id, a run id, a type and a version")
     if not 0 < len(piece.rows) <= IMPORT_PIECE_ROWS:
-        raise InvalidInput(f"a piece of an import has 1 to {IMPORT_PIECE_ROWS} rows")
+        raise InvalidInput(f"a piece of an import must have 1 to {IMPORT_PIECE_ROWS} rows")
     if max(len(piece.digest), len(piece.details.input_digest)) > NAME_BYTES_MAX:
-        raise InvalidInput(f"a digest has up to {NAME_BYTES_MAX} bytes")
+        raise InvalidInput(f"a digest must have at most {NAME_BYTES_MAX} bytes")
     check_copied_filing(piece.details.filing)
     for number, row in enumerate(piece.rows, piece.after + 1):
         in_range = all(0 <= each <= REQUEST_NUMBER_MAX for each in (row.stamp_ns, row.node))

@@ -113,7 +113,7 @@ def _differences(nodes: Sequence[NodeKeys]) -> Iterator[Problem]:
             summary = f"the nodes have different keys with the id {key_id} ({found})"
             advice = (
                 "Do not use this key. If it has never been in use, remove it on all nodes, add it"
-                " on one, and bring it to the others with `flowactor keys import`."
+                " on one, and copy it to the others with `flowactor keys import`."
             )
             yield Problem("keys_differ", key_id, 1, summary, advice)
         if lacking := [node for each, node in prints if not each]:
@@ -183,7 +183,9 @@ def _of_groups(view: ClusterView) -> Iterator[Problem]:
     for health in health_of_groups(view).values():
         name = str(health.group)
         if health.has_lost_majority:
-            advice = _repair(health) + " If a majority is lost for good, see `flowactor restore`."
+            advice = (
+                _repair(health) + " If a majority is permanently lost, see `flowactor restore`."
+            )
             yield Problem("group_stopped", name, 1, health.warning, advice)
         elif health.voters and not health.is_fault_tolerant and len(view.nodes) > 1:
             yield Problem("group_at_risk", name, 1, health.warning, _repair(health))
@@ -261,14 +263,14 @@ def _problem(found: Finding) -> Problem:
             why = "its slots are held by parked runs"
             advice = "Resume or terminate them. See `flowactor list --status parked`."
         case Cause.QUEUE_IDLE:
-            why, term = f"no run has begun for {detail}", shlex.quote(f"queue={name}")
+            why, term = f"no run has started for {detail}", shlex.quote(f"queue={name}")
             advice = (
                 f"Find the runs that hold its slots with `flowactor list {term}`. Cancel"
                 f" those that hang, or raise the limit with `flowactor queues change {word}`."
             )
         case _:
             assert_never(found.cause)
-    summary = f"queue {name} does not move, and {_runs(count)} waiting: {why}"
+    summary = f"queue {name} is stalled, and {_runs(count)} waiting: {why}"
     return Problem("queue_stalled", name, count, summary, advice)
 
 

@@ -197,7 +197,7 @@ def _check(name: str, value: Any, kind: type) -> None:
     ):
         return
     if not isinstance(value, kind) or (kind is int and isinstance(value, bool)):
-        raise InvalidInput(f"{name} is {value!r:.80}, it must be {kind.__name__}")
+        raise InvalidInput(f"{name} is {value!r:.80}, but it must be {kind.__name__}")
     if isinstance(value, str):
         limit = _TEXT_LIMITS.get(name, NAME_BYTES_MAX)
         size = len(value) if value.isascii() else _utf8_bytes(name, value)
@@ -273,7 +273,7 @@ def check_startable(definition: WorkflowDefinition, filing: Filing | None) -> No
     if definition.version == ACTOR_VERSION:
         raise InvalidInput(NOT_STARTED.format(definition.name))
     if definition.name in BUILT_IN_TYPES:
-        raise InvalidInput(f"{definition.name} is a part of flowactor, which starts it by itself")
+        raise InvalidInput(f"{definition.name} is a built-in type, which only flowactor can start")
     if filing is not None:
         check_filing(filing)
 
@@ -435,7 +435,9 @@ async def respond(
         data = encode(wrap(Response(request.number, await serve(request))))
         if len(data) <= OPERATION_BYTES_MAX:
             return data
-        text = f"the answer has {len(data)} bytes, a message carries {OPERATION_BYTES_MAX}"
+        text = (
+            f"the answer has {len(data)} bytes, but the limit of a message is {OPERATION_BYTES_MAX}"
+        )
         refusal = Rejected(InvalidInput.__name__, text)
     except Exception as error:  # noqa: BLE001  # nothing that goes wrong for one may end all others
         text = f"{type(request.body).__name__}: {_text_of(error)}"

@@ -57,7 +57,7 @@ class RaftConfig:
             ),
             (
                 self.election_ticks_min >= self.election_ticks_max,
-                "election_ticks_min must be below election_ticks_max, or votes split for ever",
+                "election_ticks_min must be below election_ticks_max, or votes may split forever",
             ),
             (self.inflight_appends_max < 1, "inflight_appends_max must be positive"),
             (self.append_bytes_max < 1, "append_bytes_max must be positive"),

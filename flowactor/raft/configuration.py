@@ -43,7 +43,7 @@ class Configuration:
             (not self.voters, "there is no voter"),
             (len(set(named)) != len(named), f"{named} names a node twice"),
             (any(node < 1 for node in named), "node ids count from 1"),
-            (self.is_joint, "it is joint, which is a step on the way of a change"),
+            (self.is_joint, "it is joint, which is an intermediate state of a membership change"),
         ]
 
     @property

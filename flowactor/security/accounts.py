@@ -99,8 +99,8 @@ class Account:
             )
         if not self.may(needs, workflow_type):
             raise Forbidden(
-                f"{what} needs a right to the workflow type {workflow_type}, and {self.name} has"
-                f" rights to {', '.join(self.types)} only"
+                f"{what} needs access to the workflow type {workflow_type}, but {self.name} has"
+                f" access only to {', '.join(self.types)}"
             )
 
 

@@ -123,8 +123,8 @@ class Authority:
         """
         if (directory / AUTHORITY_KEY_FILE).exists():
             raise ConfigurationError(
-                f"{directory} has an authority, and its certificates would be worth nothing without"
-                " it: use another directory"
+                f"{directory} already has an authority, and replacing it would invalidate its"
+                " certificates: use another directory"
             )
         key = ec.generate_private_key(ec.SECP256R1())
         subject = _name_of(name)
@@ -150,13 +150,13 @@ class Authority:
         """
         if not (directory / AUTHORITY_KEY_FILE).exists():
             raise ConfigurationError(
-                f"{directory} has no authority: make one with `flowactor cert authority"
+                f"{directory} has no authority: create one with `flowactor cert authority"
                 f" {directory}`"
             )
         certificate = _load(directory / AUTHORITY_FILE, x509.load_pem_x509_certificate)
         key = _load(directory / AUTHORITY_KEY_FILE, _parse_key)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise ConfigurationError(f"{directory} has a key that `flowactor cert` did not make")
+            raise ConfigurationError(f"{directory} has a key that `flowactor cert` did not create")
         return cls(directory, certificate, key)
 
     def issue(
@@ -182,8 +182,8 @@ class Authority:
         """
         if directory.resolve() == self.directory.resolve():
             raise ConfigurationError(
-                f"{directory} is the directory of the authority, whose key belongs on no node: use"
-                " another one"
+                f"{directory} is the directory of the authority, whose key must not be copied to"
+                " nodes: use another one"
             )
         key = ec.generate_private_key(ec.SECP256R1())
         is_node = account.role is Role.NODE
@@ -238,12 +238,13 @@ class Authority:
             found.verify_directly_issued_by(self.certificate)
         except (ValueError, TypeError, InvalidSignature) as error:
             raise ConfigurationError(
-                f"the certificate in {directory} was not made by the authority {self.directory}:"
-                " name the one that made it with --authority, or with --from to replace it"
+                f"the certificate in {directory} was not issued by the authority {self.directory}:"
+                " name the issuer with --authority, or with --from to replace it"
             ) from error
         if f"{found.serial_number:x}" in read_revoked(self.directory)[0]:
             raise ConfigurationError(
-                f"the certificate in {directory} was revoked: make a new one in an empty directory"
+                f"the certificate in {directory} was revoked: create a new one in an empty"
+                " directory"
             )
 
     def renewals_of(self, serial: str) -> list[str]:
@@ -301,11 +302,11 @@ def _builder(
     try:
         end = now + timedelta(days=days)
     except OverflowError:
-        raise InvalidInput(f"{days} days are too long") from None
+        raise InvalidInput(f"{days} days is too long") from None
     if authority is not None:
         end = min(end, authority.not_valid_after_utc)
     if end <= now:
-        raise ConfigurationError("the authority has expired: make a new one")
+        raise ConfigurationError("the authority has expired: create a new one")
     return (
         x509.CertificateBuilder()
         .subject_name(subject)

@@ -72,9 +72,9 @@ class Certificate:
         types = tuple(unquote(uri.removeprefix(_TYPE)) for uri in uris if uri.startswith(_TYPE))
         if len(roles) != 1:
             raise Refused(
-                f"the certificate of {name} must state one role, and states {len(roles)}: make it"
-                " with `flowactor cert`, or give it the URI flowactor:role:reader, operator, admin"
-                " or node"
+                f"the certificate of {name} must have exactly one role, but has {len(roles)}:"
+                " create it with `flowactor cert`, or give it the URI flowactor:role:reader,"
+                " operator, admin or node"
             )
         try:
             account = Account(name, Role.parse(roles[0]), types)
@@ -174,8 +174,8 @@ class Credentials:
         if self._is_node:
             if own.account.role is not Role.NODE:
                 raise ConfigurationError(
-                    f"the certificate of {own.account.name} is that of a client: make one for the"
-                    " node with `flowactor cert node`"
+                    f"the certificate of {own.account.name} is a client certificate: create one for"
+                    " the node with `flowactor cert node`"
                 )
             _present(server, client)  # it must be good for a server, too
         trusted = frozenset(server.get_ca_certs(binary_form=True))
@@ -199,7 +199,9 @@ class Credentials:
         if self.is_revoked(certificate):
             raise Refused(f"the certificate of {name} ({certificate.serial}) was revoked")
         if is_node and certificate.account.role is not Role.NODE:
-            raise Refused(f"the certificate of {name} is that of a client, not of a node")
+            raise Refused(
+                f"the certificate of {name} is a client certificate, not a node certificate"
+            )
         return certificate
 
     def is_revoked(self, certificate: Certificate) -> bool:
@@ -224,7 +226,7 @@ class Credentials:
         path = self.directory / name
         if not path.is_file():
             raise ConfigurationError(
-                f"there is no {name}: make the directory with `flowactor cert node` or"
+                f"there is no {name}: create the directory with `flowactor cert node` or"
                 " `flowactor cert client`"
             )
         return path

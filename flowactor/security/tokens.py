@@ -90,11 +90,11 @@ def _parse_line(line: str, where: str) -> tuple[str, Account]:
     except (ValueError, RecursionError) as error:
         raise ConfigurationError(f"{where} is not JSON: {error}") from error
     if not isinstance(value, dict) or not {"name", "role", "sha256"} <= value.keys() <= _FIELDS:
-        raise ConfigurationError(f"{where} must have name, role, sha256, and perhaps types")
+        raise ConfigurationError(f"{where} must have name, role, sha256, and optionally types")
     name, role, digest, types = (value.get(key) for key in ("name", "role", "sha256", "types"))
     if not (isinstance(name, str) and isinstance(role, str) and _is_digest(digest)):
         raise ConfigurationError(
-            f"{where}: name and role must be texts, and sha256 must be 64 hexadecimal digits"
+            f"{where}: name and role must be strings, and sha256 must be 64 hexadecimal digits"
         )
     if not _are_texts(value.get("types", [])):
         raise ConfigurationError(f"{where}: types must be a list of workflow types")
@@ -103,7 +103,9 @@ def _parse_line(line: str, where: str) -> tuple[str, Account]:
     except FlowactorError as error:
         raise ConfigurationError(f"{where}: {error}") from error
     if account.role is Role.NODE:
-        raise ConfigurationError(f"{where}: a token cannot make a node: that needs a certificate")
+        raise ConfigurationError(
+            f"{where}: a token cannot have the role node, which needs a certificate"
+        )
     return str(digest), account
 
 

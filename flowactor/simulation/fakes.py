@@ -26,7 +26,7 @@ def to_pairs(fakes: Fakes) -> FakePairs:
         return tuple((real, fake) for real, fake in given)
     except (TypeError, ValueError):
         raise ConfigurationError(
-            f"fakes is {fakes!r:.80}, it must be a dict: write fakes={{charge: fake_charge}}"
+            f"fakes is {fakes!r:.80}, but it must be a dict: write fakes={{charge: fake_charge}}"
         ) from None
 
 
@@ -44,7 +44,8 @@ def faked(app: App, fakes: FakePairs, worker_app: App | None = None) -> Iterator
             name = getattr(real, "__name__", repr(real))
             if isinstance(fake, Step) or not callable(fake):
                 raise ConfigurationError(
-                    f"the fake of {name} is {fake!r:.80}, it must be a function without @fa.step"
+                    f"the fake of {name} is {fake!r:.80}, but it must be a function without"
+                    " @fa.step"
                 )
             if isinstance(real, Step):
                 restoring.enter_context(real.replaced(fake))

@@ -550,7 +550,7 @@ def _complaint(fault: Fault, nodes: int) -> str:
     if end_of(fault, float("inf")) < fault.at or getattr(fault, "until", None) == fault.at:
         return "it ends before it begins"
     if isinstance(fault, Loss | Duplicate) and not 0 <= fault.odds <= 1:
-        return "odds are between 0 and 1"
+        return "probabilities must be between 0 and 1"
     if isinstance(fault, SlowLink | DiskSlow) and fault.seconds <= 0:
         return "its seconds must be more than 0"
     if isinstance(fault, Disaster) and fault.pause <= 0:
@@ -558,7 +558,7 @@ def _complaint(fault: Fault, nodes: int) -> str:
     if isinstance(fault, ClockDrift) and fault.rate <= 0:
         return "the rate of a clock must be positive"
     if isinstance(fault, BitFlip | MisdirectedWrite) and not 0 <= fault.place < 1:
-        return "place is at least 0 and less than 1"
+        return "place must be at least 0 and less than 1"
     if isinstance(fault, Block | SlowLink | Loss | Duplicate | Reorder | Reset) and (
         fault.source == fault.target
     ):

@@ -15,7 +15,7 @@ from flowactor.errors import (
 )
 
 KEEP: Final = (
-    "keep the directory, it holds what this node has promised, "
+    "keep the directory, which holds the writes that this node has acknowledged, "
     "and see docs/operating/troubleshooting.md, The disk"
 )
 """What to do about damage. Starting with an empty directory is no solution: votes would be lost."""

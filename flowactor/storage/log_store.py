@@ -181,7 +181,7 @@ class LogStore:
             if (tail.start.configuration_index, tail.start.configuration) == (0, encoded):
                 return
             raise StorageRefused(
-                f"{self._where} has group {group} already, and it was not founded with"
+                f"{self._where} has group {group} already, which was not created with"
                 f" {configuration}"
             )
         start, hard_state = evolve(tail.start, configuration=encoded), tail.hard_state

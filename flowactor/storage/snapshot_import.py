@@ -214,7 +214,7 @@ class IncomingSnapshot:
         index = self._read_applied_index()
         if index != image.index:
             raise MalformedDataError(
-                f"{self._where} is the state at {index}, {image.index} was announced"
+                f"{self._where} is the state at {index}, but {image.index} was announced"
             )
 
     def _read_applied_index(self) -> int:

@@ -228,7 +228,7 @@ class StateStore:
         worker.submit(partial(read_consistently, connection, self._where, job), done)
 
     def _unavailable(self) -> Unavailable:
-        return Unavailable(f"{self._where} is no longer in use: ask again")
+        return Unavailable(f"{self._where} is no longer in use: try again")
 
     # -- writing ----------------------------------------------------------------------------------
 

@@ -82,8 +82,8 @@ def create(connection: apsw.Connection, table: Table, where: str) -> None:
     ]
     if found and found != declared:
         raise StorageRefused(
-            f"{where}: the table {table.name} has the columns {_listed(found)}, this flowactor"
-            f" keeps {_listed(declared)}: install the flowactor that wrote it again"
+            f"{where}: the table {table.name} has the columns {_listed(found)}, but this flowactor"
+            f" expects {_listed(declared)}: reinstall the version that wrote it"
         )
     _create_table(connection, table, table.name)
     _create_indexes(connection, table)

@@ -90,7 +90,7 @@ class Schedules:
         if moment_ns("start", start) > moment_ns("end", end):
             raise InvalidInput(f"the start of a backfill, {start}, is after its end, {end}")
         if start.year < _YEARS.start or end.year not in _YEARS:
-            raise InvalidInput(f"a backfill must lie in the years {_YEARS[0]} to {_YEARS[-1]}")
+            raise InvalidInput(f"a backfill must be within the years {_YEARS[0]} to {_YEARS[-1]}")
         span = (start.astimezone(UTC), end.astimezone(UTC))
         return int(self._update(schedule, "backfill", *span))
 

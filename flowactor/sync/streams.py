@@ -163,7 +163,7 @@ class StreamReader(Iterator[T]):
         follow: bool,
     ) -> None:
         if type(after) is not int or after < 0:
-            raise InvalidInput(f"after is {after!r:.80}, it must be a whole number from 0 up")
+            raise InvalidInput(f"after is {after!r:.80}, but it must be a non-negative integer")
         self.offset = after
         self._sender = sender
         self._workflow_id, self._run_id = run

@@ -84,7 +84,7 @@ class DeploymentReport:
         for name, code in self.stopped_schedules.items():
             yield (
                 f"schedule {escaped(name)} starts {escaped(code)}, which is not in this app:"
-                " declare it with a higher release, put it anew, or delete it"
+                " declare it with a higher release, put it again, or delete it"
             )
         for name, problem in islice(self.unreadable.items(), _SHOWN):
             yield escaped(f"{name}: {problem}")

@@ -282,7 +282,7 @@ class SimulatedCluster:
                 self._end(fault)
         for node in started:
             if not isinstance(node, str):
-                await self._until(partial(self._serves, node), f"node {node} does not serve")
+                await self._until(partial(self._serves, node), f"node {node} is not serving")
         await trio.lowlevel.checkpoint_if_cancelled()
 
     def pause(self, node: int | str) -> None:
@@ -388,9 +388,9 @@ class SimulatedCluster:
                 )
             if down is not None and bool(self._holding(node)) is not down:
                 raise ConfigurationError(
-                    f"{what} {node} is down already: restart it first"
+                    f"{what} {node} is already down: restart it first"
                     if not down
-                    else f"{what} {node} is not down: only what was taken down can be restarted"
+                    else f"{what} {node} is not down: call crash() or power_cut() first"
                 )
 
     # -- start and end ----------------------------------------------------------------------------
@@ -399,7 +399,7 @@ class SimulatedCluster:
         """Start all nodes and a client. Called once by the creator."""
         self._cluster.open()
         for node in self.nodes:
-            await self._until(partial(self._serves, node), f"node {node} does not serve")
+            await self._until(partial(self._serves, node), f"node {node} is not serving")
         await self.wait_for_leader()
         if (fleet := self._cluster.fleet) is not None:
             await self._until(fleet.is_connected, "the workers have not connected")

@@ -233,7 +233,9 @@ class SkippingClock:
         given = {"seconds": seconds, "minutes": minutes, "hours": hours, "days": days}
         for name, value in given.items():
             if not is_seconds(value):
-                raise InvalidInput(f"skip: {name} is {value!r}, it must be a number from 0 up")
+                raise InvalidInput(
+                    f"skip: {name} is {value!r}, but it must be a non-negative number"
+                )
         span_ns = (seconds + 60 * (minutes + 60 * (hours + 24 * days))) * NANOSECONDS
         if self._nodes.clock.ahead_ns + span_ns > _SKIP_NS_MAX:
             raise InvalidInput(f"skip: a test can skip {SKIP_YEARS_MAX} years at most")
@@ -332,7 +334,7 @@ def skipping_time(*, busy_seconds: float | timedelta = BUSY_SECONDS) -> Iterator
     """
     busy_seconds = to_seconds(busy_seconds)
     if not is_seconds(busy_seconds) or not busy_seconds:
-        raise InvalidInput(f"busy_seconds is {busy_seconds!r}, it must be a number above 0")
+        raise InvalidInput(f"busy_seconds is {busy_seconds!r}, but it must be a number above 0")
     if REDIRECTIONS.active is not None:
         raise CallerError("blocks of skipping_time() cannot be nested")
     for node in list(REDIRECTIONS.unredirected):

@@ -99,7 +99,7 @@ def clusters(
         ConfigurationError: there is no size, or one that cannot be simulated.
     """
     if not sizes:
-        raise ConfigurationError("clusters of no size: name one, such as sizes=(3,)")
+        raise ConfigurationError("sizes is empty: give at least one, as in sizes=(3,)")
     for size in sizes:
         _check_size(size)
 

@@ -20,8 +20,8 @@ def parse_address(address: str) -> tuple[str, int]:
     needs_brackets = any(letter in ":[]" for letter in host)
     if not colon or not 0 <= number <= 65535 or needs_brackets is not bracketed:
         raise ConfigurationError(
-            f"{address!r} is no address: write HOST:PORT, or [HOST]:PORT if the host is IPv6, "
-            "as 127.0.0.1:7400 or [::1]:7400"
+            f"{address!r} is not a valid address: write HOST:PORT, or [HOST]:PORT for IPv6, as in"
+            " 127.0.0.1:7400 or [::1]:7400"
         )
     return host, number
 
@@ -41,7 +41,7 @@ def reachable(address: str) -> str:
     if host in {"", "0.0.0.0", "::"}:  # noqa: S104  # nothing listens there
         raise ConfigurationError(
             f"other nodes cannot connect to {address}, which stands for all addresses of a machine:"
-            " give the one of this machine with --advertise HOST:PORT"
+            " give this machine's address with --advertise HOST:PORT"
         )
     if not port:
         raise ConfigurationError(f"other nodes cannot connect to {address}: it needs a port")

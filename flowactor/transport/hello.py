@@ -229,7 +229,7 @@ async def _exchange(
         raise Refused(f"{connection.remote} does not accept this side: {reply.refusal}")
     if not is_proven:
         raise Refused(
-            f"{connection.remote} proves another secret than this side's: "
+            f"{connection.remote} has a different cluster secret: "
             "give all nodes and clients of the cluster the same one"
         )
     return theirs
@@ -276,7 +276,7 @@ def _judge(data: bytes, mine: Hello, accept: Accept, gone: Gone) -> tuple[Hello 
     """
     plain = None if excess_in_frame(data) else records.decode_plain(data)
     if not isinstance(plain, tuple) or plain[:1] != (HELLO_TAG,):
-        raise MalformedDataError("the first message is no hello")
+        raise MalformedDataError("the first message is not a hello")
     if plain[1:2] != (mine.protocol,):
         return None, HelloReply(
             f"protocol versions differ, {', '.join(map(repr, plain[1:2]))} and {mine.protocol}: "
@@ -284,7 +284,7 @@ def _judge(data: bytes, mine: Hello, accept: Accept, gone: Gone) -> tuple[Hello 
         )
     theirs: Hello = records.from_plain(plain)
     if not _is_well_typed(theirs):
-        raise MalformedDataError("a hello with fields of wrong types")
+        raise MalformedDataError("the hello has fields of the wrong types")
     difference = _find_difference(mine, theirs)
     if difference is None and (state := gone(theirs)):
         text = f"node {theirs.node} was taken out of the cluster: it is {state}"
@@ -316,7 +316,7 @@ def _find_difference(mine: Hello, theirs: Hello) -> str | None:
     # Otherwise a stranger could have this node answer its own challenge on a second connection.
     mirrored = mine.challenge and mine.challenge == theirs.challenge
     if mirrored or (mine.incarnation and mine.incarnation == theirs.incarnation):
-        return "this is a connection of a node to itself: check the peers' addresses"
+        return "a node has connected to itself: check the peers' addresses"
     return None
 
 

@@ -80,7 +80,9 @@ class Outbox:
     def add(self, message: bytes) -> None:
         """Like ``put``, but the message may wait until ``flush``."""
         if len(message) >= FRAME_BYTES_MAX:
-            raise InvalidInput(f"{len(message)} bytes, a frame carries less than {FRAME_BYTES_MAX}")
+            raise InvalidInput(
+                f"{len(message)} bytes, but a frame must be smaller than {FRAME_BYTES_MAX}"
+            )
         messages = self._messages
         messages.append(message)
         self._bytes += len(message)

@@ -135,7 +135,7 @@ class MemoryTransport:
         await trio.lowlevel.checkpoint()
         listener = self._network.listeners.get(address)
         if listener is None:
-            raise Unavailable(f"cannot connect to {address}: nobody listens there")
+            raise Unavailable(f"cannot connect to {address}: nothing is listening there")
         there, back = _Pipe(), _Pipe()
         listener(MemoryConnection(there, back, self._name))
         return MemoryConnection(back, there, address)
@@ -155,7 +155,7 @@ class MemoryTransport:
 
             def accept(connection: MemoryConnection) -> None:
                 if self._connections >= self._connections_max:
-                    reason = f"{self._connections_max} connections are the limit"
+                    reason = f"the limit of {self._connections_max} connections is reached"
                     self._observe(ConnectionRefused(connection.remote, reason))
                     raise Unavailable(f"{address} takes no more connections: {reason}")
                 self._connections += 1

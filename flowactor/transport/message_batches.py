@@ -50,7 +50,7 @@ def unpack(frame: bytes, kinds: type | types.UnionType | tuple[type, ...]) -> li
     for plain in records.decode_plain(frame):
         item = records.from_plain(plain)
         if not isinstance(item, kinds):
-            raise MalformedDataError(f"a {type(item).__name__} does not belong into this frame")
+            raise MalformedDataError(f"a {type(item).__name__} is not allowed in this frame")
         items.append(item)
     return items
 
@@ -59,7 +59,7 @@ def _check_count(frame: bytes) -> None:
     head = frame[0] if frame else 0
     info = head & 0x1F
     if head & 0xE0 != ARRAY or (info >= 24 and info not in COUNT_BYTES):
-        raise MalformedDataError("a frame that is no array of messages")
+        raise MalformedDataError("a frame is not an array of messages")
     count = info
     if info >= 24:
         count = int.from_bytes(frame[1 : 1 + COUNT_BYTES[info]])

@@ -367,7 +367,9 @@ class WebSocketTransport:
         """
         host, port = parse_address(address)
         if not host or not port:
-            raise ConfigurationError(f"{address!r} is no address to connect to: write HOST:PORT")
+            raise ConfigurationError(
+                f"{address!r} is not a valid address to connect to: write HOST:PORT"
+            )
         try:
             with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                 return await self._open(host, port, format_address(host, port))
@@ -470,7 +472,9 @@ class WebSocketTransport:
 
     async def _turn_away(self, stream: trio.abc.Stream, remote: str) -> None:
         self._observe(
-            ConnectionRefused(remote, f"{self._connections_max} connections are the limit")
+            ConnectionRefused(
+                remote, f"the limit of {self._connections_max} connections is reached"
+            )
         )
         with trio.move_on_after(CLOSE_TIMEOUT_SECONDS):
             # Unread bytes would reset the connection and discard the response.

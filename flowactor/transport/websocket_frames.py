@@ -210,14 +210,14 @@ class FrameReader:
             if opcode > PONG:
                 raise ProtocolViolation(PROTOCOL_ERROR, f"a frame of unknown kind {opcode}")
             if not final or length > CONTROL_BYTES_MAX:
-                raise ProtocolViolation(PROTOCOL_ERROR, "a control frame in pieces, or too long")
+                raise ProtocolViolation(PROTOCOL_ERROR, "a control frame is fragmented or too long")
             return
         if opcode == TEXT:
             raise ProtocolViolation(UNSUPPORTED, "a text message: only binary ones are understood")
         if opcode > BINARY:
             raise ProtocolViolation(PROTOCOL_ERROR, f"a frame of unknown kind {opcode}")
         if (opcode == CONTINUATION) is (self._fragments is None):
-            raise ProtocolViolation(PROTOCOL_ERROR, "a piece of a message out of place")
+            raise ProtocolViolation(PROTOCOL_ERROR, "an unexpected fragment of a message")
         length += len(self._fragments or b"")
         if length > self.payload_bytes_max:
             raise ProtocolViolation(
@@ -247,7 +247,7 @@ def _parse_close(payload: bytes) -> Close:
     if not payload:
         return Close(NO_CODE, "")
     if len(payload) == 1:
-        raise ProtocolViolation(PROTOCOL_ERROR, "a closing frame with half a code")
+        raise ProtocolViolation(PROTOCOL_ERROR, "a close frame has an incomplete status code")
     text = payload[2:].decode(errors="replace")
     # The other side wrote this text, and it will be shown in logs and terminals.
     reason = "".join(letter if letter.isprintable() else "?" for letter in text)

@@ -134,7 +134,7 @@ FORK: Final = Action(
     " a saga has compensated, the new run starts before the first compensated step.",
     _fork,
     "forked",
-    "forked or replaced before",
+    "already forked or replaced",
     lambda run: not run.status.is_open and not run.repair.replaced_by,
     (Field("before", "Before step", "optional, to start earlier"),),
     statuses=(RunStatus.FAILED,),

@@ -184,4 +184,4 @@ class _Connection:
                 patience.deadline = trio.current_time() + _SEND_SECONDS
             return
         await self.aclose()
-        raise trio.BrokenResourceError("the browser does not take the answer")
+        raise trio.BrokenResourceError("the browser is not reading the response")

@@ -27,7 +27,7 @@ def fork_action(ended: Ended, history: HistoryRows) -> Action:
     if ended.status is RunStatus.CANCELLED:
         title, does = (
             "Continue from before the cancellation",
-            "continues as if it was not cancelled",
+            "continues as if it had not been cancelled",
         )
     elif ended.status is not RunStatus.FAILED:
         title, does, sagas = "Continue where it stopped", "repeats the unfinished ones", []

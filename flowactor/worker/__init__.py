@@ -228,7 +228,7 @@ class Worker:
             resources: the value of the app's lifespan, if that is open already.
         """
         if self._links is not None:
-            raise CallerError("this worker is running already: create another Worker")
+            raise CallerError("this worker is already running: create another Worker")
         if isinstance(self._transport, WebSocketTransport):
             await refuse_green_sockets()
         self._choose_cluster()

@@ -340,9 +340,9 @@ class Links:
         reason = "the worker stops"
         try:
             if any(link.cluster != hello.cluster for link in self._links.values()):
-                raise Refused(f"{address} belongs to another cluster than the other nodes")
+                raise Refused(f"{address} belongs to a different cluster than the other nodes")
             if hello.node in self._links:
-                reason = "the worker has a connection already"
+                reason = "the worker is already connected"
                 return
             link = self._links[hello.node] = Link(hello, self._join, self._bodies)
             link.is_draining = self._is_draining

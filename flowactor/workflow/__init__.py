@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from flowactor.codec.payloads.context import FAITHFUL_VALUES
     from flowactor.machine.failure_members import members_of
     from flowactor.machine.level import APP_ROLLBACKS, DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
+    from flowactor.machine.old_wording import worded
     from flowactor.workflow.app import App, built_in
     from flowactor.workflow.attributes import Retention, set_attributes
     from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
@@ -266,6 +267,7 @@ __all__ = [
     "variable",
     "wait_condition",
     "without_traceback",
+    "worded",
     "workflow",
     "workflow_info",
 ]

@@ -56,7 +56,7 @@ def _declare_values(values: object) -> None:
     classes = list(values) if is_list else [None]  # type: ignore[call-overload]
     if not all(isinstance(cls, type) for cls in classes):
         raise ConfigurationError(
-            f"App: values is {values!r:.80}, it must be a list of classes: write values=[Order]"
+            f"App: values is {values!r:.80}, but it must be a list of classes: write values=[Order]"
         )
     for cls in classes:
         declare(cls)
@@ -86,14 +86,14 @@ def _checked_executors(executors: object) -> "dict[str, Callable[[], Executor]]"
     example = 'executors={"pool": lambda: ThreadPoolExecutor(4)}'
     if not isinstance(executors, Mapping):
         raise ConfigurationError(
-            f"App: executors is {executors!r:.80}, it must be a dict, such as {example}"
+            f"App: executors is {executors!r:.80}, but it must be a dict, such as {example}"
         )
     for label, create in executors.items():
         checked_label("App: a key of executors", label)
         if not callable(create):
             raise ConfigurationError(
-                f'App: executors["{label}"] is {create!r:.80}, it must be a function that creates'
-                f" an executor, so that a broken one can be replaced: write {example}"
+                f'App: executors["{label}"] is {create!r:.80}, but it must be a function that'
+                f" creates an executor, so that a broken one can be replaced: write {example}"
             )
     return dict(executors)
 
@@ -160,7 +160,7 @@ class App:
         opens: object = lifespan
         if opens is not None and (not callable(opens) or hasattr(opens, "__aenter__")):
             raise ConfigurationError(
-                f"App: lifespan is {lifespan!r}, it must be a function that returns an async"
+                f"App: lifespan is {lifespan!r}, but it must be a function that returns an async"
                 " context manager: decorate it with @contextlib.asynccontextmanager, and do not"
                 " call it"
             )

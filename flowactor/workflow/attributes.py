@@ -7,6 +7,7 @@ from attrs import frozen
 from flowactor.errors import InvalidInput
 from flowactor.limits import ATTRIBUTES_MAX, RETENTION_SECONDS_MIN
 from flowactor.machine.commands import SetAttributes
+from flowactor.machine.old_wording import worded
 from flowactor.machine.retention.attributes import Attribute, Filing, Keep, encode_attributes
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import current
@@ -37,7 +38,8 @@ class Retention:
             if not (is_span and span_seconds(span) >= RETENTION_SECONDS_MIN):
                 raise InvalidInput(
                     f"Retention: {name} is {span!r:.80}; it must be seconds or a timedelta, at"
-                    f" least {RETENTION_SECONDS_MIN} s to read the result in, or None for ever"
+                    f" least {RETENTION_SECONDS_MIN} s"
+                    f" {worded('to read the result, or None for no limit')}"
                 )
 
 

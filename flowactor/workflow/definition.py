@@ -12,6 +12,7 @@ from attrs import field, frozen
 
 from flowactor._support.lazy_annotations import read_annotations, read_signature, set_annotations
 from flowactor.errors import ConfigurationError, InvalidInput, NotFound
+from flowactor.machine.old_wording import worded
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.signatures import Signature, looks_async
 from flowactor.workflow.functions import WorkflowFunction
@@ -257,7 +258,9 @@ def declare_handler(
     called = checked_name(name or function.__name__, kind.value, ConfigurationError)
     is_async = looks_async(function)
     if kind is HandlerKind.QUERY and is_async:
-        raise ConfigurationError(f"query {called} must be a plain method: it may look, not wait")
+        raise ConfigurationError(
+            f"query {called} must be a plain method, because a query cannot wait"
+        )
     _check_method(function, f"{kind.value} {called}")
     signature = Signature(function, f"arguments of {kind.value} {called}", skip_self=True)
     handler = HandlerDefinition(kind, called, function, signature, is_async, is_awaited=is_awaited)
@@ -309,7 +312,8 @@ def handler_of(reference: object, kind: HandlerKind) -> HandlerDefinition:
         shown = getattr(reference, "__qualname__", None) or repr(reference)
         hint = f", or use .{found.kind.value}()" if isinstance(found, HandlerDefinition) else ""
         raise InvalidInput(
-            f"{shown} is no {kind.value} of a workflow: decorate it with @fa.{kind.value}{hint}"
+            f"{shown} {worded('is not a valid')} {kind.value} of a workflow: decorate it with"
+            f" @fa.{kind.value}{hint}"
         )
     return found
 
@@ -318,15 +322,18 @@ def _no_workflow(reference: object) -> str:
     name: str = getattr(reference, "__qualname__", "")
     owner, _, method = name.rpartition(".")
     if isinstance(reference, type):
-        return f"{name} is no workflow: decorate it with @fa.workflow(version=1)"
+        return f"{name} {worded('is not a workflow')}: decorate it with @fa.workflow(version=1)"
     if method == "run" and not owner.endswith("<locals>"):
         return f"{name}: decorate {owner} with @fa.workflow(version=1)"
     # Replays compare the messages of errors in workflow code, which therefore keeps the last one.
     if inspect.iscoroutinefunction(reference) and "." not in name and not inside():
         return f"{name} is not a workflow: decorate it with @fa.workflow"
     if DEFINITION in vars(getattr(reference, "run", None) or object):
-        return f"{name} is no workflow, but a step: start {name}.run"
-    return f"{name or repr(reference)} is no workflow: give its class, or the run of its class"
+        return f"{name} {worded('is not a workflow')}, but a step: start {name}.run"
+    return (
+        f"{name or repr(reference)} {worded('is not a workflow')}: give its class, or the"
+        " run of its class"
+    )
 
 
 # -- eager checks -------------------------------------------------------------------------------
@@ -336,11 +343,11 @@ def _check_settings(name: str, version: int, standby: Standby) -> None:
     checked_name(name, "workflow type", ConfigurationError)
     if type(version) is not int or version < 1:
         raise ConfigurationError(
-            f"{name}: version is {version!r}, it must be a whole number from 1 up"
+            f"{name}: version is {version!r}, but it must be a positive integer"
         )
     if standby not in ("hot", "warm", "cold"):
         raise ConfigurationError(
-            f"{name}: standby is {standby!r}, it must be 'hot', 'warm' or 'cold'"
+            f"{name}: standby is {standby!r}, but it must be 'hot', 'warm' or 'cold'"
         )
 
 
@@ -412,8 +419,8 @@ def _check_init(cls: type, name: str) -> None:
             parameter.VAR_KEYWORD,
         ):
             raise ConfigurationError(
-                f"{name}.__init__ takes {parameter.name!r}; it is called with nothing, "
-                "input belongs to the parameters of run"
+                f"{name}.__init__ takes {parameter.name!r}, but it is called without arguments:"
+                " move these parameters to run"
             )
 
 

@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from flowactor.errors import WorkflowMisuse
+from flowactor.machine.old_wording import worded
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
@@ -141,7 +142,9 @@ class Lock(_Guard):
         scheduler = self._scheduler("Lock.acquire")
         task = await scheduler.blocking_task("Lock.acquire")
         if self._owner is task:
-            raise WorkflowMisuse("this branch has the lock already, and would wait for itself")
+            raise WorkflowMisuse(
+                f"this branch {worded('already holds the lock')}, and would wait for itself"
+            )
         if self._owner is None:
             self._owner = task
             await scheduler.count_turn()

@@ -6,6 +6,7 @@ from typing import Final
 
 from flowactor.errors import CallerError, ConfigurationError, InvalidInput
 from flowactor.limits import NAME_BYTES_MAX
+from flowactor.machine.old_wording import worded
 
 ALL_LABELS: Final = "*"
 """In a list of labels, stands for every label."""
@@ -19,7 +20,9 @@ def checked_name(name: object, what: str, error: type[CallerError] = InvalidInpu
         InvalidInput: (or ``error``) it is not a string, is empty, or exceeds ``NAME_BYTES_MAX``.
     """
     if not isinstance(name, str) or not name:
-        raise error(f"the name of a {what} is a text, not {name!r:.80}")
+        raise error(
+            f"the name of a {what} {worded('must be a non-empty string')}, not {name!r:.80}"
+        )
     try:
         size = len(name) if name.isascii() else len(name.encode())
     except UnicodeEncodeError as cause:

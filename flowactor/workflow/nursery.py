@@ -5,6 +5,7 @@ from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, TypeVarTuple, overload
 
 from flowactor.errors import WorkflowMisuse
+from flowactor.machine.old_wording import worded
 from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import current
@@ -225,7 +226,7 @@ async def race(*awaitables: Awaitable[T]) -> T:
         ValueError: there are no awaitables.
     """
     if not awaitables:
-        raise ValueError("race needs something to run")
+        raise ValueError(f"race {worded('needs at least one awaitable')}")
     winner: list[T] = []
 
     async def branch(nursery: Nursery, awaitable: Awaitable[T]) -> None:

@@ -30,15 +30,15 @@ def span_seconds(span: Span | None) -> float:
     """Convert a duration to seconds. None becomes infinite.
 
     Raises:
-        InvalidInput: it is no duration. Workflow code gets Python's error instead, which histories
-            may have recorded.
+        InvalidInput: it is not a duration. Workflow code gets Python's error instead, which
+            histories may have recorded.
     """
     if span is None:
         return math.inf
     if isinstance(span, dt.timedelta):
         return span.total_seconds()
     if not hasattr(span, "__float__") and ACTIVE.scheduler is None:
-        raise InvalidInput(f"{span!r:.80} is no duration: give seconds, or a timedelta")
+        raise InvalidInput(f"{span!r:.80} is not a valid duration: give seconds, or a timedelta")
     return _infinite_if_huge(span)
 
 

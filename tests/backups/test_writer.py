@@ -119,7 +119,7 @@ async def test_a_failed_backup_deletes_its_parts_and_nothing_else(store):
     """Neither a damaged transfer nor a cancellation changes the store."""
     await write(store, 1)
     before = store.list()
-    with pytest.raises(Unavailable, match="damaged on its way"):
+    with pytest.raises(Unavailable, match="corrupted in transit"):
         async with writer_at(store, 2) as writer:
             await fill(writer, STATE[::-1])
     with trio.CancelScope() as scope:

@@ -92,7 +92,7 @@ def test_roles_in_the_management_group(run):
         "node 2 will not vote in the management group\n"
     )
     refused = run.json("members", "demote", "1", code=4)
-    assert "somebody has to vote" in refused["message"]
+    assert "at least one node must vote" in refused["message"]
     assert run.json("members", "unpin", "2")["changed"] is True
     assert run.json("members", "list")["nodes"][1]["pin"] == ""
 
@@ -250,7 +250,7 @@ def test_a_second_signal_ends_a_node_that_leaves(start_node):
     leaving = start_node("--join", frozen.address, "--data", "impatient", "--leave")
     frozen.send(signal.SIGSTOP)
     leaving.send(signal.SIGTERM)
-    leaving.wait_log("another signal ends it at once")
+    leaving.wait_log("another signal stops it immediately")
     assert leaving.stop(signal.SIGTERM) == 0
     frozen.send(signal.SIGCONT)
 

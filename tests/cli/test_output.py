@@ -153,7 +153,7 @@ def test_a_full_disk_is_an_error():
         ended = python(PRINTING, stdout=full)
     assert ended.returncode == Exit.UNAVAILABLE
     assert ended.stderr == (
-        "error: Unavailable: stdout cannot be written to: No space left on device"
+        "error: Unavailable: cannot write to stdout: No space left on device"
         " (outcome unknown: it may have been applied)\n"
     )
     with Path("/dev/full").open("w") as full:
@@ -169,7 +169,7 @@ def test_a_closed_stdout_is_an_error():
     )
     ended = python(closing_stdout.replace("PROGRAM", repr(PRINTING)))
     assert ended.returncode == Exit.UNAVAILABLE
-    assert "stdout cannot be written to: it is closed" in ended.stderr
+    assert "cannot write to stdout: it is closed" in ended.stderr
     assert ended.stderr.count("\n") == 1
 
 

@@ -88,7 +88,7 @@ def test_each_path_that_holds_no_history_is_named(replay, folder, tmp_path_facto
     empty = tmp_path_factory.mktemp("empty")
     result = replay(folder, __file__, empty, "--app", UNCHANGED)
     assert result.exit_code == 1
-    assert f"{__file__}: unreadable: this is no exported history" in result.stdout
+    assert f"{__file__}: unreadable: this is not an exported history" in result.stdout
     assert f"{empty}: unreadable: no file in this folder" in result.stdout
     assert "2 of 4 histories agree" in result.stdout
 

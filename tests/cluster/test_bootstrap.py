@@ -97,7 +97,7 @@ def test_lost_directory_is_refused(founders):
     wiped = Founder(2, "other")
     for knows in (a, c):
         refusal, _ = meet(knows, wiped)
-        assert "another data directory" in refusal
+        assert "different data directory" in refusal
     assert not wiped.takes_part
     for knows in (a, c):
         knows.start()
@@ -165,7 +165,7 @@ def test_late_founder_follows_a_majority(late):
         assert fourth.takes_part is (known == 2)
     assert fourth.kept == taking_part[0].kept
     assert fourth.founding.digest == taking_part[0].founding.digest
-    assert "another data directory" in meet(fourth, Founder(5, "other", FIVE))[0]
+    assert "different data directory" in meet(fourth, Founder(5, "other", FIVE))[0]
     fourth.start()
     assert fourth.takes_part
 

@@ -39,7 +39,9 @@ async def test_a_level_that_only_the_log_knows(tmp_path, lost):
     refused = [error for error in leaves(caught.value) if isinstance(error, fa.StorageError)]
     assert refused
     for error in refused:
-        assert f"is at level {LEVEL + 1}, this flowactor knows level {LEVEL}: install" in str(error)
+        assert f"is at level {LEVEL + 1}, but this flowactor supports only level {LEVEL}:" in str(
+            error
+        )
 
 
 def leaves(error):

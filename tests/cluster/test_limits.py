@@ -283,7 +283,7 @@ async def test_oversized_answer_is_refused(tmp_path, autojump_clock, monkeypatch
         await c.until(lambda: c.node(2).group.machine.run_variables(run.run_id))
         monkeypatch.setattr("flowactor.protocol.validation.OPERATION_BYTES_MAX", 5000)
         seen = client.get_handle(run.id)
-        with pytest.raises(fa.InvalidInput, match=r"the answer has 10.* a message carries 5000"):
+        with pytest.raises(fa.InvalidInput, match=r"the answer has 10.* a message is 5000"):
             await seen.variable("part 0", bytes)
         assert (await client.status()).runs_open == 1
 
@@ -346,7 +346,10 @@ async def test_requests_out_of_range_are_refused(tmp_path, autojump_clock, body)
 async def test_names_in_workflows_have_a_limit(tmp_path, autojump_clock):
     """An empty or too long name is an error where the workflow code uses it."""
     async with cluster(tmp_path, APP, 1) as c:
-        for name, text in [("x" * 2000, "has 2000 bytes, 1024 are allowed"), ("", "is a text")]:
+        for name, text in [
+            ("x" * 2000, "has 2000 bytes, 1024 are allowed"),
+            ("", "must be a non-empty string"),
+        ]:
             for kind in ("variable", "compute"):
                 with pytest.raises(fa.WorkflowFailed, match=text) as caught:
                     await c.client(1).execute(Names.run, kind, name)

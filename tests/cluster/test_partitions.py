@@ -45,7 +45,7 @@ async def test_timeout_without_a_leader_names_the_cause(tmp_path, autojump_clock
         others = ", ".join(str(number) for number in c.running if number != alone)
         text = (
             f"^node {alone} knows no leader of group 1, and hears nothing from {others} among its 3"
-            " members; check that these nodes run"
+            " members; check that these nodes are running"
         )
         with pytest.raises(fa.DeadlineExceeded, match=text):
             await client.start(Noted.run)

@@ -113,6 +113,6 @@ def test_a_discarded_state_tells_late_readers_to_ask_again(tmp_path):
     disk = DirectoryDisk(tmp_path)
     store = opened_state(disk)
     outcome_of(store.discard)
-    with pytest.raises(Unavailable, match="ask again"):
+    with pytest.raises(Unavailable, match="try again"):
         store.get("variables", ("name",))
     disk.close()

@@ -231,9 +231,9 @@ async def test_invalid_sets_of_directories_are_refused(tmp_path, autojump_clock)
         await kill_all(c)
         await kill_all(other)
         twin = shutil.copytree(c.members[1].data, tmp_path / "twin")
-        with pytest.raises(ConfigurationError, match="are both of node 1"):
+        with pytest.raises(ConfigurationError, match="both belong to node 1"):
             run_restore(*folders(c, 1, 2), twin)
-        with pytest.raises(ConfigurationError, match="are both of node 1"):
+        with pytest.raises(ConfigurationError, match="both belong to node 1"):
             run_restore(*folders(c, 1), *folders(other, 1))
         with pytest.raises(ConfigurationError, match="belong to different clusters"):
             run_restore(*folders(c, 2), *folders(other, 1))

@@ -79,7 +79,7 @@ async def test_status_shows_problems_with_advice(autojump_clock, tmp_path, capsy
 
         view = await client.status()
         cluster_tables.print_cluster(Output(False), view)
-        summary = "queue q does not move, and 1 run is waiting: it is paused (migration)"
+        summary = "queue q is stalled, and 1 run is waiting: it is paused (migration)"
         advice = "Resume it with `flowactor queues resume q`."
         assert capsys.readouterr().out.endswith(f"\n{summary}\n  {advice}\n")
         assert cluster_views.cluster(view)["problems"][1] == {

@@ -489,7 +489,7 @@ def renamed():
 REFUSALS = {
     "f: text -> again -> text is a cycle": lambda: (text, edge(text, again), edge(again, text)),
     "f: text -> text is a cycle": lambda: (text, edge(text, text)),
-    "f: text -> again closes no cycle": lambda: (text, edge(text, again, back=True)),
+    "f: text -> again does not close a cycle": lambda: (text, edge(text, again, back=True)),
     "f: no edges lead from text to again": lambda: (text, edge(again, text, back=True)),
     "f has two nodes named 'text'": lambda: (text, edge(text, renamed())),
     "f: text has two fallbacks": lambda: (
@@ -506,7 +506,7 @@ REFUSALS = {
     ),
     "f: text has the context Context, but foreign has Other": lambda: (text, edge(text, foreign)),
     "f: plain is not async": lambda: (plain,),
-    "f: is_long decides at once: write 'def is_long'": lambda: (
+    "f: is_long must not be async: write 'def is_long'": lambda: (
         text,
         edge(text, again, when=is_long),
     ),
@@ -515,7 +515,7 @@ REFUSALS = {
         edge(text, again, when=is_odd),
     ),
     "f: pass the function text, not a call of it": lambda: (text(EMPTY, ""),),
-    "is no edge: make it with edge, join or fallback": lambda: (text, again),
+    "is not an edge: create one with edge": lambda: (text, again),
     "f has the same edge from text to again twice": lambda: (text, edge(text, again, again)),
     "has no target": lambda: (text, edge(text)),
 }

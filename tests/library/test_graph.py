@@ -387,7 +387,7 @@ def refusals():
         "g has no nodes": lambda g: g.returns(g.input),
         "g is complete": lambda g: (g.returns(g.step(double, g.input)), g.step(double, g.input)),
         "parity is not async": lambda g: g.step(parity, g.input),
-        "double decides at once": lambda g: g.choose(
+        "double must not be async": lambda g: g.choose(
             double, g.input, then=double, otherwise=double
         ),
         "parity has no case for False": lambda g: g.match(parity, g.input, cases={True: double}),
@@ -401,17 +401,17 @@ def refusals():
         "g: fail_late wants error: KeyError, but the error is Exception": lambda g: g.step(
             double, g.input, fallback=fail_late
         ),
-        "g: map wants a list, but input is int": lambda g: g.map(double, g.input),
+        "g: map needs a list, but input is int": lambda g: g.map(double, g.input),
         "g: None is no function": lambda g: g.choose(bool, g.input, then=double, otherwise=None),
         "limit is 0": lambda g: g.map(double, [1], limit=0),
         "signal cannot have the name 'run'": lambda g: g.returns(
             g.step(double, g.signal("run", int))
         ),
-        "the signal 'approve' is int, but approval wants bool": lambda g: (
+        "the signal 'approve' is int, but approval expects bool": lambda g: (
             g.signal("approve", int),
             g.step(Approval.call, Order("7", [])),
         ),
-        "the signal 'a' has a node already": lambda g: (g.signal("a", int), g.signal("a", int)),
+        "the signal 'a' already has a node": lambda g: (g.signal("a", int), g.signal("a", int)),
         "the name of a workflow type": lambda _: (
             h := fa.Graph("", int),
             h.returns(h.step(double, h.input)),
@@ -550,6 +550,7 @@ def test_the_library_uses_public_names_only():
             "has_level",
             "FAITHFUL_VALUES",
             "span_seconds",
+            "worded",
         },
         "back_off": {
             "FAITHFUL_VALUES",

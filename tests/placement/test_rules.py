@@ -361,7 +361,7 @@ def test_the_last_possible_voter_cannot_become_a_learner(settled):
     """The last node that may vote cannot be pinned as a learner."""
     settled.request(PinNode(1, Pin.LEARNER))
     settled.request(PinNode(2, Pin.LEARNER))
-    assert "somebody has to vote" in settled.request(PinNode(3, Pin.LEARNER)).message
+    assert "pin another node as a voter first" in settled.request(PinNode(3, Pin.LEARNER)).message
 
 
 def test_members_change_one_at_a_time_and_safely():

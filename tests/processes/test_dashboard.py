@@ -217,7 +217,7 @@ def test_a_reader_of_one_type_logs_in(nodes, client, tab):
     assert tab.count(".actions") == 0
     assert tab.evaluate("document.cookie") == ""
     tab.open(address(nodes, "/run", id="unseen"))
-    tab.see("rita has rights to Order only")
+    tab.see("rita has access only to Order")
     tab.open(address(nodes, "/login"))
     log_in(tab, "acts")
     tab.see("operator", ".who")

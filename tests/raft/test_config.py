@@ -20,7 +20,7 @@ from tests.raft.cluster import config
         ({"node": 0}, "count from 1"),
         ({"heartbeat_ticks": 0}, "must be positive"),
         ({"heartbeat_ticks": 10}, "below election_ticks_min"),
-        ({"election_ticks_max": 10}, "votes split"),
+        ({"election_ticks_max": 10}, "votes may split"),
         ({"inflight_appends_max": 0}, "inflight_appends_max"),
         ({"append_bytes_max": 0}, "append_bytes_max"),
         ({"inflight_bytes_max": 10, "append_bytes_max": 11}, "hold one append"),

@@ -279,7 +279,7 @@ async def look_at_end(client: fa.Client, name: str) -> None:
 async def test_a_node_that_was_taken_out_is_refused(kept, autojump_clock):
     """The directory of a node that had left its cluster still says so."""
     clock, address = LaterClock(kept.now_ns), "127.0.0.1:7454"
-    with pytest.raises(fa.Refused, match="was node 4, which was taken out of the cluster"):
+    with pytest.raises(fa.Refused, match="was node 4, which was permanently removed"):
         async with node_at(kept.directory(4), APP, MemoryNetwork(), clock, address):
             raise AssertionError("it has started")
 

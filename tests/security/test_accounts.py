@@ -26,7 +26,7 @@ def test_an_account_is_refused_with_the_missing_right():
     alice.check(Role.OPERATOR, "signal", "Order")
     with pytest.raises(fa.Forbidden, match=r"remove needs the role admin, and alice .* operator"):
         alice.check(Role.ADMIN, "remove")
-    with pytest.raises(fa.Forbidden, match=r"type Payroll, and alice has .* Order, Refund only"):
+    with pytest.raises(fa.Forbidden, match=r"type Payroll, but alice has .* only to Order, Refund"):
         alice.check(Role.READER, "show", "Payroll")
 
 
@@ -72,8 +72,8 @@ def test_a_file_of_tokens_holds_no_secret(tmp_path):
     ("change", "what"),
     [
         ({"role": "king"}, "'king' is not a valid role"),
-        ({"role": "node", "types": []}, "a token cannot make a node"),
-        ({"role": None}, "must be texts"),
+        ({"role": "node", "types": []}, "a token cannot have the role node"),
+        ({"role": None}, "must be strings"),
         ({"sha256": "ab"}, "64 hexadecimal digits"),
         ({"types": "Order"}, "must be a list"),
         ({"role": "admin"}, "cannot be restricted"),

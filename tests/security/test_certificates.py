@@ -69,10 +69,10 @@ def test_certificates_are_made_renewed_and_revoked(cert):
 
 def test_mistakes_are_explained(cert):
     """Nothing is overwritten by accident, and an admin has all workflow types."""
-    assert "make one with `flowactor cert authority ca`" in cert("node", "n1", code=4)
+    assert "create one with `flowactor cert authority ca`" in cert("node", "n1", code=4)
     cert("authority", "ca")
     assert "has an authority" in cert("authority", "ca", code=4)
-    assert "belongs on no node" in cert("node", "ca", code=4)
+    assert "must not be copied to nodes" in cert("node", "ca", code=4)
     cert("node", "n1")
     assert "use `flowactor cert renew n1`" in cert("node", "n1", code=4)
     assert "cannot be restricted" in cert("client", "a", "--role", "admin", "--type", "B", code=4)
@@ -85,7 +85,7 @@ def test_only_own_certificates_are_renewed(cert):
     cert("authority", "ca")
     cert("authority", "other")
     cert("client", "eve", "--role", "admin", "--authority", "other")
-    assert "was not made by the authority ca" in cert("renew", "eve", code=4)
+    assert "was not issued by the authority ca" in cert("renew", "eve", code=4)
     cert("renew", "eve", "--from", "other")
     cert("renew", "eve")
     assert Path("eve/ca.crt").read_text().count("BEGIN") == 2
@@ -154,7 +154,7 @@ def test_other_authorities_can_state_roles(tmp_path):
     made = ca.issue_cert("n1.example", common_name="n1")
     made.private_key_pem.write_to_path(tmp_path / "tls.key")
     made.cert_chain_pems[0].write_to_path(tmp_path / "tls.crt")
-    with pytest.raises(fa.ConfigurationError, match="n1 must state one role, and states 0"):
+    with pytest.raises(fa.ConfigurationError, match="n1 must have exactly one role, but has 0"):
         Credentials(tmp_path)
 
 

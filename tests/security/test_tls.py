@@ -161,7 +161,7 @@ def test_roles_and_types_are_enforced(node, certs):
         assert [run.workflow_id for run in clerk.list().runs] == ["order"]
         assert [run.workflow_id for run in reader.list().runs] == ["order", "pay"]
 
-        type_missing = "a right to the workflow type Payroll, and clerk has rights to Order only"
+        type_missing = "access to the workflow type Payroll, but clerk has access only to Order"
         for refused in (
             lambda: clerk.start(Payroll.run, id="pay2"),
             lambda: clerk.get_handle("pay").result(),
@@ -284,7 +284,7 @@ def test_a_node_without_a_valid_certificate_cannot_join(node, certs, expired, tm
         None: "connect with a certificate",
         tmp_path / "foreign": "refuses this side's certificate",
         certs / "late": "certificate has expired",
-        certs / "admin": "is that of a client",
+        certs / "admin": "is a client certificate",
     }.items():
         config = fa.NodeConfig(
             data=tmp_path / "data", listen="127.0.0.1:0", join=(node.address,), tls=tls
@@ -298,7 +298,7 @@ def test_a_node_without_a_valid_certificate_cannot_join(node, certs, expired, tm
 async def test_an_admin_cannot_relay_or_admit(node, certs):
     """Relayed requests are not checked again, so only nodes may open such a connection."""
     transport = WebSocketTransport(tls=open_tls(certs / "admin"))
-    with pytest.raises(fa.Refused, match="is that of a client, not of a node"):
+    with pytest.raises(fa.Refused, match="is a client certificate, not a node"):
         await dial_and_greet(transport, node.address, Hello(node=2, role=PEER))
     async with fa.connect(node.address, tls=certs / "admin") as admin:
         with pytest.raises(fa.Forbidden, match="admit node needs the role node"):

@@ -116,7 +116,7 @@ def test_a_fault_costs_nothing_but_time(kind, depth):
         ),
         (Crash(1, at=-1.0), "it begins before the run does"),
         (Crash(1, at=2.0, until=1.0), "it ends before it begins"),
-        (Loss(1, 2, odds=5.0, at=1.0), "odds are between 0 and 1"),
+        (Loss(1, 2, odds=5.0, at=1.0), "probabilities must be between 0 and 1"),
         (Block(2, 2, at=1.0, until=2.0), "there is no link from a node to itself"),
         (PowerCut((), at=1.0), "it names no node"),
     ],

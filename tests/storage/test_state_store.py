@@ -217,7 +217,9 @@ def test_other_columns_are_refused(disk):
     """The error has the columns of the file and the declared ones."""
     opened(disk).close()
     changed = Table(RUNS.name, RUNS.key, (("status", "TEXT"),))
-    with pytest.raises(StorageRefused, match=r"data BLOB, this flowactor keeps .* status TEXT:"):
+    with pytest.raises(
+        StorageRefused, match=r"data BLOB, but this flowactor expects .* status TEXT:"
+    ):
         opened(disk, tables=(changed,))
 
 

@@ -276,7 +276,7 @@ def test_a_damaged_history_does_not_hide_others(histories, tmp_path):
         results = replay_histories(recorded.UNCHANGED, [path]).results
         assert [result.verdict.value for result in results] == ["ok", "unreadable", "ok"]
         number = len(first.splitlines()) + 1
-        assert f"line {number}: the history of 'order-01' is cut" in results[1].problem
+        assert f"line {number}: the history of 'order-01' is truncated" in results[1].problem
 
 
 def damaged(change) -> bytes:
@@ -291,22 +291,25 @@ def damaged(change) -> bytes:
     [
         (b"", "this file holds no history"),
         (b"\n\n", "this file holds no history"),
-        (b"\x00\xff" * 1000, "this is no exported history"),
-        (b'{"some": "json"}\n', "this is no exported history"),
-        (b"[" * 100_000, "this is no exported history"),
-        (b'{"flowactor_history":1', "this is no exported history"),
-        (b'{"flowactor_history":1}\n', "cut short"),
+        (b"\x00\xff" * 1000, "this is not an exported history"),
+        (b'{"some": "json"}\n', "this is not an exported history"),
+        (b"[" * 100_000, "this is not an exported history"),
+        (b'{"flowactor_history":1', "this is not an exported history"),
+        (b'{"flowactor_history":1}\n', "truncated"),
         (GOLDEN.replace(b"order-1", b"order-2"), "'order-2' was changed since it was exported"),
-        (GOLDEN + b"[1]\n", "cut short, or in disorder"),
+        (GOLDEN + b"[1]\n", "truncated or out of order"),
         (
             GOLDEN.replace(b'_history":1', b'_history":2').replace(b"0.1.0", b"7.0"),
-            "of format 2, this flowactor reads format 1: use flowactor 7.0",
+            "has format 2, but this flowactor reads format 1: use flowactor 7.0",
         ),
         (damaged(lambda lines: lines.__setitem__(1, b"[69]\n")), "no record has the tag 69"),
         (damaged(lambda lines: lines.__setitem__(1, b"[71]\n")), "Arrived"),
         (damaged(lambda lines: lines.__setitem__(2, b'{"base64":"g?=="}\n')), "not a record: None"),
         (damaged(lambda lines: lines.__setitem__(1, b"[40,1]\n")), "OpenSession"),
-        (damaged(lambda lines: lines.__setitem__(1, b"[51,1]\n")), "InboxRef is no row"),
+        (
+            damaged(lambda lines: lines.__setitem__(1, b"[51,1]\n")),
+            "InboxRef is not a valid history row",
+        ),
         (damaged(lambda lines: lines.__setitem__(1, lines[4])), "has no beginning"),
         (damaged(lambda lines: lines.__setitem__(2, lines[4])), "item 1, which never arrived"),
         (
@@ -319,7 +322,7 @@ def damaged(change) -> bytes:
         ),
         (
             damaged(lambda lines: lines.__setitem__(0, lines[0].replace(b'"run-1"', b"7"))),
-            "does not say which run",
+            "does not name its run",
         ),
     ],
 )

@@ -257,7 +257,7 @@ async def test_impossible_faults_are_rejected(cluster):
     with pytest.raises(fa.ConfigurationError, match="node 2 is not down"):
         await cluster.restart(2)
     cluster.crash(2)
-    with pytest.raises(fa.ConfigurationError, match="node 2 is down already: restart it first"):
+    with pytest.raises(fa.ConfigurationError, match="node 2 is already down: restart it first"):
         cluster.crash(2)
     with pytest.raises(fa.ConfigurationError, match="while"):
         cluster.play(Crash(1, at=0), Crash(1, at=1))

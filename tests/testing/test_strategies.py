@@ -70,7 +70,7 @@ def test_what_no_cluster_can_be_is_refused_in_our_own_words():
     """Invalid sizes are reported. A single text is a list of kinds, as on the command line."""
     with pytest.raises(fa.ConfigurationError, match="of 0 nodes: 1 to 9"):
         fault_schedules(nodes=0)
-    with pytest.raises(fa.ConfigurationError, match="of no size"):
+    with pytest.raises(fa.ConfigurationError, match="sizes is empty"):
         clusters(sizes=())
     with pytest.raises(fa.ConfigurationError, match="of 12 nodes"):
         clusters(sizes=(3, 12))

@@ -57,7 +57,7 @@ class PairNetwork:
             self.kept = theirs
             return ours
         if port not in self.listeners:
-            raise ConnectionRefusedError(errno.ECONNREFUSED, "nobody listens there")
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "nothing is listening there")
         self.listeners[port].arrived.append(theirs)
         self.listeners[port].lot.unpark()
         return ours

@@ -227,10 +227,10 @@ async def test_a_link_reconnects_with_growing_delays_and_starts_anew_when_stable
 
 async def test_a_broken_peer_is_told_why_and_tried_again(autojump_clock) -> None:
     """An error inside a nursery of the connection's user closes the connection with the reason."""
-    dials = Dials(MalformedDataError("no array of messages"))
+    dials = Dials(MalformedDataError("not an array of messages"))
     with trio.move_on_after(5):
         await dials.keep()
-    assert dials.closed[0] == "no array of messages"
+    assert dials.closed[0] == "not an array of messages"
     assert len(dials.times) == 2
 
 

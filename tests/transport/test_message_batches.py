@@ -50,9 +50,9 @@ HELLO = records.encode(Hello())
 @pytest.mark.parametrize(
     ("frame", "text"),
     [
-        (b"", "no array"),
-        (b"garbage", "no array"),
-        (b"\x9f\xff", "no array"),
+        (b"", "not an array"),
+        (b"garbage", "not an array"),
+        (b"\x9f\xff", "not an array"),
         (b"\x9a\xff\xff\xff\xff", "claims to hold 4294967295 messages"),
         (b"\x9b" + b"\xff" * 8, "claims to hold"),
         (b"\x99\x00\x09" + HELLO, "undecodable"),
@@ -61,7 +61,7 @@ HELLO = records.encode(Hello())
         (b"\x81\x81\x19\xff\xff", "no record has the tag"),
         (
             records.join([records.encode(HelloReply())]),
-            "a HelloReply does not belong into this frame",
+            "a HelloReply is not allowed in this frame",
         ),
         (b"\x81" * 100, "undecodable"),
     ],

@@ -97,11 +97,11 @@ def test_noise_is_a_violation_or_waits_for_more(noise, masked) -> None:
         (b"\xc2\x85", 1002, "extensions"),
         (b"\x83\x80", 1002, "unknown kind 3"),
         (b"\x8b\x80", 1002, "unknown kind 11"),
-        (b"\x80\x80", 1002, "out of place"),
-        (b"\x02\x80" + bytes(4) + b"\x82\x80", 1002, "out of place"),
-        (b"\x09\x80", 1002, "control frame in pieces"),
-        (b"\x89\xfe\x00\x7e", 1002, "control frame in pieces, or too long"),
-        (b"\x88\x81" + bytes(5), 1002, "half a code"),
+        (b"\x80\x80", 1002, "unexpected fragment"),
+        (b"\x02\x80" + bytes(4) + b"\x82\x80", 1002, "unexpected fragment"),
+        (b"\x09\x80", 1002, "frame is fragmented"),
+        (b"\x89\xfe\x00\x7e", 1002, "fragmented or too long"),
+        (b"\x88\x81" + bytes(5), 1002, "incomplete status code"),
     ],
 )
 def test_invalid_frames_are_rejected_by_their_header(frame, code, text) -> None:

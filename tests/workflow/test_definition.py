@@ -90,7 +90,7 @@ def test_app_rejects_duplicates_and_lists_its_types():
     ):
         fa.App([HelloOne, HelloOne])
     with pytest.raises(
-        fa.ConfigurationError, match=r"Order is no workflow: decorate it with @fa\.workflow"
+        fa.ConfigurationError, match=r"Order is not a workflow: decorate it with @fa\.workflow"
     ):
         fa.App([Order])
     app = fa.App([HelloOne, Lonely])
@@ -176,7 +176,7 @@ def starred() -> Any:
     [
         (no_run, "Bad needs its code as 'async def run"),
         (sync_run, "Bad needs its code as 'async def run"),
-        (init_with_input, "takes 'order'; it is called with nothing"),
+        (init_with_input, "takes 'order', but it is called without"),
         (two_names, "two handlers named 'go'"),
         (bare_override, "Bad.poke overrides a handler"),
         (no_self, "its first parameter is self"),
@@ -207,7 +207,7 @@ def test_bad_decorations_are_refused():
 
     with pytest.raises(
         fa.InvalidInput,
-        match=r"HelloOne\.mood is no signal of a workflow: decorate it with @fa\.sig",
+        match=r"HelloOne\.mood is not a valid signal of a workflow: decorate it with @fa\.sig",
     ):
         handler_of(HelloOne.mood, HandlerKind.SIGNAL)
 
@@ -220,12 +220,12 @@ class Plain:
     ("reference", "text"),
     [
         (Plain.run, r"^Plain\.run: decorate Plain with @fa\.workflow\(version=1\)$"),
-        (Plain, r"^Plain is no workflow: decorate it with @fa\.workflow\(version=1\)$"),
+        (Plain, r"^Plain is not a workflow: decorate it with @fa\.workflow\(version=1\)$"),
         (
             HelloOne.mood,
-            r"^HelloOne\.mood is no workflow: give its class, or the run of its class$",
+            r"^HelloOne\.mood is not a workflow: give its class, or the run of its class$",
         ),
-        ("Plain", "^'Plain' is no workflow: give its class"),
+        ("Plain", "^'Plain' is not a workflow: give its class"),
     ],
 )
 def test_the_error_for_an_undecorated_class_shows_the_decorator(reference: object, text: str):

@@ -185,7 +185,7 @@ class Groups:
         ("nested", ["ExceptionGroup"]),
         ("grows", [0, 1, 2, 3]),
         ("empty", []),
-        ("race_of_none", "race needs something to run"),
+        ("race_of_none", "race needs at least one awaitable"),
         (
             "misuse",
             [

@@ -194,8 +194,8 @@ def client(
 def _refuse_overwriting(directory: Path) -> None:
     if (directory / "tls.crt").exists():
         raise ConfigurationError(
-            f"{directory} has a certificate: use `flowactor cert renew {directory}`, or another"
-            " directory"
+            f"{directory} already has a certificate: use `flowactor cert renew {directory}`, or"
+            " another directory"
         )
 
 

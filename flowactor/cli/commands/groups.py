@@ -19,8 +19,8 @@ from flowactor.protocol.views import ClusterView
 
 MEANINGS: Final[Mapping[str, str]] = {
     "group_size_target": "nodes that a group should have",
-    "group_size_min": "nodes below which a group takes one from a group above the target",
-    "group_size_max": "nodes at which a group is split",
+    "group_size_min": "size below which a group takes a node from a larger group",
+    "group_size_max": "size at which a group is split",
     "split_size": "nodes that a split moves to the new group",
     "drain_threshold_thousandths": ("groups per 1000 replicas above which one group is drained"),
     "group_count_min": "active groups below which the engine drains none",
@@ -126,7 +126,9 @@ def parse_slots(_: click.Context, __: click.Parameter, value: str | None) -> tup
             raise click.BadParameter(f"{part!r} is not a slot or a range of slots: write 0-99,512")
         low, high = int(first), int(last or first)
         if high < low:
-            raise click.BadParameter(f"{part!r}: slots go from 0 to {SLOTS - 1}, the lower first")
+            raise click.BadParameter(
+                f"{part!r}: slots are numbered from 0 to {SLOTS - 1}, and a range must be ascending"
+            )
         if high >= SLOTS:
             raise click.BadParameter(f"{part!r}: slots are numbered from 0 to {SLOTS - 1}")
         ranges.append(range(low, high + 1))

@@ -76,7 +76,7 @@ def add(file: Path, key_id: str, as_json: bool) -> None:
         return (ring or KeyRing(_new_secret())).add(key_id, _new_secret())
 
     hint = (
-        "Back up the file, and bring it to any other nodes with `flowactor keys import`. Then run"
+        "Back up the file, and copy it to any other nodes with `flowactor keys import`. Then run"
         f" `flowactor keys use {shlex.quote(str(file))} {key_id}`."
     )
     _run(as_json, file, lambda: change_ring(file, change), hint)

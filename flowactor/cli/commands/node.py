@@ -56,7 +56,7 @@ OTHER_SYSTEM: Final = (
     "flowactor is tested on Linux, and this is %s: use it for development, and do not open or copy"
     " the files of a running node"
 )
-LEAVING: Final = "node {} is leaving the cluster; another signal ends it at once"
+LEAVING: Final = "node {} is leaving the cluster; another signal stops it immediately"
 GARBAGE_THRESHOLDS: Final = (10_000, 5, 2_500)
 """The arguments of ``gc.set_threshold``. Scanning 100,000 objects takes 40 ms, so the young
 generations must stay small: a long pause can make the node lose its leadership.
@@ -440,7 +440,7 @@ def fix_hash_seed(
 def refuse_optimized(level: int) -> None:
     """Refuse ``python -O``, which removes the assertions that stop a node at a broken invariant."""
     if level:
-        raise ConfigurationError("a node does not run under python -O: its assertions must stay on")
+        raise ConfigurationError("a node does not run under python -O: it relies on assertions")
 
 
 def load_app(path: str, option: str = "--app") -> App:

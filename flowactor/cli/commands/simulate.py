@@ -216,13 +216,13 @@ positive = Seconds(finite=True, positive=True)
     default="",
     metavar="MODULE:APP",
     help="The App of the workers, if MODULE:APP only declares their steps. Two workers are"
-    " simulated for each label, and the faults crash, pause and partition also strike them.",
+    " simulated for each label, and the faults crash, pause and partition also affect them.",
 )
 @click.option(
     "--exhaustive",
     type=click.Choice(list(STRIKES)),
     help="Instead of seeds: repeat one run with a fault at every position of its history."
-    " The fault strikes before and after each commit, and inside each step. 'crash'"
+    " The fault is injected before and after each commit, and inside each step. 'crash'"
     " kills each node in turn, and 'partition' cuts off the owner.",
 )
 @click.option("--keep-going", is_flag=True, help="Continue after the first failure.")

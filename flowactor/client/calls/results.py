@@ -105,11 +105,11 @@ async def standing_of(sender: RequestSender, workflow_id: str, run_id: str) -> s
 def describe_waits(view: RunView) -> str:
     """Describe what an open run is waiting for, starting with its failing steps."""
     if view.paused:
-        return "it is paused until somebody resumes it"
+        return "it is paused until it is resumed"
     if view.repair.delayed_until_ns:
         return f"its start is delayed until {_time(view.repair.delayed_until_ns)}"
     if view.repair.queued_in:
-        return f"it waits in queue {view.repair.queued_in}"
+        return f"it is waiting in queue {view.repair.queued_in}"
     steps = sorted(view.steps, key=lambda step: step.last_failure is None)
     count = sum(1 for _ in _waits(steps, view))
     waits = [*islice(_waits(steps, view), _NAMED_MAX)]
@@ -140,8 +140,8 @@ def _step(step: StepView) -> str:
     why = " ".join(summary(step.last_failure).split())
     if step.due_ns:
         return (
-            f"step {step.key}, whose attempt {step.attempt} failed ({why}) and which is tried again"
-            f" at {_time(step.due_ns)}"
+            f"step {step.key}, whose attempt {step.attempt} failed ({why}) and which will"
+            f" be retried at {_time(step.due_ns)}"
         )
     return f"step {step.key}, attempt {step.attempt} (the last one failed: {why})"
 

@@ -48,7 +48,9 @@ def start_policy(
         return None
     delay_ns = 0 if delay is None else span_seconds(delay) * NANOSECONDS
     if not 0 <= delay_ns < REQUEST_NUMBER_MAX // 2:
-        raise InvalidInput(f"delay is {delay!r}, it must be a finite number of seconds from 0 up")
+        raise InvalidInput(
+            f"delay is {delay!r}, but it must be a finite, non-negative number of seconds"
+        )
     return StartPolicy(
         _choice("if_running", if_running, get_args(IfRunning)),
         _choice("if_closed", if_closed, get_args(IfClosed)),
@@ -60,5 +62,5 @@ def start_policy(
 def _choice(name: str, given: object, choices: tuple[str, ...]) -> IfTaken:
     if given is not None and given not in choices:
         known = ", ".join(map(repr, choices))
-        raise InvalidInput(f"{name} is {given!r:.80}, it must be one of {known}")
+        raise InvalidInput(f"{name} is {given!r:.80}, but it must be one of {known}")
     return IfTaken(given or "")

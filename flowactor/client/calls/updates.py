@@ -30,7 +30,7 @@ def update_id(given: object, entropy: Entropy) -> str:
     if given is None:
         return UNIQUE_ID_PREFIX + entropy.token_hex(12)
     if not isinstance(given, str) or not given:
-        raise InvalidInput(f"the id of an update is a text that is not empty, not {given!r:.80}")
+        raise InvalidInput(f"the id of an update must be a non-empty string, not {given!r:.80}")
     return given
 
 

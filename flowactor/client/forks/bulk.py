@@ -80,7 +80,7 @@ class BulkForks:
             except (Unavailable, DeadlineExceeded):
                 raise
             except FlowactorError as error:
-                raise Refused(f"its child {child_id} would begin again: {error}") from None
+                raise Refused(f"its child {child_id} would be restarted: {error}") from None
         return fork
 
     def _id_of_fork(self, run_id: str) -> RunId:

@@ -88,7 +88,9 @@ def step_name(before: object) -> str:
         case (tuple() as scope, str() as name, int() as occurrence):
             return f"{describe_key((scope, name, 0))}#{occurrence}"
         case _:
-            raise InvalidInput(f"before is {before!r:.80}, it must be a step, or the name of one")
+            raise InvalidInput(
+                f"before is {before!r:.80}, but it must be a step, or the name of one"
+            )
 
 
 def check_forkable(run: RunView) -> None:
@@ -118,7 +120,7 @@ def fork_request(
     plan = _with_answers(_plan(origin, before, forked), origin, answers)
     check_repeats(origin.rows, plan, before)
     if (size := len(encode(plan))) > FORK_BYTES_MAX:
-        problem = f"the fork would keep {size} bytes of history, {FORK_BYTES_MAX} are allowed"
+        problem = f"the fork would keep {size} bytes of history, but the limit is {FORK_BYTES_MAX}"
         if recorded := sum(len(each.value) for each in plan.checkpoints):
             raise InvalidInput(
                 f"{problem}. The results of fa.compute in unfinished steps take {recorded} bytes."

@@ -77,7 +77,7 @@ class BackupService:
                     raise NotFound(f"group {key} no longer exists")
                 onward = evolve(request, timeout_ms=round(seconds * 1000))
                 return await relay(onward, key)
-            raise Unavailable(f"no member of group {key} answers: check that its nodes run")
+            raise Unavailable(f"no member of group {key} answers: check that its nodes are running")
         await self._confirm_leader(group, seconds)
         is_management = key == MANAGEMENT_GROUP
         groups = backup_cut.all_groups(management.machine.topology) if is_management else ()

@@ -262,7 +262,9 @@ class Router:
             return None
         found = await self._find(evolve(request, body=requests.DescribeRun("", piece.run_id)))
         if isinstance(found, RunView) and found.workflow_id != piece.workflow_id:
-            return Rejected("AlreadyExists", f"run {piece.run_id} is here with another workflow id")
+            return Rejected(
+                "AlreadyExists", f"run {piece.run_id} exists with a different workflow id"
+            )
         return found if isinstance(found, Rejected) and found.code != NotFound.__name__ else None
 
     async def _relay(self, request: Request, group: GroupId) -> Answer:
@@ -404,8 +406,8 @@ class Router:
         seconds = request.timeout_ms / 1000
         if not self._founded.done:
             return (
-                f"node {self._node} does not know the cluster yet: check that all founders run, or"
-                " the nodes that it joins"
+                f"node {self._node} does not know the cluster yet: check that all founding"
+                " nodes, or the nodes that it is joining, are running"
             )
         if isinstance(request.body, ManagementBody):
             return explain_timeout(self._management, self._node, self._peers, seconds)

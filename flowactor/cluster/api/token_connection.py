@@ -16,7 +16,7 @@ from flowactor.limits import TOKEN_LOOK_SECONDS
 from flowactor.ports import Connection
 from flowactor.security import Account, TokenFile, Tokens
 
-REVOKED: Final = "this node does not know the token any more"
+REVOKED: Final = "this node no longer accepts the token"
 CHANGED: Final = "the rights of the token have changed"
 
 

@@ -126,8 +126,8 @@ class TypeRights:
                 return await self._about_a_run(request, body)
             case _ if not isinstance(body, _OF_NO_TYPE):
                 raise Forbidden(
-                    f"{self._what} needs a right to all workflow types, and {self._account.name}"
-                    f" has rights to {', '.join(types)} only"
+                    f"{self._what} needs access to all workflow types, but {self._account.name} has"
+                    f" access only to {', '.join(types)}"
                 )
         return await self._run_id_taken(request) or await self._serve(request)
 
@@ -162,7 +162,7 @@ class TypeRights:
     def _check(self, request: Request, *workflow_types: str) -> None:
         for name in workflow_types:
             if name == SCHEDULE_TYPE:  # it can start any type
-                raise Forbidden("schedules need a right to all workflow types")
+                raise Forbidden("schedules need access to all workflow types")
             self._account.check(request.body.needs, self._what, name)
 
     def _check_fork(self, request: Request, fork: ForkRun) -> None:
@@ -173,8 +173,8 @@ class TypeRights:
             if isinstance(send, Send) and send.key in again:
                 if not isinstance(send.message, StartChild):
                     raise Forbidden(
-                        f"the fork would repeat a message to {send.target!r}, which needs a right"
-                        " to all workflow types"
+                        f"the fork would repeat a message to {send.target!r}, which needs access to"
+                        " all workflow types"
                     )
                 self._check(request, send.message.workflow_type)
 
@@ -213,7 +213,7 @@ class TypeRights:
         _, order = payloads.decode_payload(page.events[0].payload, tuple[str, bytes], BULK_TYPE)
         types = records.decode(order).criteria.types
         if not types:
-            raise Forbidden("this bulk operation needs a right to all workflow types")
+            raise Forbidden("this bulk operation needs access to all workflow types")
         self._check(request, *types)
         return None
 

@@ -206,7 +206,7 @@ class SnapshotSender:
             transfer.held = False
             self._offer(peer, transfer)
         elif now_ns - transfer.progress_ns >= _PATIENCE_NS:
-            self._give_up(peer, "nothing was taken for too long")
+            self._give_up(peer, "the receiver accepted no data for too long")
         elif not transfer.held and now_ns - max(transfer.offered_ns, transfer.progress_ns) >= (
             _RESEND_NS
         ):

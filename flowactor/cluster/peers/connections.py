@@ -225,7 +225,8 @@ class PeerConnections:
             onward = encode(Relay(evolve(request, number=number, hops=request.hops + 1)))
             if len(onward) > OPERATION_BYTES_MAX:
                 raise InvalidInput(
-                    f"a request of {len(onward)} bytes, a message carries {OPERATION_BYTES_MAX}"
+                    f"the request has {len(onward)} bytes, but the limit of a message is"
+                    f" {OPERATION_BYTES_MAX}"
                 )
             link.outbox.put(onward)
             return await promise.wait()
@@ -450,7 +451,7 @@ class PeerConnections:
         link.outbox.clear()
         for peer, promise in list(self._relayed.values()):
             if peer == link.peer:
-                error = Unavailable(f"the link to node {peer} broke while it was to answer")
+                error = Unavailable(f"the link to node {peer} broke before it answered")
                 error.outcome_unknown = True
                 promise.fail(error)
         if link.peer < self._node:

@@ -188,7 +188,7 @@ class RoutedGroups:
                 promise.set(answer)
                 return
         self._failures[request.group] += 1
-        promise.fail(Unavailable(f"group {request.group} takes no messages"))
+        promise.fail(Unavailable(f"group {request.group} is not accepting messages"))
 
     async def _answer(self, request: Request) -> Answer:
         group = self._topology().groups.get(GroupId(request.group))

@@ -87,7 +87,9 @@ class HistoryPages:
                 page = iter(self._side.in_engine(self._read)(number))
                 row = next(page, None)
             if row is None or row[1] != number:
-                raise Unavailable(f"the history of run {self._run_id} was cut or moved in a replay")
+                raise Unavailable(
+                    f"the history of run {self._run_id} was truncated or moved during a replay"
+                )
             self.done += 1
             yield row[-1]
 

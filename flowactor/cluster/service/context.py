@@ -437,15 +437,16 @@ def explain_timeout(
     if not members:
         return (
             f"node {node} knows no leader of group {group.group}, as its replica is new and has"
-            " received nothing yet; check that a majority of the voters runs (see `groups list`)"
+            " received nothing yet; check that a majority of the voters is running (see `groups"
+            " list`)"
         )
     others = [other for other in members if other != node]
     silent = ", ".join(str(other) for other in others if not peers.is_alive(other))
     if silent:
         return (
             f"node {node} knows no leader of group {group.group}, and hears nothing from {silent}"
-            f" among its {len(others) + 1} members; check that these nodes run and can reach each"
-            " other"
+            f" among its {len(others) + 1} members; check that these nodes are running and can"
+            " reach each other"
         )
     return (
         f"node {node} knows no leader of group {group.group}, although all members are alive; check"

@@ -98,7 +98,7 @@ class GroupService:
             finally:
                 del self._in_progress[scope]
         if self._is_closed:
-            error = Unavailable(f"node {context.node} has left {self.group.name}: ask again")
+            error = Unavailable(f"node {context.node} has left {self.group.name}: try again")
             error.outcome_unknown = not isinstance(body, Read)
             raise error
         raise trio.TooSlowError

@@ -77,7 +77,9 @@ def check_selection(asked: SelectRuns) -> None:
         if status not in known:
             raise InvalidInput(f"no status {status!r}; there are: {', '.join(known)}")
     if not 0 <= asked.limit <= PAGE_ITEMS_MAX or asked.count_max < 0:
-        raise InvalidInput(f"limit must be 0 to {PAGE_ITEMS_MAX}, count_max 0 or more")
+        raise InvalidInput(
+            f"limit must be 0 to {PAGE_ITEMS_MAX}, and count_max must not be negative"
+        )
 
 
 def select_runs(

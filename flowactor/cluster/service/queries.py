@@ -171,7 +171,9 @@ class RunQueries:
             InvalidInput: unknown status, or a limit or offset out of range.
         """
         if not 0 < asked.limit <= PAGE_ITEMS_MAX or asked.offset < 0:
-            raise InvalidInput(f"limit must be 1 to {PAGE_ITEMS_MAX}, offset 0 or more")
+            raise InvalidInput(
+                f"limit must be 1 to {PAGE_ITEMS_MAX}, and offset must not be negative"
+            )
         criteria = Criteria(
             (asked.workflow_type,) if asked.workflow_type else (),
             (asked.status,) if asked.status else (),
@@ -307,7 +309,9 @@ class RunQueries:
         while room and (rows := self._rows(_HISTORY_SQL, summary.run_id, number)):
             for row in rows:
                 if not row.data:
-                    raise Unavailable(f"the history of {summary.workflow_id} was cut: ask again")
+                    raise Unavailable(
+                        f"the history of {summary.workflow_id} was truncated: try again"
+                    )
                 data = await self._opened(row.data, code) if asked.opened else row.data
                 piece = data[offset : offset + room]
                 pieces.append(piece)
@@ -339,7 +343,7 @@ class RunQueries:
         machine = self._group.machine
         if machine.find("", summary.run_id) is None:
             if machine.elsewhere(summary.workflow_id):
-                raise Unavailable(f"run {summary.workflow_id} has just moved: ask again")
+                raise Unavailable(f"run {summary.workflow_id} has just moved: try again")
             raise NotFound(f"run {summary.workflow_id} has just been deleted")
 
     async def follow(self, asked: FollowEvents, reveal: Reveal) -> FollowedEvents:

@@ -104,7 +104,7 @@ async def list_names(context: RequestContext, request: Request, body: ListVariab
 
     names, slot, first = list[str](), body.slot, body.first
     if not serves(slot):
-        raise Unavailable(f"{context.group.name} does not serve hash slot {slot}: ask again")
+        raise Unavailable(f"{context.group.name} does not serve hash slot {slot}: try again")
     while serves(slot) and len(names) < PAGE_ITEMS_MAX:
         rows = context.group.state.page(VARIABLES.name, (slot,), first, _ROWS_AT_ONCE + 1)
         names += [name for _, name, *_ in rows[:_ROWS_AT_ONCE]]

@@ -455,7 +455,7 @@ class WorkerPool:
             raise MalformedDataError("a worker must send Join only once")
         if not 0 < message.number <= link.taker.number:
             kind = type(message).__name__
-            raise MalformedDataError(f"{kind} has a number that the node has not given out")
+            raise MalformedDataError(f"{kind} has a number that the node has not assigned")
         if isinstance(message, Take):
             self._on_take(link, message.number)
             return

@@ -59,8 +59,8 @@ _STARVED_SECONDS: Final = 0.25
 """For this long after the process was starved, only gaps that use CPU time count as holds."""
 _RESUME: Final = opmap["RESUME"]
 _WARNING: Final = (
-    "%s holds the interpreter's lock for %.2f s at a time, which stops the whole node, so it is"
-    " made to pause. Do such work in a step with process=True"
+    "%s holds the GIL for %.2f s at a time, which stops the whole node, so flowactor"
+    " inserts pauses. Do such work in a step with process=True"
 )
 _STARVED: Final = (
     "this process is starved of CPU: it could not run for %.0f%% of the last few seconds, so runs"

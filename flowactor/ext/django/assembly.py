@@ -82,5 +82,5 @@ def _is_utc(name: str) -> bool:
 
 def _listed(name: str, given: object) -> list[Any]:
     if isinstance(given, str | type) or not isinstance(given, Iterable):
-        raise fa.ConfigurationError(f"make_app: {name} is {given!r:.80}, it must be a list")
+        raise fa.ConfigurationError(f"make_app: {name} is {given!r:.80}, but it must be a list")
     return list(given)

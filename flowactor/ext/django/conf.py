@@ -86,8 +86,8 @@ def load() -> Config:
         for name, value in _checked(where, given).items():
             if options.setdefault(name, value) != value:
                 raise ImproperlyConfigured(
-                    f"{where} has another value for {name!r} than FLOWACTOR or an earlier backend."
-                    " A project uses one cluster, so set each option only once"
+                    f"{where} has a different value for {name!r} than FLOWACTOR or an earlier"
+                    " backend. A project uses one cluster, so set each option only once"
                 )
     for name in ("tls", "keys"):
         if options.get(name) is not None:

@@ -46,7 +46,7 @@ class Start:
             raise fa.InvalidInput(f"start got {call!r:.80}: pass fa.call(workflow, arguments)")
         if not isinstance(workflow_id, str) or not _is_valid_id(workflow_id):
             raise fa.InvalidInput(
-                f"id is {workflow_id!r:.80}, it must be a string of 1 to {ID_BYTES_MAX} bytes"
+                f"id is {workflow_id!r:.80}, but it must be a string of 1 to {ID_BYTES_MAX} bytes"
             )
         data, now = call.in_current_context().to_shared_bytes(), system.now()
         fa.Call.from_bytes(data)
@@ -113,7 +113,8 @@ def seconds_of(name: str, span: object, *, may_be_infinite: bool = False) -> flo
         value = float(seconds)
     if not (0 <= value < 1e9 or (may_be_infinite and value > 0)):
         raise fa.InvalidInput(
-            f"{name} is {span!r:.80}, it must be a timedelta or seconds from 0 up"
+            f"{name} is {span!r:.80}, but it must be a timedelta or a non-negative number of"
+            " seconds"
         )
     return value
 

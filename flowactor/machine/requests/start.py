@@ -33,6 +33,7 @@ from flowactor.machine.level import (
     RETENTION,
     version_in_reply,
 )
+from flowactor.machine.old_wording import worded
 from flowactor.machine.queues.queued_runs import QueuedRun
 from flowactor.machine.replies import Rejected, Reply, RunStatus, Started
 from flowactor.machine.requests import rules
@@ -220,7 +221,8 @@ class StartRun:
             listed = ", ".join(map(str, versions))
             return Rejected(
                 "UnknownWorkflowType",
-                f"no voter has registered {name!r} version {version}; versions there are: {listed}",
+                f"no voter has registered {name!r} version {version};"
+                f" {worded('the registered versions are', level)}: {listed}",
             )
         return version
 

@@ -16,6 +16,7 @@ from flowactor.codec.record_layouts import record
 from flowactor.errors import InvalidInput
 from flowactor.identity import NodeId
 from flowactor.limits import ATTRIBUTE_BYTES_MAX, ATTRIBUTES_MAX, NANOSECONDS, RETENTION_SECONDS_MIN
+from flowactor.machine.old_wording import worded
 
 Attribute = str | int | float | bool | datetime
 Attributes = tuple[tuple[str, str], ...]
@@ -63,7 +64,7 @@ class DeclareRetention:
     keep: Keep | None
 
 
-# Workflow code can catch and record the errors below, so replays depend on their exact wording.
+# Workflow code can catch and record the errors below, so reword them only with ``worded``.
 
 
 def encode_attributes(given: object, *, may_remove: bool = False) -> Attributes:
@@ -80,8 +81,8 @@ def encode_attributes(given: object, *, may_remove: bool = False) -> Attributes:
     for name, value in given.items():
         if not isinstance(name, str) or not _NAME.fullmatch(name):
             raise InvalidInput(
-                f"{name!r:.80} is no name for an attribute: use up to 64 ASCII letters, digits,"
-                " '_', '.' and '-', with a letter first"
+                f"{name!r:.80} {worded('is not a valid attribute name')}: use up to 64 ASCII"
+                " letters, digits, '_', '.' and '-', with a letter first"
             )
         encoded.append((name, "" if value is None and may_remove else _encode(name, value)))
     return tuple(sorted(encoded))
@@ -104,8 +105,9 @@ def _encode(name: str, value: object) -> str:
         case _:
             pass
     raise InvalidInput(
-        f"attribute {name} is {value!r:.80}; it must be a text of up to {ATTRIBUTE_BYTES_MAX} bytes"
-        " of UTF-8, a finite number, a bool, or a datetime with a time zone"
+        f"attribute {name} is {value!r:.80}; it {worded('must be a string')} of up to"
+        f" {ATTRIBUTE_BYTES_MAX} bytes of UTF-8, a finite number, a bool, or a datetime with a time"
+        " zone"
     )
 
 

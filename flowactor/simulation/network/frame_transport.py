@@ -141,7 +141,9 @@ class FrameTransport:
         """
         host, port = parse_address(address)
         if not host or not port:
-            raise ConfigurationError(f"{address!r} is no address to connect to: write HOST:PORT")
+            raise ConfigurationError(
+                f"{address!r} is not a valid address to connect to: write HOST:PORT"
+            )
         try:
             with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                 return await self._open(host, port, address)
@@ -204,7 +206,7 @@ class FrameTransport:
                 self._connections += 1
                 nursery.start_soon(self._handle, handler, connection)
             else:
-                reason = f"{self._connections_max} connections are the limit"
+                reason = f"the limit of {self._connections_max} connections is reached"
                 self._observe(ConnectionRefused(connection.remote, reason))
                 await connection.aclose(reason)
 

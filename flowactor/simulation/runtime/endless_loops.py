@@ -122,5 +122,5 @@ class LoopGuard:
     def _explain(self, frame: FrameType | None, outermost: FrameType) -> str:
         return (
             f"{place_of(frame)} in {outermost.f_code.co_qualname} has run for"
-            f" {self._seconds:g} s of processor time without an await: it seems to be endless"
+            f" {self._seconds:g} s of CPU time without an await: it seems to be endless"
         )

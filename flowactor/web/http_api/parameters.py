@@ -14,7 +14,7 @@ from flowactor.limits import API_WAIT_SECONDS_MAX, PAGE_ITEMS_MAX
 _INTEGER_MAX: Final = 2**53 - 1
 """The largest integer that JavaScript can represent."""
 _FORMS: Final[Mapping[str, tuple[str, str, Callable[[str], Any]]]] = {
-    "string": (r"(?s).+", "a string that is not empty", str),
+    "string": (r"(?s).+", "a non-empty string", str),
     "integer": (r"-?[0-9]{1,18}", "a whole number", int),
     "number": (r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?", "a number", float),
     "boolean": (r"true|false", "true or false", lambda text: text == "true"),

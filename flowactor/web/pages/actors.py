@@ -32,7 +32,7 @@ async def show(visit: Visit) -> Response:
     """The actors whose key begins with ``key``. Without a type, the first one that has matches."""
     status = visit.asked("status")
     if status not in _STATUSES:
-        raise InvalidInput(f"actors have no status {status!r:.40}; there are: failing, parked")
+        raise InvalidInput(f"actors have no status {status!r:.40}; use one of: failing, parked")
     wanted = RunFilter(status, visit.asked("type"), key=visit.asked("key").strip(), kind=ACTORS)
     kinds, after = await Kinds.of(visit), place_of(visit)
     sizes = Counter(dict.fromkeys(kinds.actors, 0))

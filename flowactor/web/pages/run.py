@@ -82,7 +82,7 @@ def _said(visit: Visit, run: RunView) -> str:
     if name == "start":
         return f"{run.workflow_id}: {'started' if changed else 'was started before'}"
     if (name, changed) == ("promise", "closed"):
-        return f"{run.workflow_id}: the promise has an answer already, or its run has ended"
+        return f"{run.workflow_id}: the promise was already answered, or its run has ended"
     if name == "promise":
         return f"{run.workflow_id}: promise {'answered' if changed else 'was answered before'}"
     action = action_named(name)

@@ -8,6 +8,7 @@ from functools import cache
 from typing import Any, Final
 
 from flowactor.errors import ReadOnlyViolation
+from flowactor.machine.old_wording import worded
 
 _ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _COPIES: Final[dict[int, "_Copies"]] = {}
@@ -31,7 +32,7 @@ def read_only_view(instance: Any, caller: str) -> Iterator[Any]:
         for name, copied, value in copies.comparable:
             if not _equal(copied, value):
                 raise ReadOnlyViolation(
-                    f"{caller} changed {name!r}; {_kind_of(caller)} may only look"
+                    f"{caller} changed {name!r}; {_kind_of(caller)} {worded('must be read-only')}"
                 )
     finally:
         copies.forget()
@@ -102,7 +103,7 @@ def _equal(left: Any, right: Any) -> bool:
 @cache
 def _view_class(cls: type, kind: str) -> type:
     def refuse(_self: Any, name: str, _value: Any = None) -> None:
-        raise ReadOnlyViolation(f"{kind} set {name!r}; it may only look")
+        raise ReadOnlyViolation(f"{kind} set {name!r}; it {worded('must be read-only')}")
 
     def read(view: Any, name: str) -> Any:
         if copies := _COPIES.get(id(view)):

@@ -41,6 +41,7 @@ from flowactor.machine.level import (
     ENDLESS_LOOPS_FAIL,
     EVERY_AWAIT_IS_CHECKED,
 )
+from flowactor.machine.old_wording import worded
 from flowactor.workflow.cancellation import Cancelled, CancelStatus, ContinuedAsNew
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.causes import Cause
@@ -451,7 +452,7 @@ class Scheduler:
         """
         if self._read_only:
             raise ReadOnlyViolation(
-                f"{what} changes the run; {self._read_only} may only look at it"
+                f"{what} changes the run; {self._read_only} {worded('may only read it')}"
             )
 
     def check_not_actor(self, what: str, advice: str) -> None:

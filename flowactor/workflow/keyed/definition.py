@@ -11,6 +11,7 @@ from flowactor._support.lazy_annotations import read_signature
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.limits import ACTOR_IDLE_SECONDS
+from flowactor.machine.old_wording import worded
 from flowactor.workflow.definition import (
     DEFINITION,
     HandlerKind,
@@ -114,7 +115,9 @@ def actor_id(actor: object, key: object) -> str:
         found = vars(actor).get(DEFINITION) if isinstance(actor, type) else None
         if not isinstance(found, ActorDefinition):
             shown = getattr(actor, "__qualname__", repr(actor))
-            raise InvalidInput(f"{shown} is no actor type: give a class decorated with @fa.actor")
+            raise InvalidInput(
+                f"{shown} {worded('is not an actor type')}: give a class decorated with @fa.actor"
+            )
         actor = found.name
     if not isinstance(key, str) or not key:
         raise InvalidInput(f"the key of {actor} must be a str that is not empty, not {key!r:.80}")

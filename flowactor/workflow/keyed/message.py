@@ -22,6 +22,7 @@ from flowactor.machine.events import (
 )
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import FAILED_MESSAGES
+from flowactor.machine.old_wording import worded
 from flowactor.machine.replies import Done
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition
@@ -218,7 +219,9 @@ def query_actor(
         if rows.lost is not None:
             raise rows.lost
         if _attributes(actor) != before:
-            raise ReadOnlyViolation(f"{caller} changed the actor; a query may only look")
+            raise ReadOnlyViolation(
+                f"{caller} changed the actor; a query {worded('must be read-only')}"
+            )
         return payloads.encode_exact(answer, handler.signature.returns, f"answer of {caller}")
 
 

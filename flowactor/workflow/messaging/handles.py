@@ -24,6 +24,7 @@ from flowactor.machine.messages.kinds import (
     SendTerminate,
     SendUpdate,
 )
+from flowactor.machine.old_wording import worded
 from flowactor.machine.replies import Rejected, RunStatus
 from flowactor.workflow.definition import HandlerKind, definition_of
 from flowactor.workflow.engine.context import inside
@@ -214,7 +215,7 @@ async def call_handler(
 
 def _checked(reason: object) -> str:
     if not isinstance(reason, str):
-        raise InvalidInput(f"reason is {reason!r:.80}, it must be a text")
+        raise InvalidInput(f"reason is {reason!r:.80}, it {worded('must be a string')}")
     return shortened(reason, TEXT_BYTES_MAX)
 
 

@@ -79,9 +79,9 @@ def update(
 def _add_validator(handler: HandlerDefinition, function: Callable[..., None]) -> Any:
     where = f"the validator of update {handler.name}"
     if not inspect.isfunction(function) or looks_async(function):
-        raise ConfigurationError(f"{where} must be a plain method: it may look, not wait")
+        raise ConfigurationError(f"{where} must be a plain method, because a validator cannot wait")
     if handler.validators:
-        raise ConfigurationError(f"update {handler.name} has a validator already")
+        raise ConfigurationError(f"update {handler.name} already has a validator")
     if function.__name__ == handler.function.__name__:
         raise ConfigurationError(f"{where} would replace the update: give it another name")
     signature = handler.signature

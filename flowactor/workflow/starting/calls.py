@@ -13,6 +13,7 @@ from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.messages.kinds import StartChild
+from flowactor.machine.old_wording import worded
 from flowactor.machine.retention.attributes import Attribute, Filing, check_filing
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.attributes import Retention, encode_start_options
@@ -140,7 +141,7 @@ class Call:
         """
         start = records.decode(data)
         if not isinstance(start, StartChild) or start.workflow_type in BUILT_IN_TYPES:
-            raise InvalidInput("this is no call of a workflow of an app")
+            raise InvalidInput(f"this {worded('is not a valid workflow call')}")
         check_filing(start.filing or Filing())
         place, arguments = start.place, start.arguments
         if start.digest:  # see ``to_shared_bytes``

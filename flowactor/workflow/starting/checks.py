@@ -5,6 +5,7 @@ import re
 from typing import Final
 
 from flowactor.errors import InvalidInput
+from flowactor.machine.old_wording import worded
 
 _LABEL: Final = re.compile(r"\w[\w.:-]{0,63}")
 _SECONDS_MAX: Final = 100 * 365 * 24 * 3600
@@ -14,8 +15,8 @@ def checked_label(what: str, name: object) -> str:
     """The name of a queue or schedule. It becomes a part of ids."""
     if not isinstance(name, str) or not _LABEL.fullmatch(name):
         raise InvalidInput(
-            f"{name!r:.80} is no name for a {what}: use up to 64 letters, digits, '_', '.', ':'"
-            " and '-'"
+            f"{name!r:.80} {worded('is not a valid name')} for a {what}: use up to 64 letters,"
+            " digits, '_', '.', ':' and '-'"
         )
     return name
 

@@ -6,6 +6,7 @@ from attrs import field, frozen
 
 from flowactor.errors import InvalidInput
 from flowactor.limits import QUEUE_KEY_BYTES_MAX, QUEUE_PRIORITY_MAX, QUEUE_SHARDS_MAX
+from flowactor.machine.old_wording import worded
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.scopes import Span
 from flowactor.workflow.starting.checks import checked_count, checked_label, checked_seconds
@@ -120,7 +121,8 @@ def place_of(queue: object, key: object, priority: object) -> QueuePlace | None:
     data = str(key).encode(errors="replace")
     if data.decode() != key or len(data) > QUEUE_KEY_BYTES_MAX:
         raise InvalidInput(
-            f"key is {key!r:.80}, it must be a text of up to {QUEUE_KEY_BYTES_MAX} bytes"
+            f"key is {key!r:.80}, it {worded('must be a string')} of up to {QUEUE_KEY_BYTES_MAX}"
+            " bytes"
         )
     rank = checked_count("priority", priority or 0, -QUEUE_PRIORITY_MAX, QUEUE_PRIORITY_MAX)
     return QueuePlace(queue_name(queue), data.decode(), rank)

@@ -43,7 +43,7 @@ def checked_hooks(given: object) -> tuple[Hook, ...]:
     """
     if isinstance(given, str) or not isinstance(given, Iterable):
         raise ConfigurationError(
-            f"App: around is {given!r:.80}, it must be a list of functions: write around=[hook]"
+            f"App: around is {given!r:.80}, but it must be a list of functions: write around=[hook]"
         )
     hooks = tuple(given)
     for hook in hooks:

@@ -51,7 +51,7 @@ async def test_node_removed_while_down_stops(tmp_path, autojump_clock, gone):
             assert f"node {number} was taken out of the cluster: it is removed" in str(failure)
         await c.start(*gone)
         for number in gone:
-            assert "taken out of the cluster for good" in str(c.members[number].failure)
+            assert "permanently removed from the cluster" in str(c.members[number].failure)
 
 
 @pytest.mark.long

@@ -92,7 +92,7 @@ def test_the_line_is_named_and_the_thread_is_let_go(caplog):
     seen = []
 
     def warnings():
-        return [text for text in caplog.messages if "holds the interpreter's lock" in text]
+        return [text for text in caplog.messages if "holds the GIL" in text]
 
     def work(ends):
         with Enrolled() as enrolled:

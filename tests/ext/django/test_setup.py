@@ -43,7 +43,7 @@ def test_each_usable_database_gets_a_relay():
         ({"connect": 7400}, r"FLOWACTOR\['connect'\] must be a string"),
         ({"databases": ["nowhere"]}, "'nowhere', which is not in DATABASES"),
         ({"keep": -1}, "keep is -1"),
-        ({"concurrency": 5}, "another value for 'concurrency'"),
+        ({"concurrency": 5}, "a different value for 'concurrency'"),
         ("127.0.0.1:1", "must be a dict"),
     ],
     ids=["name", "type", "database", "keep", "conflict", "no dict"],

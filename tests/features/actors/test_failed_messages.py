@@ -134,7 +134,7 @@ async def test_single_messages_are_redelivered_or_discarded(autojump_clock, tmp_
         assert await texts_of(cart) == ["c", "poison"]
         assert await cart.discard()
         assert (await texts_of(cart), await cart.update("noted")) == ([], ["b"])
-        with pytest.raises(fa.InvalidInput, match="number is '1', it must be int"):
+        with pytest.raises(fa.InvalidInput, match="number is '1', but it must be int"):
             await cart.discard("1")
         with pytest.raises(fa.InvalidInput, match="limit is 0"):
             await cart.failed_messages(limit=0)

@@ -125,7 +125,7 @@ async def test_misuse_is_explained(autojump_clock, tmp_path):
             (lambda: client.start(charge.run, 1, id="Counter/x"), "id of a keyed actor"),
             (client.get_handle("Counter/a/b").terminate, "never ends"),
             (client.get_handle("Counter/a/b").result, "never ends"),
-            (lambda: client.get_actor(Item, "k"), "no actor type"),
+            (lambda: client.get_actor(Item, "k"), "not an actor type"),
             (lambda: client.get_actor(Cart, 7), "must be a str"),
             (lambda: client.get_actor(Cart, "k").update("sell"), "has no update 'sell'"),
             (lambda: client.get_actor(Cart, "k").update("add", 1), r"\$\.item"),

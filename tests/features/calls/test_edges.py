@@ -156,7 +156,7 @@ def test_wrong_declarations_say_what_to_change():
         (lambda: add.validator(waits), "must be a plain method"),
         (lambda: add.validator(lambda self: None), r"same arguments: \(self, item\)"),
         (lambda: add.validator(add), "give it another name"),
-        (lambda: [add.validator(lambda self, item: None) for _ in "ab"], "has a validator already"),
+        (lambda: [add.validator(lambda self, item: None) for _ in "ab"], "already has a validator"),
         (lambda: fa.update(unfinished="drop"), "'cancel' or 'wait'"),
         (lambda: fa.update("add"), "decorates a method"),
     ):

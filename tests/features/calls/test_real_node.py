@@ -46,7 +46,7 @@ def gates():
         pytest.param("blocks", r"unruly\.py", marks=pytest.mark.long),
         ("loops", r"unruly\.py"),
         ("exits", "SystemExit"),
-        ("changes", "a validator may only look"),
+        ("changes", "a validator must be read-only"),
         ("returns", "raise an error to refuse"),
     ],
 )

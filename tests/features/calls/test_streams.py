@@ -95,7 +95,7 @@ async def test_mistakes_are_explained(simulated_cluster):
     run = client.get_handle("nobody")
     with pytest.raises(fa.InvalidInput, match="is not a stream"):
         run.stream("words")
-    with pytest.raises(fa.InvalidInput, match="whole number"):
+    with pytest.raises(fa.InvalidInput, match="non-negative integer"):
         run.stream(words, after="3")
     with pytest.raises(fa.NotFound):
         await read(run)

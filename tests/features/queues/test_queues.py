@@ -270,15 +270,15 @@ async def test_mistakes_are_refused_and_start_nothing(autojump_clock, nodes):
     async with nodes(concurrency=4, shards=2) as c:
         client = c.client(1)
         for options, error, text in [
-            ({"queue": "typo"}, fa.NotFound, "declared are: q"),
+            ({"queue": "typo"}, fa.NotFound, "are: q"),
             ({"key": "k"}, fa.InvalidInput, "need a queue"),
-            ({"queue": "q", "key": 7}, fa.InvalidInput, "must be a text"),
+            ({"queue": "q", "key": 7}, fa.InvalidInput, "must be a string"),
             ({"queue": "q", "priority": "high"}, fa.InvalidInput, "whole number"),
             ({"seconds": 1}, TypeError, "by position"),
         ]:
             with pytest.raises(error, match=text):
                 await client.start(Job.run, **options)
-        with pytest.raises(fa.NotFound, match="declared are: q"):
+        with pytest.raises(fa.NotFound, match="are: q"):
             await client.queues.pause("typo")
         with pytest.raises(fa.InvalidInput, match="2 shards"):
             await client.queues.change("q", concurrency=1)

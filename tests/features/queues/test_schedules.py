@@ -192,7 +192,7 @@ def test_daylight_saving(cron, after, expected):
         ({"overlap": "queue"}, "buffer_one"),
         ({"jitter": -1}, "jitter"),
         ({"start": Report.run}, "fa.call"),
-        ({"name": "a/b"}, "no name"),
+        ({"name": "a/b"}, "not a valid name"),
     ],
 )
 def test_mistakes_are_refused_where_they_are_written(change, text):

@@ -59,7 +59,7 @@ def test_the_actors_behind_them_lose_nothing(node):
     for actor in ("flowactor.Queue/q", "flowactor.Schedule/s"):
         for action in ("delete", "skip"):
             assert f"cannot {action} {actor!r}" in command(action, actor).output
-    with pytest.raises(fa.DeadlineExceeded, match="it waits in queue q"):
+    with pytest.raises(fa.DeadlineExceeded, match="it is waiting in queue q"):
         run.result(timeout=0.01)
     client.queues.resume("q")
     assert run.result()[0] == "late"

@@ -130,7 +130,7 @@ async def test_a_parent_is_refused_if_the_fork_of_its_child_has_failed(nodes, au
         forks = BulkForks(bulk, client._sender, c.node(1).group.clock.now_ns())
         await forks.prepare("parent", parent.run_id)
         await client.get_handle("d").wait()
-        with pytest.raises(fa.Refused, match=r"its child d would begin again: .* ended as failed"):
+        with pytest.raises(fa.Refused, match=r"its child d would be restarted: .* ended as failed"):
             await forks.prepare("parent", parent.run_id)
         assert counts(["d0", "d"]) == [1, 2]
 

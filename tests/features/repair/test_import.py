@@ -212,7 +212,7 @@ async def test_an_import_changes_no_other_run(nodes, autojump_clock):
         await trio.sleep(10)
         await client.import_run(history)
         for name in "abcdefgh":
-            with pytest.raises(fa.AlreadyExists, match="another workflow id"):
+            with pytest.raises(fa.AlreadyExists, match="different workflow id"):
                 await client.import_run(with_row(history, 0, workflow_id=name))
         for wanted in (1, 0):
             await trio.sleep(4)

@@ -146,7 +146,7 @@ def test_import_reports_each_run_and_goes_on_after_a_refusal(node, tmp_path):
     command.json("delete", "gone")
     done = command("import", str(tmp_path))
     assert (done.exit_code, done.stdout) == (4, "1 imported, 1 unchanged, 2 refused\n")
-    assert "bad.history.jsonl: this is no exported history" in done.stderr
+    assert "bad.history.jsonl: this is not an exported history" in done.stderr
     (run,) = command.json("import", str(*tmp_path.glob("gone*")))["runs"]
     assert (run["id"], run["outcome"]) == ("gone", "unchanged")
     with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:

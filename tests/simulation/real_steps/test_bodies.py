@@ -493,7 +493,7 @@ def fixture_like():
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"setup": None}, "need each other"),
+        ({"setup": None}, "must be given together"),
         ({"setup": "reset"}, "setup must be a function"),
         ({"setup": fixture_like}, "contains yield"),
         ({"state": lambda world: world}, "must take no arguments"),

@@ -1,0 +1,45 @@
+"""The earlier wording of messages that nodes and replays compare.
+
+A ``Rejected`` reply is part of the replicated state, and workflow code can record the message of an
+error that it has caught. So a phrase in such a message may change only at a level.
+"""
+
+from typing import Final
+
+from flowactor.codec.payloads.context import level_in_effect
+from flowactor.limits import LEVEL
+
+PLAIN_WORDING: Final = 7
+"""From this level on, the phrases below have their current form. ``level`` imports this module."""
+
+OLD_PHRASES: Final = {
+    ", or it has finished": ", or no more",
+    "already holds the lock": "has the lock already",
+    "at least one node must vote": "somebody has to vote",
+    "is already being moved": "is on its way already",
+    "is not a valid": "is no",
+    "is not a valid attribute name": "is no name for an attribute",
+    "is not a valid name": "is no name",
+    "is not a valid time of day": "is no time of day",
+    "is not a valid workflow call": "is no call of a workflow of an app",
+    "is not a workflow": "is no workflow",
+    "is not an actor type": "is no actor type",
+    "may only read it": "may only look at it",
+    "must be a non-empty string": "is a text",
+    "must be a string": "must be a text",
+    "must be read-only": "may only look",
+    "needs at least one awaitable": "needs something to run",
+    "to read the result, or None for no limit": "to read the result in, or None for ever",
+    "the registered versions are": "versions there are",
+}
+"""The phrase that is used below ``PLAIN_WORDING``, by its current form."""
+
+
+def worded(phrase: str, level: int | None = None) -> str:
+    """Return ``phrase`` as it is worded at ``level``.
+
+    A rule of a state machine must pass the level of its group. The default is the level of the run
+    whose code is executing, or the newest level outside workflow code.
+    """
+    old = OLD_PHRASES[phrase]
+    return phrase if (level_in_effect(LEVEL) if level is None else level) >= PLAIN_WORDING else old
