@@ -4,7 +4,6 @@ A writer reschedules the waiting reader once; further messages are only appended
 mailbox an order of magnitude cheaper than a Trio channel.
 """
 
-from collections import deque
 from collections.abc import Callable
 from typing import Final, Generic, NoReturn, TypeVar
 
@@ -33,7 +32,7 @@ class Mailbox(Generic[M]):
         self.name: Final = name
         self._capacity: Final = capacity
         self._room = capacity  # 0 once closed, so that the fast path of a writer is one comparison
-        self._queue: deque[M] = deque()
+        self._queue: list[M] = []
         self._reader: trio.lowlevel.Task | None = None
         self._handle: Callable[[list[M]], None] | None = None
         self._error: BaseException | None = None  # raised by ``_handle`` in another task's turn
@@ -109,10 +108,7 @@ class Mailbox(Generic[M]):
         """Return all queued messages, oldest first, without waiting. For readers that are not Trio
         tasks.
         """
-        if not self._queue:
-            return []
-        batch = list(self._queue)
-        self._queue.clear()
+        batch, self._queue = self._queue, []
         return batch
 
     def close(self) -> None:

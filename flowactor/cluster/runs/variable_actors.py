@@ -38,8 +38,8 @@ OnOutcome = Callable[[Reply | FlowactorError], object]
 
 
 class _Write:
-    """A change of the variable. The actor receives this message twice: first to propose the change,
-    and again when it has an outcome or its caller has left.
+    """A change of the variable. The actor receives this message to propose the change, and again
+    if its caller leaves. The outcome goes straight to the caller, which saves the actor a turn.
 
     Attributes:
         done: None once the caller has the outcome or has left.
@@ -58,7 +58,8 @@ class _Write:
         self.pending: PendingOperation | None = None
 
     def settled(self) -> None:
-        self._actor.tell(self)
+        if self.pending is not None:
+            self._actor.on_outcome(self, self.pending)
 
     def give_up(self) -> None:
         self.done = None
@@ -175,12 +176,14 @@ class VariableActor:
         group: the replica of the group that serves it.
         tasks: runs the timer for turns.
         due: the actor puts itself here when it gets mail, so that ``process`` is called soon.
+        living: the actors by name. The actor removes itself when it has nothing left to do.
     """
 
     __slots__ = (
         "_due",
         "_group",
         "_has_timer",
+        "_living",
         "_readers",
         "_tasks",
         "_turns",
@@ -195,21 +198,24 @@ class VariableActor:
         group: ExecutionGroup,
         tasks: Tasks,
         due: "Mailbox[VariableActor]",
+        living: "dict[str, VariableActor]",
     ) -> None:
         self.name: Final = name
         self.mailbox: Final[Mailbox[_Message]] = Mailbox(f"variable {name}", MAILBOX_MESSAGES_MAX)
         self._group: Final = group
         self._tasks: Final = tasks
         self._due: Final = due
+        self._living: Final = living
         self._writes: Final[dict[_Write, None]] = {}
         self._readers: Final[dict[Promise[VariableState], int]] = {}  # the version each one knows
         self._turns: UpdateTurns | None = None  # most variables are never updated
         self._has_timer = False
 
-    @property
-    def is_idle(self) -> bool:
-        """True if the actor can end. While updaters wait or have a turn, the timer is running."""
-        return not (self._writes or self._readers or self._has_timer or self.mailbox.waiting)
+    def _end_if_idle(self) -> None:
+        """While updaters wait or have a turn, the timer is running."""
+        if not (self._writes or self._readers or self._has_timer or self.mailbox.waiting):
+            self.mailbox.close()
+            del self._living[self.name]
 
     def ask(self, request: _Request) -> None:
         """Queue a client's request.
@@ -253,6 +259,7 @@ class VariableActor:
                     promise.set(current)
         if self._turns is not None:
             self._admit(self._turns)
+        self._end_if_idle()
 
     def stop(self, reason: str) -> None:
         """Fail all requests, because the replica has stopped. Their clients ask again."""
@@ -323,9 +330,15 @@ class VariableActor:
             return
         self._writes[write] = None
         if write.pending.promise.done:  # it has joined an earlier attempt that just timed out
-            write.settled()
+            self._end_write(write, write.pending)
         else:
             write.pending.promise.then(write.settled)
+
+    def on_outcome(self, write: _Write, pending: PendingOperation) -> None:
+        """A proposed write has been applied or has failed."""
+        if not self.mailbox.closed:
+            self._end_write(write, pending)
+            self._end_if_idle()
 
     def _end_write(self, write: _Write, pending: PendingOperation) -> None:
         write.pending = None
@@ -395,16 +408,13 @@ class VariableActors:
     def _process(self, due: list[VariableActor]) -> None:
         for actor in due:
             actor.process()
-            if actor.is_idle:
-                actor.mailbox.close()
-                del self._actors[actor.name]
 
     def _actor_of(self, name: str) -> VariableActor:
         if self._due.closed:
             raise Unavailable(self._stopped)
         actor = self._actors.get(name)
         if actor is None:
-            actor = VariableActor(name, self._group, self._tasks, self._due)
+            actor = VariableActor(name, self._group, self._tasks, self._due, self._actors)
             self._actors[name] = actor
         return actor
 
