@@ -12,6 +12,7 @@ then with the arguments of the call::
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import chain
 from typing import Any, Final
 
 from attrs import define, frozen
@@ -127,7 +128,9 @@ def _replace(old: object, new: object) -> None:
     modules = [
         module for name, module in sys.modules.items() if name.partition(".")[0] == "flowactor"
     ]
-    classes = {value for module in modules for value in vars(module).values() if _is_class(value)}
+    values = chain.from_iterable(vars(module).values() for module in modules)
+    types = {value for value in values if isinstance(value, type)}
+    classes = [each for each in types if each.__module__.partition(".")[0] == "flowactor"]
     found = [
         (owner, name)
         for owner in (*modules, *classes)
@@ -137,7 +140,3 @@ def _replace(old: object, new: object) -> None:
     assert found, f"no module of flowactor has {old}"
     for owner, name in found:
         setattr(owner, name, new)
-
-
-def _is_class(value: object) -> bool:
-    return isinstance(value, type) and value.__module__.partition(".")[0] == "flowactor"

@@ -210,6 +210,7 @@ def test_messages_quoted_in_operations_exist():
         re.compile(re.escape(each).replace(re.escape("..."), ".*"))
         for each in known
         if len(each.replace("...", "")) >= 12 and "\n" not in each
+        if all(part in text for part in each.split("..."))
     ]
     outputs = re.findall(r"^ *```console\n(.*?)^ *```$", text, re.DOTALL | re.MULTILINE)
     lines = [line.strip() for output in outputs for line in output.splitlines()]

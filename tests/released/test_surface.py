@@ -132,25 +132,27 @@ def test_bind_dashboard_takes_both_released_forms(tmp_path):
 # -- what commands print --------------------------------------------------------------------------
 
 
+def recorded(part, releases=RELEASES):
+    """For each command of a part of the session, what each of the releases printed."""
+    return list(zip(*(released(each, "outputs")[part] for each in releases), strict=True))
+
+
+def differences(olds, new):
+    return [each for old in olds for each in session.breaks(old, new)]
+
+
 def broken(records, address=""):
     """Run the commands of these records in order. Returns what has become worse."""
     found = []
-    for old in records:
-        tries = 50 if old["command"].startswith(session.BUSY + session.READING) else 1
-        for _ in range(tries):
-            if not (worse := list(session.breaks(old, session.play(old["command"], address)))):
+    for olds in records:
+        (command,) = {old["command"] for old in olds}
+        is_timed = address and command.startswith(session.BUSY + session.READING)
+        for _ in range(50 if is_timed else 1):
+            if not (worse := differences(olds, session.play(command, address))):
                 break
             time.sleep(0.1)
         found += worse
     return found
-
-
-def broken_in_any_release(part):
-    """Run each command of a part of the session once, and compare it with all releases."""
-    for olds in zip(*(released(release, "outputs")[part] for release in RELEASES), strict=True):
-        new = session.play(olds[0]["command"])
-        for old in olds:
-            yield from session.breaks(old, new)
 
 
 def interrupted(*arguments):
@@ -163,28 +165,26 @@ def interrupted(*arguments):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
-def test_outputs_and_exit_codes_of_a_cluster(release, folder):
+def test_outputs_and_exit_codes_of_a_cluster(folder):
     """Commands about runs, nodes and groups end with the same codes, and their JSON has all that it
     had; a node says as before that it is ready.
     """
-    *records, node = released(release, "outputs")["cluster"]
+    *records, node = recorded("cluster")
     with session.two_nodes(folder) as (first, _):
         assert_works(broken(records, first.address))
         assert interrupted("events", "--connect", first.address) == 130
-        assert_works(session.breaks(node, session.end_of(first)))
+        assert_works(differences(node, session.end_of(first)))
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [SECOND, THIRD])
-def test_outputs_of_queues_schedules_repairs_and_probes(release, folder):
+def test_outputs_of_queues_schedules_repairs_and_probes(folder):
     """So do the commands that the second release added, and the probes of a node."""
-    *records, health, ready, end = released(release, "outputs")["office"]
+    *records, health, ready, end = recorded("office", [SECOND, THIRD])
     with session.office_node(folder) as node:
         assert_works(broken(records, node.address))
         now = [*web.probes(node), session.end_of(node)]
-        for old, new in zip((health, ready, end), now, strict=True):
-            assert_works(session.breaks(old, new))
+        for olds, new in zip((health, ready, end), now, strict=True):
+            assert_works(differences(olds, new))
 
 
 @pytest.mark.long
@@ -194,7 +194,7 @@ def test_outputs_of_operations_and_the_http_api(folder):
     """
     api = released(THIRD, "http_api")
     with session.office_node(folder, "--api") as node:
-        assert_works(broken(released(THIRD, "outputs")["operations"], node.address))
+        assert_works(broken(recorded("operations", [THIRD]), node.address))
         assert_works(http_api.operation_breaks(api["operations"], http_api.operations(node)))
         assert_works(http_api.broken(api["requests"], node))
 
@@ -202,13 +202,13 @@ def test_outputs_of_operations_and_the_http_api(folder):
 @pytest.mark.long
 def test_outputs_and_exit_codes_without_a_cluster(folder):
     """So do the simulator, and a node that cannot start."""
-    assert_works(broken_in_any_release("alone"))
+    assert_works(broken(recorded("alone")))
 
 
 @pytest.mark.long
 def test_output_of_the_demo(folder):
     """So does the demo."""
-    assert_works(broken_in_any_release("demo"))
+    assert_works(broken(recorded("demo")))
 
 
 # -- programs -------------------------------------------------------------------------------------
