@@ -667,7 +667,7 @@ that it lacks.
 """
 LEVEL: Final = 7
 """The highest group level that this version knows. Rules, records, fields and tables that the first
-release did not have name the level at which they begin (``docs/internals/decisions/0018``). The
+release did not have name the level at which they begin (``docs/internals/levels.md``). The
 rules of released levels are fixed.
 """
 

@@ -1,4 +1,22 @@
-"""``run``: runs one workflow from a script, on a temporary node that needs no configuration."""
+"""``run``: runs one workflow from a script, on a temporary node that needs no configuration.
+
+Each main script has its own data directory under ``.flowactor/scripts/``. The workflow id is the
+workflow type and a digest of the arguments. A cluster variable records the last run whose outcome a
+call has delivered, and only that run is replaced by a new one. Another variable lists the ids that
+await delivery. If a call's own id is not among them, it tries to start under each of these ids, so
+the node decides whether the input is the same.
+
+``script_journal`` remembers the outcomes of the calls that have finished.
+
+**Why.** After a crash, a script must find its unfinished run without being given an id. With one
+directory for all scripts, two workflows named ``main`` would collide. With one for each call,
+actors would lose their state. Replacing every finished run would repeat an interrupted run that
+finished while the node was serving an earlier call.
+
+**Costs.** A script can make only one call at a time, unless it passes ``data=``. Renaming the
+script, or running it from another directory, starts over. Whether a process is a script, and
+whether a loop polls, is inferred; when in doubt, a call starts a new run.
+"""
 
 import hashlib
 import hmac

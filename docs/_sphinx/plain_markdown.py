@@ -18,8 +18,8 @@ LANGUAGES = {".py": "python", ".yml": "yaml", ".service": "ini", "": "docker"}
 """Files with other suffixes are offered as downloads."""
 
 SUBPAGES = {"reference/api": ["/_generated/api/*"], "reference/cli": ["/_generated/commands"]}
-NOT_IN_SIDEBAR = ("internals/packages/", "internals/decisions/0")
-"""These pages have lists of their own. In the sidebar they would slow down the build a lot."""
+NOT_IN_SIDEBAR = "internals/packages/"
+"""The architecture page lists these pages. In the sidebar they would slow down the build a lot."""
 
 LINK = re.compile(r"\[([^\]]*)\]\((\.{0,2}[\w./-]+)\)")
 LISTED_PAGE = re.compile(r"^\| \[[^\]]+\]\(([\w/]+)\.md\)", re.MULTILINE)

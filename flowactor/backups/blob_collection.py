@@ -6,7 +6,43 @@ Next to the blobs, a store has these objects::
     in-progress/TOKEN   announces a backup whose blobs are not listed yet
     in-backups/DIGEST   for each location of backups, the blobs that its backups refer to
 
-``docs/internals/packages/backups.md`` explains why this is safe.
+A blob is deleted only if all of these conditions hold:
+
+- Its name is exactly an id, at the top of the store. Other objects may share the location.
+- No backup at this location refers to it, whatever its cluster or subfolder, and no list in
+  ``in-backups/`` names it. Backups without a list are searched.
+- It was older than the grace period before the cut, by the store's clock and by the cluster's. Its
+  reference may be recorded after the cut, and one wrong clock must do no harm.
+- No other backup is in progress here, or is announced in ``in-progress/``, because an unfinished
+  backup may have an earlier cut.
+- Each listing has an object that was just written, and every manifest and list can be read. A
+  gateway's maintenance page reads as an empty listing, or as the end of a long one.
+- ``owner`` names this cluster, its origin and this location, or does not exist. A restored copy
+  does not know what the original still needs.
+- Its id has this cluster's tag (``blobs.authors``), because a cluster that never takes a backup
+  leaves no other trace in the store. An owner also deletes blobs with an ancestor's tag, or without
+  a tag.
+
+A location is identified by its URL and by the random id in its object ``flowactor-location``,
+because the same path on two machines holds different backups. The remains of an interrupted upload
+to a directory are deleted after the grace period, but never within an hour.
+
+The stores have no locks. So only an operator writes ``owner``, and a backup that finds a newer one
+after publishing its list marks that list as unknown. An announcement is renewed every ten minutes,
+and expires after an hour.
+
+**Why backups collect blobs.** References travel through children, messages, forks, actors and
+variables in different groups. Only a backup sees all of them at one instant. So none of these
+features needs a rule for blobs, and every kept backup stays usable.
+
+**Rejected alternatives.** Counting references would need a replicated rule in each feature, and
+messages between groups. Deleting a blob with the run that stored it would break forks and children.
+Moving large values to a store automatically would make every replay and standby fetch them.
+
+**Costs.** Without backups, no blob is deleted, and blobs from clients and workers stay until an
+operator takes the store over. A reference that is kept only outside the cluster, or that a program
+has compressed or encoded itself, is not seen. Each manifest lists all ids, at about 45 bytes for
+each blob.
 """
 
 import datetime as dt

@@ -1,4 +1,8 @@
-"""Finds the blobs that a backup refers to. All functions block."""
+"""Finds the blobs that a backup refers to. All functions block.
+
+It searches the log entries and each cell of the states. Encrypted and compressed values list their
+ids in the clear, so the search needs no keys.
+"""
 
 from collections.abc import Sequence
 from typing import Final

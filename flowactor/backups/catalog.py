@@ -1,4 +1,16 @@
-"""Finds the backups in a store, and deletes old and abandoned ones. All functions block."""
+"""Finds the backups in a store, and deletes old and abandoned ones. All functions block.
+
+Only a backup that has just written its manifest deletes anything, and only in folders whose name
+has its own cluster id.
+
+- It deletes the complete backups of its origin beyond the newest ``keep``, but never itself or a
+  newer backup. So concurrent backups cannot delete each other. A backup with a damaged manifest is
+  neither counted nor deleted.
+- The manifest is deleted first. An interruption therefore leaves an incomplete folder, and not a
+  damaged backup.
+- A folder without a manifest is deleted once nothing has been written to it for an hour, by the
+  store's clock. A writer checks that all its parts still exist before it writes the manifest.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -5,6 +5,16 @@
     NAME/group-1/state-000000      the copy of the group's state file, in parts
     NAME/group-1/entries-000000    the log entries between the copy and the cut, in parts
     NAME/manifest.json             written last; a folder without it is not a backup
+
+``NAME`` consists of the time of the cut, the cluster id and random digits. The manifest has the
+format version, the cluster and its origin, the time, the level, each group's log positions, and the
+size and SHA-256 digest of every part. It also has a digest of itself.
+
+The id of a cluster with several founders is derived from their addresses, so an empty cluster that
+replaces a lost one has the same id. The *origin* tells them apart: it is the random id of the first
+node's data directory. Backups belong to the same cluster only if both the id and the origin match.
+A restore never chooses between clusters, since nothing in a store tells a rehearsal from a real
+recovery.
 """
 
 import datetime as dt

@@ -1,4 +1,13 @@
-"""Restores a backup into the data directory of a new cluster with one node."""
+"""Restores a backup into the data directory of a new cluster with one node.
+
+This module writes each group's state file, and passes its entries to ``cluster.restoring_copies``,
+which applies them in slices and rewrites the membership, with the same code as ``flowactor
+restore``. It all goes through ``ports.Disk``, so it also runs on the simulator's disks.
+
+The first write creates an identity that is marked as ``RESTORING``, and the last write removes that
+mark. A node refuses such a directory, so a crash at any point leaves either an unused directory, a
+refused one, or the complete result. After an ordinary error, the restore deletes its files again.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress

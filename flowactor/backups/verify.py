@@ -1,4 +1,8 @@
-"""Verifies a backup by restoring it and examining the result."""
+"""Verifies a backup by restoring it and examining the result.
+
+It runs SQLite's ``integrity_check`` on each state, and checks that every hash slot has its data in
+some group and is served by at most one.
+"""
 
 from collections import Counter
 from contextlib import closing

@@ -3,6 +3,10 @@
 The nonce of a chunk is its number and a flag for the last chunk, and every blob has its own key. So
 a chunk that is changed, moved, repeated or missing is detected, and so is a truncated object. The
 last chunk is shorter than the others, and may be empty.
+
+The header has 9 bytes: the version of the format, and the kind of content, which is bytes, UTF-8
+text or a payload. A chunk has 256 KiB. The header and the id are authenticated with each chunk.
+Because the key is in the reference, rotating the cluster's keys never touches the store.
 """
 
 import enum

@@ -1,4 +1,9 @@
-"""Keeps blobs in memory while a simulation runs."""
+"""Keeps blobs in memory while a simulation runs.
+
+``blobs_in_memory`` replaces every store with a ``MemoryStore`` for the duration of a simulation,
+and draws ids and keys from a seeded generator. It applies to the simulation's thread, or to all
+threads if the steps are real. Tests that only skip time use the real store.
+"""
 
 import threading
 from collections.abc import Iterator

@@ -1,4 +1,10 @@
-"""Moves the content of one blob to or from its store, in constant memory. All methods block."""
+"""Moves the content of one blob to or from its store, in constant memory. All methods block.
+
+``Store.put`` pulls chunks from an iterator, but a file is pushed to. So ``Upload`` has a queue of 4
+MiB, and starts a thread for the store when the queue is full. A smaller blob is stored in one
+request. Only the successful end of the ``with`` block completes a blob. Closing the file does not,
+because wrappers such as ``gzip`` also close it after an error.
+"""
 
 import re
 import threading

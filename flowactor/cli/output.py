@@ -1,6 +1,9 @@
 """Output of commands: JSON, tables on a terminal, or aligned text.
 
 Control characters are escaped here, so a command can print ids and errors as they are.
+
+Rich is not used for all output, because its tables wrap and truncate at the terminal's width.
+Output to a pipe must have complete, aligned columns.
 """
 
 import errno

@@ -5,8 +5,17 @@
 either succeeds, raises a typed error, or reports that its outcome is unknown.
 
 The modules of this package define the public objects. ``connection`` sends their requests to the
-cluster, and ``views`` converts the answers to JSON. ``docs/internals/packages/client.md`` describes
-the design.
+cluster, and ``views`` converts the answers to JSON.
+
+The blocking classes in ``flowactor.sync`` are generated from this package.
+
+**Rejected alternatives.**
+
+- *Async generators for streams.* Leaving a loop with ``break`` would need ``aclosing(...)`` to
+  avoid a warning from Trio. Streams hold no resources, so they are plain objects with
+  ``__anext__``.
+- *``ParamSpec`` for ``start``.* It cannot be combined with extra keywords such as ``id=``. A
+  ``TypeVarTuple`` can, but makes workflow arguments positional.
 """
 
 from typing import TYPE_CHECKING

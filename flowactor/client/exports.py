@@ -3,7 +3,14 @@
 A file consists of lines of JSON. Each history is a block: a header, one line for each history row,
 and a last line with a digest of all lines before it. Files can be concatenated. A row is written as
 the array of its record (``flowactor.codec.records``), whose tags and field order never change.
-Bytes are written as ``{"base64": "..."}`` (``docs/internals/decisions``, 0013).
+Bytes are written as ``{"base64": "..."}``.
+
+**Why.** Exports stay in repositories for years. Unlike CBOR, text can be diffed, searched and
+concatenated. Payloads stay as bytes because replays compare them exactly. Named JSON keys would
+require a second codec, whereas tags and field positions never change their meaning.
+
+**Costs.** Payloads are a third larger than in CBOR, and are not human-readable. A manual edit
+requires a new digest.
 """
 
 import json

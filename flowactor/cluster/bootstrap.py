@@ -7,6 +7,29 @@ new cluster, not a duplicate of the old one. Nodes that join later get their id 
 group.
 
 The identity is decided once and stored in the data directory.
+
+**A voter is its data directory.** A founder's node id follows from the list of addresses. With an
+empty directory, the same command would start the same voter without its votes and entries, which
+could lose an acknowledged write. So each directory has a random id. A founder takes part in
+elections only after it has met all other founders and stored their directory ids, and afterwards a
+founder with a different directory is refused. Announcing directories through the log would not
+help, because a lagging node would not know them.
+
+A late founder may be unable to meet all the others. It also takes part once more than half of the
+*other* founders send it the same list, containing its own directory. This is safe: if another
+directory of this founder had helped to decide anything, at least ⌊n/2⌋ of the others would know
+that directory instead. With 3 founders this rule never applies, and the late founder must be
+removed and join as a new node.
+
+**Costs.** Several founders must all be up together once. To avoid that, let one node found the
+cluster and the others join. A node that loses its disk must be replaced by a new node.
+
+**Reconsider if** a majority of the founders should be enough to start. They would have to know all
+directory ids in advance, for example from a formatting command.
+
+A single founder with a lost or unmounted directory silently founds a second cluster, which serves
+new clients. Its different id lets nodes log ``ForeignCluster`` when they meet, and lets existing
+clients refuse it.
 """
 
 import hashlib

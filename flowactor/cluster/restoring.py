@@ -15,6 +15,12 @@ in which a node may have voted.
     store the plan -> logs -> hash slots and topology -> one after another: marks, identity
 
 After an interruption, the next run finds the plan and continues. Each step can be repeated.
+
+Keeping the replicas of the other nodes would save the copying, but they might elect a leader of
+their own, or contain entries that the chosen log lacks. Each state is written and the log before it
+is deleted, so other nodes get a snapshot and never replay the old entries. Groups are marked as
+``kept``, so that the planner does not merge them while there are few nodes. A node refuses to start
+while it finds the plan.
 """
 
 import json

@@ -3,6 +3,9 @@
 Before a node stops, it hands over its runs, so that no step waits for a lease to expire. Then it
 transfers the leadership of its groups, so that nothing waits for an election. What it cannot hand
 over in time is left as after a crash.
+
+All this takes at most ``HAND_OVER_SECONDS``. Leadership goes only to a voter that has caught up,
+and the transfer is tried once, because it blocks proposals.
 """
 
 from collections.abc import Callable, Iterable

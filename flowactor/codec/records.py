@@ -10,7 +10,7 @@ A tag is never reused. New fields are appended and have a default. A decoder acc
 than it knows and rejects more, so it never drops part of a newer peer's record. A field that was
 added after the first release is declared with ``since``. It is omitted from the array while it has
 its default, so that a record an older version can express keeps its bytes. Other values may be
-written only once the group has reached that level (``docs/internals/decisions/0018``).
+written only once the group has reached that level.
 """
 
 from collections.abc import Sequence

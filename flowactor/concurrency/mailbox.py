@@ -2,6 +2,11 @@
 
 A writer reschedules the waiting reader once; further messages are only appended. This makes a
 mailbox an order of magnitude cheaper than a Trio channel.
+
+A full mailbox raises ``Overloaded`` in the writer. A closed one raises ``MailboxClosed``, a
+subclass of ``Unavailable``. In both cases nothing happened, and a retry is safe.
+
+Cancelling ``drain`` loses no message.
 """
 
 from collections.abc import Callable

@@ -1,5 +1,8 @@
 """A one-shot result that tasks can wait for. Waiting tasks are rescheduled directly, which is 1.4
 times as fast as one ``Event`` each when thousands wait.
+
+The first outcome wins, because an answer can race with the failure of the task that owes it.
+Cancelling a waiter does not affect the promise.
 """
 
 from collections.abc import Awaitable, Callable

@@ -1,4 +1,9 @@
-"""Restarts a task that crashes, up to a limit; unwraps the errors of nurseries."""
+"""Restarts a task that crashes, up to a limit; unwraps the errors of nurseries.
+
+An ``AssertionError`` is never retried, because a restart would hide a broken invariant. There is no
+supervision tree, because only the actors of runs are restarted, and they are independent of each
+other.
+"""
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator

@@ -3,6 +3,9 @@
 An incoming frame is handled by a Raft group, which in turn notifies runs and peers. If each of them
 woke a task, the event loop would make one pass for each, and a pass costs more than their work. So
 the code that delivers an input opens a turn, and all resulting work is done before the turn ends.
+
+A handler sees its own task's context variables, raises its errors in that task, and never runs
+inside another handler. After ``ROUNDS_MAX`` rounds, the remaining work is left to the tasks.
 """
 
 import threading

@@ -2,6 +2,10 @@
 
 Only data is compared. An object that holds something else, such as a client with its connections,
 is neither compared nor restored.
+
+A tool call records its changes in the same checkpoint as its result. A retry applies the changes of
+all calls of one model response in their original order, before it executes any of these calls
+again.
 """
 
 import dataclasses

@@ -9,6 +9,12 @@ An integration runs the step's function in one transaction, in this order:
    makes all concurrent steps conflict with each other.
 4. It calls the callbacks that wait for the commit, and reports their errors with
    ``OnceCall.callback_error``.
+
+The key is the hash of the step's ``original_key``, which survives a fork.
+
+The stored result begins with a digest of the function's arguments and the number of the attempt. A
+later attempt of the same run always gets the result. Any other caller with the same key, such as a
+fork or a run that was restored from a backup, gets it only for the same arguments.
 """
 
 import hashlib

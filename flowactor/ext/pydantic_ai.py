@@ -2,6 +2,10 @@
 
 ``Durable`` turns these calls into checkpoints of the step (``fa.compute``). ``agent_workflow``
 builds a workflow around an agent, which waits for approvals between its steps.
+
+Parallel tool calls start in any order, so the name of a checkpoint includes its tool call id. That
+id comes from ``cache_key``, which the library calls opaque, so a test depends on it. A step never
+waits for a person: it returns the pending calls, and the workflow waits for one promise per call.
 """
 
 from flowactor.ext.extras import require

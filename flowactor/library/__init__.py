@@ -1,7 +1,20 @@
-"""Workflows that are declared instead of written.
+"""Graphs, flows, sagas, supervisors, queues, debounce and schedules, written as ordinary workflow
+code.
 
-The library is built from the public API alone, so recovery, versions, replay and the simulator work
-for its workflows as for any other.
+Recovery, versioning, replay and simulation therefore work for them as for any other workflow. The
+library uses only names that users can import, and a test checks this. These are the exceptions:
+
+- Built-in actors have reserved type names, and records that clients read.
+- Queues and debounce release runs that are held.
+- A schedule identifies a start by its time (``serve``), so that the run's keys survive a restore.
+- The library's async functions report a forgotten ``await``, as steps do.
+- Sagas mark their compensations for metrics, traces and forks. A compensation runs in the context
+  in which it was registered.
+- The library reads its run's level (``has_level``), so that older runs replay under their own
+  rules.
+- Signatures are read through ``lazy_annotations``, which hides the differences between Python
+  versions.
+- Flows share the cron implementation of ``fa.Schedule``, and its error messages.
 """
 
 from typing import TYPE_CHECKING

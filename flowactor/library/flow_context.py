@@ -1,4 +1,11 @@
-"""The context that the nodes of a flow share, and the rules by which their updates are merged."""
+"""The context that the nodes of a flow share, and the rules by which their updates are merged.
+
+A context field keeps the updates that an earlier branch may still precede, and merges them again if
+one does. An update becomes permanent when no work before it is left.
+
+Merging in log order would make results depend on the speed of the branches, so a field has to opt
+in with ``in_log_order``. A merge rule never gets an object that may be merged again.
+"""
 
 import copy
 import operator

@@ -1,4 +1,17 @@
-"""Runs a flow as workflow code: pieces of work that nodes pass on along edges."""
+"""Runs a flow as workflow code: pieces of work that nodes pass on along edges.
+
+``FlowRun`` moves pieces of work along the edges. Each piece has a node, a value, and a *place*: the
+position that it would have if everything ran sequentially. Joined values, outputs and context
+updates are sorted by place, so their order does not depend on which branch was faster.
+
+A join runs when no remaining work could bring it another value. Values that wait at one join can
+hold up another join, but only along edges that close no cycle, so two joins never wait for each
+other.
+
+A flow ends when no work is left. A value that no edge takes raises ``FlowStalled``, so nothing is
+lost silently. Joins do not count in the context, because two steps that finish together would both
+see one value missing.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,4 +1,9 @@
-"""``fa.Graph``: functions whose arguments are the edges."""
+"""``fa.Graph``: functions whose arguments are the edges.
+
+While a graph is being defined, a node is a ``NodeValue`` that can only be passed on. Any other use,
+such as ``if stock:``, raises at import. Arguments come from earlier nodes, so a graph has no
+cycles. A decision always has a value, so nothing can wait for a skipped node.
+"""
 
 import enum
 import typing

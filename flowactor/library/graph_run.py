@@ -1,4 +1,19 @@
-"""Runs a graph as workflow code: each node starts when its arguments are there."""
+"""Runs a graph as workflow code: each node starts when its arguments are there.
+
+``GraphRun`` counts the missing arguments of each node. When a node finishes, the nodes that were
+waiting only for it become ready. The first continues in the same branch, and the others get new
+branches. A chain of 10,000 nodes is therefore one loop, without recursion or polling. The path of a
+branch, and so the key of a step, depends on which argument arrived last. That is safe, because a
+replay gets the results in the recorded order.
+
+**Rejected alternatives.**
+
+- *Skipped nodes.* Every later node would need a rule for missing arguments, like Airflow's trigger
+  rules.
+- *Running a graph outside the workflow.* It would need its own recovery and versioning, and could
+  not wait for timers or signals.
+- *A task for each node from the start.* Every event would have to check all the tasks.
+"""
 
 from collections import Counter
 from collections.abc import Sequence

@@ -1,6 +1,18 @@
 """The actor of a queue, or of one of its shards: it decides which waiting run begins next.
 
 No handler waits, and the work for one run does not depend on the depth of the queue.
+
+A queued run holds its slot from its admission until the queue has handled its end. Each key has its
+own line of runs, sorted by priority and arrival. The eligible keys are sorted by the priority of
+their first run, and then by their last turn. A decision therefore reads only a few rows, however
+long the queue is.
+
+Rates count from when a run begins, not from its admission. A run that is parked before it begins
+keeps its share of the rate. Otherwise many runs could begin at once after a failover or a fix.
+
+A run that starts a child in its own queue can deadlock. Two seconds after any change, the queue
+looks for parents whose children are still waiting and cannot get any other run's slot, and treats
+them as deadlocked.
 """
 
 import datetime as dt

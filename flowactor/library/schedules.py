@@ -1,4 +1,8 @@
-"""The actor of a schedule. A reminder brings each time, and ``on_end`` the end of each run."""
+"""The actor of a schedule. A reminder brings each time, and ``on_end`` the end of each run.
+
+A schedule has one reminder, and handles one scheduled time per message. When it is changed or
+paused, it first handles the times that were already due under the old calendar.
+"""
 
 import datetime as dt
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""``Advance``: one activation of a run, applied completely or not at all (``principles.md``, D7).
+"""``Advance``: one activation of a run, applied completely or not at all.
 
 It is valid at exactly one epoch and position (rule *owner_epoch_compare_and_set*), and only if
 everything it consumes exists and all of its commands are possible. Everything is checked before
@@ -8,6 +8,13 @@ An activation that ends the run is refused if signals that it did not see are in
 The owner then activates the code again with these signals. Under constant load a run could never
 end this way, so after ``ENDS_REFUSED_MAX`` refusals in a row new signals are turned away until the
 next activation.
+
+Applying an ``Advance`` removes its events from the inbox, adds a row to the history, and carries
+out its commands. ``ScheduleStep`` makes a step *pending*, and only then does the owner start its
+body. So a step never has an effect that the log does not know about, and an owner that has lost the
+run cannot start anything, because its epoch is outdated.
+
+The path of a step, 16 of 20. Next: ``cluster.attempts.steps``.
 """
 
 from functools import partial

@@ -11,6 +11,21 @@ restored cluster gives these numbers to other calls. An *identity* is made witho
 
 Most calls are made by the main task of a run that a client has started. Their run id and key
 identify them already, so their commands record no identity.
+
+**Why.** A restored cluster repeats work that the outside world has already seen, but in another
+order. Message numbers, the order of handlers and the position of a continue-as-new then belong to
+other calls. A key made from them would charge one payment twice, and silently skip another.
+
+**Rejected alternatives.** New keys after a restore would repeat every payment since the backup.
+Putting the message's id into the task path would make step names unreadable. Keys made from the
+workflow id would be shared by a later run with that id, so a starter that wants the same run passes
+a unique key instead (``extending.repeatable``).
+
+**Costs.** Each step hashes its arguments, and calls in children, handlers and actors record 16 more
+bytes. A call whose arguments contain the time gets a new key. The uses of an id that a caller chose
+are counted in a row for 36 days, so that a reused id names another message. The time of arrival
+cannot replace that row, because a restore changes it. After 36 days, the count starts again. A main
+task serves no message, so only its arguments tell its calls apart.
 """
 
 from hashlib import blake2b

@@ -1,4 +1,9 @@
-"""Continue-as-new: a run gets a new history, and keeps all that others know of it."""
+"""Continue-as-new: a run gets a new history, and keeps all that others know of it.
+
+Every history row but the first is truncated, and row numbers are never reused. The run's position
+becomes part of all task paths in the new history, so the keys of steps and messages do not repeat.
+The outbox and the children belong to the run id, and are not affected.
+"""
 
 from attrs import evolve
 

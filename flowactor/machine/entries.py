@@ -3,6 +3,14 @@
 The proposer encodes each operation once. The leader joins these bytes to a batch, and the same
 bytes are written to every log. Client requests are wrapped in ``ClientOperation`` and applied at
 most once, identified by session and sequence.
+
+**Why.** In Python, the overhead of an entry is greater than the cost of an operation, and encoding
+it again for each peer would double that overhead. Batches grow with the load, so a single request
+never waits for a timer.
+
+**Costs.** An operation is identified by an index and an ordinal, and all operations in an entry
+have the same time. A batch is decoded as a whole, so one unknown operation stops the group on that
+node.
 """
 
 from collections.abc import Mapping, Sequence
@@ -112,7 +120,7 @@ def decode_batch(data: bytes, known: Mapping[bytes, Advance] = MappingProxyType(
 
     Raises:
         MalformedDataError: the entry is not a batch, or has a schema that this version does not
-            know. The group must then stop, not skip the entry (``principles.md``, D15).
+            know. The group must then stop, not skip the entry.
     """
     plain = records.decode_plain(data)
     if not isinstance(plain, tuple) or len(plain) != 3 or plain[0] != SCHEMA_VERSION:

@@ -1,8 +1,12 @@
-"""The history of runs: one row per fact. Sufficient to replay a run and to follow its events.
+"""The history of runs: enough to replay a run and to follow its events.
 
 ``Journal`` numbers each row within its run, and by (log index, ordinal) within the group. A row
-with several facts takes several ordinals, so that each fact has its own. An activation is such a
-row: its ``Advance``, the events it consumed, then its commands.
+with several events takes an ordinal for each of them. An activation is such a row: its ``Advance``,
+the events it consumed, then its commands.
+
+An inbox item is recorded when it arrives, and a step's result is recorded by the ``Advance`` that
+consumes it. History rows leave memory immediately, but a chain of digests over them still reveals
+replicas that differ.
 """
 
 from hashlib import blake2b

@@ -1,10 +1,13 @@
-"""The level of a group: which rules, records and tables its log may use (decision record 0018).
+"""The level of a group: which rules, records and tables its log may use.
 
 The first release is level 1. An entry of the group's own log raises the level. The effect of an
 entry is therefore defined by the level at its position, on every node and forever.
 
 Levels 1 to 6 are released, and their rules are fixed: ``tests/released`` has logs that were written
 with them. Level 7 is not released yet, so every new or changed rule uses it.
+
+``docs/internals/levels.md`` lists the changes of each level, and ``docs/contributing.md`` shows how
+to add one.
 """
 
 from collections.abc import Iterator

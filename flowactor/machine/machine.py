@@ -1,5 +1,20 @@
-"""The replicated state machine of one group. Input: the committed log. Output: replies and
-notices.
+"""The replicated state machine of one group. Its input is the committed log, and its output is
+replies for clients and notices for the node's actors.
+
+``Machine.apply`` advances log time to the entry's timestamp, fires everything that is due, and
+applies the entry's operations in order. Every node does this with the same entries and must reach
+the same state. So nothing here reads a clock, draws a random number or iterates over a set.
+
+**An invalid operation never raises,** because an exception would stop the group on every node. It
+is rejected instead. An unknown record does stop the group, because skipping it would let nodes
+diverge. The messages in ``Rejected`` replies and in the machine's own failures are replicated
+state, so they must be the same in all versions that can share a cluster.
+
+Open runs are kept in memory, and ``take_writes`` produces their rows later. Writing every row
+during ``apply`` would be wasted work, because most rows, such as inbox items and replies, are gone
+before the next flush.
+
+The path of a step, 10 of 20. Next: ``machine.requests.start``.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -45,7 +45,7 @@ Consumed = InboxRef | StepCompleted
 @record(52)
 @fast_frozen
 class Advance:
-    """One activation of a run, proposed by its owner (``principles.md``, D7).
+    """One activation of a run, proposed by its owner.
 
     Valid only at exactly this epoch and position. ``now_ns`` is the value of ``fa.now()``.
     ``last_turn`` is the turn in which the code received all remaining events (``Interpreter``).

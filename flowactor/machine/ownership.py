@@ -6,6 +6,10 @@ candidate with the fewest open runs is chosen; ties go to the lowest id. Without
 is parked, and continues automatically once there is one. A run that is parked because its owner's
 code does not match its history goes to the first candidate that replays it successfully. Any other
 run that its owner parked, or that kills processes, continues only when an operator resumes it.
+
+A script that calls ``resume`` after a fix may find the run already recovered, so the first
+``resume`` after a recovery succeeds anyway. Runs that were parked below level 6 are recognized only
+by the text of their reason.
 """
 
 from collections.abc import Iterator

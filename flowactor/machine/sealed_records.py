@@ -1,5 +1,19 @@
 """Seals and opens all users' values in a record. The state machine itself never does either: it
 only copies what the nodes have sealed.
+
+**Why.** Nodes run workflow code, so they need the keys anyway, while clients and workers then need
+none. Sealing inside the payload codec would change the sizes that decide where an activation ends,
+and a missing key would look like an invalid signal, which is dropped. At the border, a missing key
+only parks the run.
+
+The serving node turns errors into text and decides what fits on a page, so it must open values
+itself. A request therefore carries one flag that says whether its caller may see them. Planning a
+fork compares error messages and arguments, which does not work on ciphertexts.
+
+**Costs.** Every node can read every value, so the network needs TLS. With keys, an argument that
+repeats an earlier result is stored again. Stored values are never encrypted again, so an old key is
+needed until its last value is deleted. Clients below level 6 cannot read sealed histories, so
+operators who use such a client get plain exports.
 """
 
 from collections.abc import Callable

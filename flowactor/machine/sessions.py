@@ -7,6 +7,13 @@ are refused. The floor rises when the client acknowledges replies, or when more 
 ``SESSION_EXPIRY_SECONDS`` of log time without use.
 
 Each reply is a row. A reply that is acknowledged before the next ``take_writes`` never becomes one.
+
+**Rejected alternatives.**
+
+- *Refusing new requests from a client that never acknowledges.* A late duplicate of a refused
+  request could then be applied. The oldest replies are dropped instead.
+- *Expiring sessions with a timer.* It would wake an idle cluster. The next entry removes them, with
+  the same observable result.
 """
 
 from collections.abc import Iterator

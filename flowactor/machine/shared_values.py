@@ -6,6 +6,16 @@ are stored. The log and the history contain only this short form. Readers get th
 back from ``restored``, so nothing else knows about it.
 
 A value is shared only if its bytes are equal, so this does not depend on the form of payloads.
+
+Code that reads history rows must pass them through ``whole_row`` or ``restored``. The owner
+compares a value with the run's input and its 32 latest results of 200 bytes or more. A digest in
+place of an argument would save as much as a reference, but the dashboard and the report of a
+mismatch show arguments.
+
+**Costs.** A history row can depend on an earlier row of its run, so a stored row must never be
+encoded again. Keyed actors delete old rows, and therefore share values only within one activation.
+A run that has left memory stores an earlier value again. An argument of the run is recognized only
+if it is the run's only argument or the step's only argument.
 """
 
 from collections.abc import Callable, Iterator, Sequence

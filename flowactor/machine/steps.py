@@ -12,6 +12,8 @@ that is cut off, the limit of the pending step rises by one.
 
 An at-most-once step has a single attempt, whose start is recorded before its body runs. A new owner
 takes over the attempt if it has not started. Otherwise the step ends with an unknown outcome.
+
+The path of a step, 20 of 20. The next activation begins at ``cluster.runs.run_actor`` again.
 """
 
 from typing import Final

@@ -1,4 +1,8 @@
-"""The queue of timers, retries and timeouts, ordered by (due, run, kind, key)."""
+"""The queue of timers, retries and timeouts, ordered by (due, run, kind, key).
+
+An event stays in the inbox when its step or timer is cancelled. The owner may already have seen it,
+so the interpreter ignores it instead.
+"""
 
 import enum
 from collections.abc import Iterator

@@ -3,6 +3,16 @@
 A run stores the context of the span that started it, as a string. The id of the run's own span is
 derived from its run id, so every node knows it without another log entry. The messages that a keyed
 actor sends belong to the trace of the message that it is handling.
+
+The id is derived because a span is an object in one process, but a run can last for days and change
+owners. With a span for each owner, a killed owner would leave its steps without a parent. The owner
+records the span when the run ends, because a span recorded at the start could show neither duration
+nor outcome. It is lost if the owner dies just then.
+
+- For a span around a request, give its class ``span = "signal {0.name}"``.
+- To pass the caller's trace to an operation, give it a ``trace`` field, which
+  ``RunSpans.with_trace`` fills.
+- To put a run below another run, start it with ``child_trace(live.trace_of(parent), parent)``.
 """
 
 import re

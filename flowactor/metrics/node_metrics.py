@@ -2,6 +2,18 @@
 
 A scrape costs the engine a few readings. Everything that takes longer, such as the text itself,
 happens in the thread that asks for it.
+
+Each node has its own ``NodeMetrics``, so several nodes in one process do not mix. These rules hold:
+
+1. Only one thread increments each counter, so a scrape needs no lock.
+2. The engine's thread only takes readings, and never loops over runs. Formatting and disk access
+   happen in the web server's thread.
+3. Each run and each attempt is counted on one node. Entries that are applied again after a restart
+   are not counted again.
+4. A metric has a bounded number of series, whatever names users choose.
+5. No behavior depends on a metric.
+
+Counting the open runs for each scrape would stop the engine for 10 ms with 100,000 runs.
 """
 
 import sys

@@ -7,6 +7,10 @@ All tasks of a node run in one nursery, which ends with the node. The stages are
 3. The log and the state are recovered. Then the peer connections, groups and open runs start.
 4. At shutdown, other nodes take over leadership and runs if they can. Then the tasks are cancelled,
    the state is written, and the disk is closed.
+
+Any part can stop the node by failing the promise ``Assembly.failure``. The node's block then raises
+that error. After a failure, no rows are written, because the state in memory may be wrong. The next
+start recovers them from the log.
 """
 
 from collections.abc import AsyncIterator

@@ -1,4 +1,9 @@
-"""Takes a node out of its cluster before it stops, without waiting for what cannot happen."""
+"""Takes a node out of its cluster before it stops, without waiting for what cannot happen.
+
+If all nodes leave at once, the management group refuses the last one, which keeps running until the
+others have left. A leaving node gives up after 10 seconds without a leader or without a running
+node that stays.
+"""
 
 from collections.abc import Callable
 from typing import Final

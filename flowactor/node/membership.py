@@ -1,4 +1,13 @@
-"""What a node knows about the members of its cluster, and how it keeps that knowledge on disk."""
+"""What a node knows about the members of its cluster, and how it keeps that knowledge on disk.
+
+The topology in the management group is the authority on who is a member. But a node needs the
+addresses of its peers before it can read that group, so ``Membership`` stores a copy in the data
+directory and updates it from three sources: the handshakes of the founders during bootstrap, each
+applied change of the topology, and other nodes' answers while there is no leader.
+
+It also stops a node that must not take part: one that was removed, one whose directory is an old
+copy, and one that does not know the cluster's level.
+"""
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress

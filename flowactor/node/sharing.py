@@ -4,6 +4,29 @@ Every process competes for a file lock. The *holder* of the lock runs the node a
 socket in the data directory. Every process, including the holder, is a client of that socket. When
 the holder exits or dies, another process gets the lock, and the clients reconnect with the same
 sessions, so a request that they send again is still applied only once.
+
+1. The lock is taken before the directory is opened, and released after it is closed.
+2. A killed holder may lose the lock just before its port and its other files. It also leaves its
+   socket behind, so a new holder that finds a socket retries a failed start for 2 s.
+3. An error during entering is raised. A later one is logged, and the process competes again after a
+   backoff.
+4. A process that is leaving no longer competes. Its client stays open until the drain is over,
+   because steps may use it.
+5. A process that was forked from the holder never competes, because it has a copy of SQLite's locks
+   and shared memory.
+
+The socket needs no credentials, because only the directory's owner can reach it. The option is
+explicit because a second process on one directory is usually a mistake. The simulator does not
+cover this module: to a cluster, a takeover is a restart of the node.
+
+**Why.** Web applications have several workers, but only one process can open a data directory.
+Connecting over TCP would require credentials and an address file that can go stale. A background
+process would outlive deployments, and could not share the application's event loop. A cluster
+member for each worker would copy all data whenever a worker is recycled.
+
+**Costs.** All steps run in one worker, which may still have the old code during a rolling reload.
+Requests wait while the node restarts. A frozen holder keeps the lock until it is killed, because it
+could otherwise wake up and write to the same files.
 """
 
 import logging

@@ -1,6 +1,9 @@
 """Creates spans with OpenTelemetry. Only ``tracing`` imports this, and only if there is a provider.
 
 An error of the program's sampler or processor is logged. It never fails a request or a step.
+
+The OpenTelemetry API cannot choose span ids, which the span of a run needs (``machine.traces``). So
+this module copies the SDK's tracer with another ``id_generator``. Other providers get a flat tree.
 """
 
 import logging

@@ -22,6 +22,25 @@ step restores it (sizes are below the maximum unless set from outside, since the
 target. ``rebalance`` adds only to groups below the minimum, from groups above the target.
 ``consolidate`` drains a group only if the others have room for its nodes, one at a time. ``spread``
 reduces the sum of squares of loads and changes no size.
+
+Slots move only to groups that have three voters, or as many as the best group has. Each group takes
+part in one move per direction at a time, with at most ``slots_per_move`` slots. It gives away only
+what exceeds its share, so no slot moves twice.
+
+An operator's choice overrides the plan. In a group whose members were chosen (``placed``), only
+members that leave or die are replaced. A group that was created or split by hand (``kept``) is
+never drained. With ``automatic`` set to 0, the planner only repairs groups and ends drained ones.
+
+**Rejected alternatives.**
+
+- *Founding a group with one node and adding the others.* A group of three would need four
+  configurations before it tolerates a failure.
+- *A command that declares a group lost.* Used in a hurry, it would destroy data that a restart
+  could bring back.
+- *Replacing a silent node immediately.* Every restart would copy its replicas away and back, so the
+  planner waits for ``replace_after_seconds``.
+- *Draining small groups.* A group may be small only because it is new. Groups are drained when
+  there are too few replicas for all of them, and only if the others have room.
 """
 
 from collections import Counter

@@ -6,6 +6,9 @@ right after a membership change reports nothing more, and without a majority no 
 a silent node counts as a voter if it may have become one. A live node counts only if it is a voter
 whatever became of the change. The two differ only while a change is in progress; it ends soon, or
 waits for the silent nodes.
+
+The planned members cannot stand in for the actual ones: a group of two that will shrink to one
+still needs both voters until it has shrunk.
 """
 
 from collections.abc import Iterable, Iterator

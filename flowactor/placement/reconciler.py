@@ -7,8 +7,17 @@ leadership or a lost step the next call continues. A step may be carried out twi
 that both believe to lead. The group's log and the fences of the management group make that
 harmless.
 
-The arguments must be committed facts. A leader's facts must be as of an index in its own term, so
-that they include everything committed before it was elected.
+The arguments must describe committed state. On a leader, they must be as of an index in its own
+term, so that they include everything committed before it was elected.
+
+A group reports its number of runs when the number changes by more than half, and once it has been
+stable for ``SETTLED_SECONDS``. The number is therefore exact for a quiet group, and reports stay
+rare. Fencing reports by term alone would not be enough: a new leader may not know yet that its
+predecessor's configuration is committed.
+
+``CloseReplica`` deletes everything except the group's term, vote and end of log. A node that still
+has these reopens the group as a joining node, whatever ``as_founder`` says, because its view of
+group 0 may be outdated after a restart.
 """
 
 from collections.abc import Callable, Mapping

@@ -5,6 +5,17 @@ reports that a phase is complete. The report states a fact that is committed in 
 it is true whoever sends it. It counts only in its own phase, so a late or repeated one changes
 nothing. The table changes once everything is copied, in the same apply that makes the move
 irrevocable.
+
+A move that is aborted during ``FREEZE`` or ``COPY`` continues with ``THAW`` in the source and then
+``DISCARD`` in the target. The source comes first because the target may be unreachable, and the
+target cannot activate the slots without group 0.
+
+**Rejected alternatives.**
+
+- *Making the target's activation the point of no return.* Group 0 would learn of it later, and an
+  abort could race with it.
+- *Deleting an aborted move immediately.* A delayed freeze could then block the slots forever, so
+  both groups are told first.
 """
 
 from collections.abc import Iterable, Sequence

@@ -31,7 +31,7 @@ class Forward:
     """Encoded operations for the group's leader to propose.
 
     There is no reply: the sender sees them applied, or sends them again
-    (``docs/internals/decisions/0003``).
+    (see ``cluster.group.proposals``).
     """
 
     group: GroupId

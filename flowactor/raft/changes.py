@@ -1,4 +1,16 @@
-"""Changes of a group's members, on its leader (thesis 4.1, 4.2.1, 4.3)."""
+"""Changes of a group's members, on its leader (thesis 4.1, 4.2.1, 4.3).
+
+``ChangeConfiguration`` names the complete target. The leader refuses it while another change or a
+transfer is in progress, and before an entry of its own term is committed. Without that entry, two
+leaders could have disjoint majorities; ``tests/raft/membership_search.py`` finds that bug when the
+condition is removed.
+
+New nodes begin as learners, and become voters once they have caught up and confirmed their log in a
+fresh round. A learner has caught up when it has the entries that were committed an election timeout
+ago. The leader's own log would be an unreachable target, because it is ahead of every disk.
+
+A removed node receives entries until it knows of its removal or falls silent.
+"""
 
 from attrs import evolve
 

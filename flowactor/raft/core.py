@@ -1,4 +1,34 @@
-"""The entry point of the Raft core."""
+"""The entry point of the Raft core: ``Raft.step`` takes a batch of events and returns their
+effects.
+
+A proposal passes through these stages:
+
+1. ``Propose`` appends an entry to the log in memory. It is refused if this node is not the leader,
+   if leadership is being transferred, or if too many bytes are uncommitted.
+2. The step ends with one ``LogWrite``, and one ``Append`` for each follower whose window has room.
+   They leave together, so the leader's and the followers' disks work in parallel.
+3. A follower answers when its write completes, with the highest matching index that is durable at
+   that moment. A write that completes after its entries were replaced therefore acknowledges
+   nothing.
+4. When a majority has an entry of the leader's own term on disk, that entry and all earlier ones
+   are committed.
+5. ``Effects.committed`` contains only entries that are also **durable on this node**. The applied
+   state is therefore never ahead of the local log. The price is that a slow disk delays its own
+   node.
+6. Followers learn the commit index from the next append or heartbeat, or immediately after
+   ``ShareCommit``.
+
+**Why a pure function.** The important bugs need rare interleavings, which tests cannot control if
+the protocol uses sockets and timers. A core that called storage interfaces would hide the order of
+its effects, and need complex fakes. This core releases a reply only after the write behind it is
+durable, so a driver cannot send it too early.
+
+**Costs.** No type checker verifies the order of the driver's duties, which the docstring of
+``flowactor.raft`` lists. Write acknowledgements must carry a term and an index, because an old
+write may complete after the log was truncated.
+
+The path of a step, 8 of 20. Next: ``storage.writer``.
+"""
 
 from collections.abc import Iterable
 from random import Random

@@ -1,4 +1,26 @@
-"""Elections and pre-votes, which spare a live leader (paper 5.2, 5.4.1; thesis 4.2.3, 9.6)."""
+"""Elections and pre-votes, which spare a live leader (paper 5.2, 5.4.1; thesis 4.2.3, 9.6).
+
+A node may campaign if it is a voter in any configuration that could still prevail. It does not
+request votes from learners: if one of them has since become a voter, a majority has a longer log
+anyway.
+
+A voter whose vote was slow to sync waits twice that long before it campaigns. The first release
+does not wait, so with slow disks, elections are only guaranteed to finish once all members are
+upgraded.
+
+**A deleted log still counts.** When a node leaves a group and deletes its log, it keeps its term,
+its vote, and the term and index of its last entry (``Restored.deleted``). If it returns, it votes
+as if it still had that log, and starts no election until it has caught up to that point.
+
+Otherwise a committed entry can be lost (``tests/raft/test_comebacks.py``):
+
+1. The voters are 1, 2 and 3. Node 3 is cut off, node 4 joins, and node 2 is removed.
+2. Nodes 1 and 4 commit an entry.
+3. Node 2 returns with an empty log, and elects node 3, which still has the old configuration.
+
+A new replica id for each membership would also work, but would complicate every message. Keeping
+the log until all members know of the removal could mean keeping it forever.
+"""
 
 from flowactor.identity import NodeId
 from flowactor.raft import replication

@@ -1,4 +1,12 @@
-"""The receiving side of AppendEntries and InstallSnapshot (paper 5.3, figures 2 and 13)."""
+"""The receiving side of AppendEntries and InstallSnapshot (paper 5.3, figures 2 and 13).
+
+The answer to the leader is computed from the durable state. Storing one acknowledgement for each
+append would need rules for terms, order and merging. A follower with a slow write also gets empty
+heartbeats, which it answers immediately.
+
+A follower whose log already contains the snapshot's last entry keeps its log. Otherwise it replaces
+its log and configuration in one write, and acknowledges nothing until that write is durable.
+"""
 
 from flowactor.identity import NodeId
 from flowactor.raft import quiescence

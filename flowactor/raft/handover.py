@@ -1,4 +1,13 @@
-"""Leadership transfer: on request (thesis 3.10), or because the leader was removed (4.2.2)."""
+"""Leadership transfer: on request (thesis 3.10), or because the leader was removed (4.2.2).
+
+The leader refuses proposals until the target has the whole log, and then sends it ``TimeoutNow``.
+The target's vote requests are marked as a transfer, so voters ignore the old leader's lease. The
+leader gives up after an election timeout, or after three times the duration of a recent commit if
+that is longer. Reads continue during a transfer.
+
+A leader whose own removal is committed stops accepting proposals. It hands over to the first voter
+that has its whole log, and steps down after an election timeout in any case.
+"""
 
 from flowactor.identity import NodeId
 from flowactor.raft.effects import RefusalReason

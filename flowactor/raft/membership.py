@@ -3,6 +3,18 @@
 A configuration takes effect when it is appended to the log, committed or not, and is reverted when
 it is truncated. A change by one voter takes one step. Any other change goes through a joint
 configuration, which the leader leaves as soon as it is committed.
+
+**Why both kinds of change.** With single steps only, replacing one of 3 voters would pass through 2
+voters, where any failure stops the group, or through 4, where the loss of a zone may stop it. With
+joint configurations only, the common changes would need two entries. If configurations took effect
+when they are applied, a follower could start an election with outdated members (etcd issues 11284
+and 7625).
+
+**Costs.** There are two code paths, and truncating the log can roll a configuration back. A joint
+change whose new majority fails stops the group until enough nodes of both sets return. With 2
+voters, no protocol tolerates the loss of one during a change.
+
+An opaque ``context`` in the configuration carries addresses and directory ids.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,11 @@
-"""Linearizable reads without log entries: ReadIndex (thesis 6.4)."""
+"""Linearizable reads without log entries: ReadIndex (thesis 6.4).
+
+A ``ReadIndex`` waits until an entry of the leader's own term is committed. All reads in a step
+share one heartbeat round, which begins after they arrived. A quorum of answers to that round, or to
+a later one, confirms them.
+
+Leases would save that round trip, but they depend on clocks.
+"""
 
 from collections import deque
 

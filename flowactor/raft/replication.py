@@ -1,4 +1,23 @@
-"""The leader: appends, sends and commits entries (paper 5.3, 5.4; thesis 10.2)."""
+"""The leader: appends, sends and commits entries (paper 5.3, 5.4; thesis 10.2).
+
+No rule assumes that a write takes less than an election timeout: if all disks are slow, the group
+commits at their speed. But a leader steps down if a quorum has entries on disk that it lacks, and
+its oldest write has taken longer than both ``election_ticks_min`` and three times a recent commit.
+
+A follower may have deleted its replica and become a member again. So the leader resets a follower's
+progress when the follower rejects an entry that it had acknowledged.
+
+**Rejected alternatives.**
+
+- *A separate heartbeat message.* An empty ``Append`` also checks that the previous append arrived,
+  so it detects losses for free.
+- *A separate write for the commit index.* The index is only a hint and is not worth a sync. One
+  write per tick includes it.
+- *Counting any message for check-quorum.* A node that cannot hear the leader still sends it vote
+  requests, so only answers count.
+- *Stepping down after ``election_ticks_min``.* It would not help, because the followers must time
+  out before they can hold an election.
+"""
 
 from collections.abc import Iterable
 

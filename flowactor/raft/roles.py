@@ -1,4 +1,7 @@
-"""The roles of a node, each with its own data. The package's docstring has a diagram."""
+"""The roles of a node, each with its own data. The package's docstring has a diagram.
+
+One class with a ``state`` field would let a candidate have a stale ``match_index``.
+"""
 
 from attrs import Factory, define
 

@@ -1,4 +1,13 @@
-"""Who may do what: roles, accounts and tokens, and the files that prove who somebody is."""
+"""Authentication and authorization: roles, accounts, tokens and certificates, and the keys that
+encrypt stored values.
+
+Accounts and roles are local to a node, and never reach a replicated log. ``cluster.api.access``
+checks each request. The roles ``reader``, ``operator``, ``admin`` and ``node`` each include the
+ones before them. ``worker`` is separate, and only ``admin`` and ``node`` include it.
+
+Keys are never replicated. ``status`` asks each node for its key ids and their fingerprints
+(``protocol/key_views.py``), and compares them.
+"""
 
 from typing import TYPE_CHECKING
 

@@ -1,6 +1,9 @@
 """Encryption and compression in a simulation: the settings of a scenario, and each machine's keys.
 
 A machine's keys stand for its key file, so they outlive its processes and its disk.
+
+A rotation can reach one node late, so that this node cannot read new values for a while. The
+checkers have all keys, and decrypt the values that they compare.
 """
 
 from functools import partial

@@ -7,6 +7,14 @@
 
 An attempt that does not end when it is cancelled is *abandoned*: the run continues immediately, and
 the end of the node does not wait for it. It keeps its slots until it really ends.
+
+Invariants:
+
+1. A job runs in at most one thread, and never starts after the node has given it up.
+2. ``ended`` is called exactly once for each job, in the node's event loop, after the body has
+   ended.
+3. Starting or cancelling a job never blocks the node's event loop.
+4. Users' objects stay in the body's thread. Only bytes and failures come back.
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,15 @@
-"""Event loops for async bodies, in threads of the node."""
+"""Event loops for async bodies, in threads of the node.
+
+**All asyncio bodies share one loop,** because their clients and locks work only in the loop that
+first used them. A body that blocks this loop delays only other asyncio bodies, and ``block_watch``
+names it. ``flowactor node`` creates the loop before it imports the app, so that module-level
+objects bind to the right loop.
+
+**A blocked Trio loop gets help.** If a loop has not started its jobs for 100 ms, four other loops
+are offered one job each. After another 100 ms sixteen are, and so on, because those jobs may block
+too. The first loop that turns out to be free takes the rest. Bodies that have already started
+cannot move, so a step that has once blocked for half a second gets a separate loop for each body.
+"""
 
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,5 +1,20 @@
 """Worker processes for plain functions that compute for a long time. They run in parallel, and are
 killed with everything that they have started when they are cancelled.
+
+A worker imports the function by name, and exchanges only bytes and log records with the node. The
+timeout starts after the import. A worker exits after 10 idle minutes. Each worker has a parent that
+cleans up after it (``worker_guard``).
+
+**Why our own pool.** ``trio-parallel`` kills only the worker, and its workers cannot use
+``multiprocessing``. ``ProcessPoolExecutor`` cannot cancel a running job, and one dead worker breaks
+the pool. A cleanup thread would not survive a crash, and killing the process group would miss
+programs that start their own session.
+
+**Costs.** The pool uses four private names of the standard library:
+``subprocess._args_from_interpreter_flags``, ``resource_tracker._resource_tracker``,
+``forkserver._forkserver`` and ``_inheriting``. Run ``tests/steps/test_processes.py`` for each new
+Python version. If a spared program starts a daemon during a later attempt of the same worker, the
+daemon counts as part of that attempt.
 """
 
 import math

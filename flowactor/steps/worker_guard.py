@@ -10,6 +10,9 @@ On Linux it adopts orphans, and so also finds programs that have left its proces
 
 Arguments: the descriptors of the lifeline, the jobs, the reports and the resource tracker of
 ``multiprocessing``, followed by the entries of ``sys.path``.
+
+macOS does not list children, so there the guard kills its whole process group if an attempt is in
+progress, and otherwise only the worker.
 """
 
 import ctypes

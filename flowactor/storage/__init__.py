@@ -27,7 +27,15 @@ To stop: ``LogWriter.close``, ``StateStore.cancel_snapshot``, close the state's 
 
 The event loop never blocks on storage: blocking calls run in a ``Worker``. ``faults.py`` translates
 errors of SQLite to ``StorageError``. ``docs/internals/packages/storage.md`` has the guarantees and
-the reasons.
+the limits.
+
+**Why SQLite.** It needs no server, recovers from interrupted writes, makes runs searchable, and
+works with standard tools. A custom log file would be somewhat faster, but batching narrows the gap
+under load. Unlike ``sqlite3``, ``apsw`` has explicit transactions, precise error codes, and virtual
+file systems in Python, which let simulations run the real storage code.
+
+**Costs.** ``apsw`` is a compiled dependency. Each statement is expensive in Python, so rows are few
+and large. Syncs block, so each file needs a background thread.
 """
 
 from typing import TYPE_CHECKING

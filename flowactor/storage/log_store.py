@@ -9,6 +9,22 @@ event loop returns it.
 
 Rows that a snapshot or a compaction makes superfluous are marked as *doomed* in one small
 transaction, and deleted in slices, so that commits never wait for long.
+
+Next to a spinning event loop, one statement took 5.5 ms and three took 10 ms. The worker therefore
+lowers ``sys.setswitchinterval`` from 5 ms to 0.5 ms, which reduces the first figure to 0.96 ms.
+
+A dropped group leaves a record of its next generation, term, vote and last entry. If the node
+rejoins the group, it neither reuses a file name nor votes twice in a term.
+
+**Rejected alternatives.**
+
+- *Deleting obsolete rows in one transaction.* A million rows would block every group on the node
+  for more than a second.
+- *Deleting slices without a sync.* ``wal_check.py`` can tell a torn tail from damage only because
+  each transaction follows a sync.
+- *SQLite's page checksums.* They are a VFS written in C, which would not run on the simulated disk.
+- *A second connection for checkpoints.* It would compete for the same device, and the log would
+  need shared memory.
 """
 
 from collections.abc import Iterator, Sequence

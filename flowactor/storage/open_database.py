@@ -15,6 +15,9 @@ Likewise a rollback journal, which is committed by a zeroed header, may come bac
 So before SQLite reads a journal or a WAL, it is rewritten with its own content and synced. That
 marks its pages as dirty, and the sync really writes them. The main file does not need this: pages
 that a failed sync did not write are still in the WAL or the journal, and are copied again.
+
+Rewriting the WAL only after a failed sync would not work: the failure would have to be recorded on
+the disk that has just failed.
 """
 
 import struct

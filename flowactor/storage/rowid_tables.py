@@ -8,6 +8,12 @@ The rows are copied to ``TABLE_new`` in small transactions, and temporary trigge
 writes there. One transaction then exchanges the tables, and ``TABLE_old`` is emptied in slices. So
 ``TABLE`` is complete at every moment, also in a snapshot. If the conversion is interrupted, the
 next one starts by deleting what it left behind.
+
+Released versions cannot open a converted log, so a new log starts in the old form too, and the
+conversion waits until a group has reached level 6. A rollback is impossible by then anyway.
+Converting at startup would keep a node with a long history down for minutes. A conversion needs
+space for a second copy of its table. If the disk fills up, the copy is deleted, and the node uses
+the old table until its next start.
 """
 
 from collections.abc import Callable, Sequence

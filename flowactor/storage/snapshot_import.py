@@ -9,6 +9,10 @@ A resumed transfer reads the chunks back, in order, and continues after the last
 the receipt. So it does not matter in which order a crash lost parts of the two files. The chunks
 are also written again, because a failed sync of an earlier process may have left pages in the
 kernel's cache that are not on the disk (``open_database.py``).
+
+A power cut costs at most 8 MiB of a transfer. Another leader's copy may order its pages
+differently, so its transfer starts from the beginning. No error in a transfer affects the log or
+the current state.
 """
 
 from collections.abc import Callable, Iterator

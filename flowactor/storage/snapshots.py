@@ -3,6 +3,11 @@
 SQLite's online backup copies some pages at a time, on the connection that also writes the state. A
 flush between two steps also updates the pages that are copied already. So the complete copy is the
 state as of the last flush, at exactly one log index.
+
+``VACUUM INTO`` and a backup by a reader affect the latency of commits about equally
+(``benchmarks/bench_storage.py``). But they hold a long read transaction, which stalls checkpoints
+and compaction, and they need shared memory, which the simulated disk lacks. A copy is never synced,
+because it is useless after a crash.
 """
 
 from collections.abc import Callable

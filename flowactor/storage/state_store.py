@@ -4,6 +4,10 @@
 overlay to the worker, which writes it with the applied index in one transaction (rule
 *applied_index_atomic*). So the file always has the state at exactly one index. Rows that a crash
 loses can be restored from the log, and a row that changes often is written once per flush.
+
+The file is written with ``synchronous=NORMAL``, so a request waits for one sync, that of the log,
+instead of two. In return, the log can be compacted only up to ``durable_index``, and pending rows
+must be flushed before an SQL query.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence

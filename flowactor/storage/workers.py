@@ -15,7 +15,7 @@ from flowactor.concurrency.wakeups import waker
 SWITCH_SECONDS_MAX: Final = 0.0005
 """How long a busy event loop can delay a worker that needs the interpreter's lock after a sync.
 Python's default of 5 ms would be added to every commit under load
-(docs/internals/packages/storage.md).
+(see ``writer``).
 """
 
 T = TypeVar("T")

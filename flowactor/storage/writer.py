@@ -1,4 +1,16 @@
-"""Group commit: all writes that arrive during one sync share the next one."""
+"""Group commit: all writes that arrive during one sync share the next one.
+
+The actors of all groups call ``LogWriter.submit`` in the event loop. A worker thread takes
+everything that is waiting, and writes it with one transaction and one sync (``log_store``). The
+event loop then calls each write's callback, in order. Only after that does Raft acknowledge an
+entry, or count this node's copy of it.
+
+A sync blocks, so it needs a thread. One thread with a queue takes 0.4 to 0.75 of the time of a
+``to_thread.run_sync`` for each write, and keeps the order. Syncing in the event loop gave no clear
+gain.
+
+The path of a step, 9 of 20. Next: ``machine.machine``.
+"""
 
 from collections import deque
 from collections.abc import Callable
@@ -21,7 +33,7 @@ _Loaded = tuple[int, tuple[Entry, ...]]
 
 
 class Turn(AbstractContextManager[None], Protocol):
-    """A stretch of work of the event loop; see ``actors.turn``."""
+    """A stretch of work of the event loop; see ``concurrency.turn``."""
 
     def then(self, work: Callable[[], None]) -> None:
         """Call ``work`` at its end."""

@@ -1,4 +1,17 @@
-"""A store in S3, Google Cloud Storage or Azure, through the optional package obstore."""
+"""A store in S3, Google Cloud Storage or Azure, through the optional package obstore.
+
+obstore starts threads at its first request, and a forked child would wait for them forever. So
+``open_store`` does no I/O and does not import obstore, which makes it safe at module level in a
+server that forks its workers. The child of a process that has already used object storage gets a
+``ConfigurationError``.
+
+Credentials come from the environment or from the URL, and must never reach a log or a history.
+
+- Messages use ``Store.where``, which has only the scheme, the bucket and the prefix. A malformed
+  URL is never repeated.
+- A server's error may quote the signed request, so only its status and error code are kept.
+- obstore's exception is not attached as the cause or the context of ours.
+"""
 
 import os
 import re

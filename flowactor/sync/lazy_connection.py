@@ -2,6 +2,14 @@
 
 Programs call it at module level, in every web worker and management command, and many of these
 processes never send a request. So the client is imported only when it is first used.
+
+Creating a client does nothing, so you can create it at module level. The first request starts a
+thread with an event loop (the bridge) and connects. If that fails, the next request tries again.
+Any number of threads can share the connection.
+
+A fork copies the client, but not its thread. The child drops its copy of the socket without
+disturbing the parent, and reconnects on its next request. The client of a shared node does the
+same. The client of any other ``Node`` raises ``CallerError`` in a child.
 """
 
 from datetime import timedelta

@@ -1,4 +1,18 @@
-"""Sends requests from threads without an event loop."""
+"""Sends requests from threads without an event loop.
+
+Most modules of this package are generated from the modules of the same name in
+``flowactor.client``: run ``python -m tests.sync.generate`` after changing those. Code that must run
+in the connection's event loop, such as a retry loop, belongs in a module that is not converted,
+such as ``client.calls.results``, and is called through ``RequestSender.run``.
+
+Encoding, decoding and users' classes run in the caller's thread. ``KeyboardInterrupt`` ends the
+wait and cancels the request.
+
+**Rejected alternatives.**
+
+- *Wrappers created at run time.* Type checkers and editors would see neither arguments nor results.
+- *A second implementation over blocking sockets.* Retries, sessions and failover would exist twice.
+"""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,4 +1,14 @@
-"""Decides whether a test may skip time, in a simulation or with a real node."""
+"""Decides whether a test may skip time, in a simulation or with a real node.
+
+Simulating a month of idle heartbeats would take an hour, so a simulated ``sleep`` skips time when
+nothing is happening. That means that no entry was applied, no step ran and no inbox had items for
+0.3 s, and that no fault had an effect for 5 s. All wall clocks and log clocks then jump to the next
+timer. Trio's clock does not jump, so heartbeats, leases and connections notice nothing. Only timers
+are skipped: a step or a test that sleeps is simulated heartbeat by heartbeat.
+
+Advancing Trio's clock instead would expire every lease and depose every leader. Skipping never
+passes over a timer, a retry, a run's timeout, a planned fault, or a fault's consequences.
+"""
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.machine.replies import RunStatus

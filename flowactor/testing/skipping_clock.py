@@ -1,4 +1,17 @@
-"""``skipping_time``: real nodes and real steps, with a clock that a test can move forward."""
+"""``skipping_time``: real nodes and real steps, with a clock that a test can move forward.
+
+It installs a *redirection* (``node.redirection``). Each node consults it when it starts, so a node
+at module level is redirected too. Log time never goes back, so the node gets a temporary directory.
+
+Clients and workers consult ``client/connection/redirection.py``, and get a transport that only
+dials that node. A blocking client reconnects when a block begins or ends. An async client that was
+connected before the block refuses requests during it.
+
+A skip runs in the node's event loop. It waits until the node is idle, advances the wall clock and
+the log clock of every group to the next timer, and repeats. The monotonic clock is left alone,
+because ticks and leases depend on it. Client sessions expire during a long skip, and clients then
+open new ones as usual.
+"""
 
 import logging
 import math

@@ -1,9 +1,9 @@
 """The WebSocket opening handshake. trio-websocket performs it on a stream that is then taken back.
 
 trio-websocket handles HTTP upgrades well, but its frames are expensive: a reader task and a channel
-operation per message (docs/internals/packages/transport.md has the figures). It therefore sees the
-stream only up to the blank line that ends the HTTP head. It then ends as if the other side had hung
-up, and ``websocket_frames`` handles the rest of the stream. Only its public API is used.
+operation per message. It therefore sees the stream only up to the blank line that ends the HTTP
+head. It then ends as if the other side had hung up, and ``websocket_frames`` handles the rest of
+the stream. Only its public API is used.
 """
 
 from collections.abc import AsyncIterator

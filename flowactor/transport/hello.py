@@ -9,6 +9,10 @@ With a shared secret, each reply contains a proof: a keyed hash over both hellos
 ``challenge`` is new on every connection. The secret itself is never sent, and a proof is valid for
 one connection only. This keeps strangers out. It does not protect against an attacker who modifies
 traffic; use TLS for that.
+
+The protocol version is the first field, so even incompatible versions can report their difference.
+Until the exchange is complete, a connection is limited to ``HELLO_BYTES_MAX`` per frame and
+``CONNECT_TIMEOUT_SECONDS``. No setting of a node uses the shared secret.
 """
 
 import hmac

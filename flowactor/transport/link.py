@@ -2,6 +2,9 @@
 
 Independent of consensus and actors. Queued messages survive a broken connection. Messages in a
 frame that was being sent are lost; senders that need an answer send them again.
+
+At the end of a turn, ``Outbox.flush`` writes directly to the socket if it is free, and leaves the
+rest to the pump.
 """
 
 from collections import deque

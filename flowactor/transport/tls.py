@@ -1,8 +1,14 @@
-"""TLS below the WebSockets: who has no certificate gets nothing but the end of the handshake.
+"""TLS below the WebSockets. A peer without a certificate gets no further than the handshake.
 
 ``Tls`` performs the handshakes, and ends the slowest ones if there are too many. ``TlsStream`` is
 the encrypted stream. While a cluster changes to TLS, both sides may still be plain: the first byte
 of a connection tells which it is.
+
+Only TLS 1.3 is used, without session resumption. A connection counts towards the node's limit only
+after its handshake. Each send and receive checks that the peer's certificate has not expired or
+been revoked, and silent connections are checked every 2 seconds. Any authority in ``ca.crt`` is
+trusted, even if it is not a root. Removing one closes all connections, so that they are verified
+again.
 """
 
 import ssl

@@ -7,6 +7,16 @@ languages can use any WebSocket library.
 A client must mask each frame with an unpredictable key (5.3), so that the author of a payload
 cannot choose the bytes that a proxy sees (10.3). The caller supplies that key. A key of zero leaves
 the payload unchanged, and costs neither side any time.
+
+Nodes connect to each other directly and use a zero key, because masking would be the largest cost
+of replicating a large frame. That deviates from the standard, so use TLS if there is an HTTP proxy
+between nodes.
+
+**Why our own frames.** trio-websocket needs a task and a channel for each connection, and masks
+frames byte by byte. With both sides on one core, a round trip of 100 bytes took 324 µs there and
+114 µs here, and a frame of 64 KiB about 570 µs there and 85 µs here. In return, this code must
+handle hostile input, so it checks sizes before buffering and is tested against trio-websocket and
+wsproto.
 """
 
 from functools import cache

@@ -3,6 +3,11 @@
 A form has one of three modes. ``fields`` has a control for each value. ``json`` takes the JSON of
 the HTTP API. ``untyped`` is the fallback if no node can tell the types, and takes the JSON of the
 command line.
+
+The dashboard never imports the app. It sends ``ReadCallType`` to a node that has the code, which
+answers with a schema and converts the JSON. A hash of the form's random token and its values is the
+id of the update or signal, and the default id of a new run, so a repeated post has no second
+effect.
 """
 
 import json

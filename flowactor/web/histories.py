@@ -2,6 +2,10 @@
 
 Long histories are remembered, and the next request reads only their new events. They are remembered
 for each account separately, because accounts may see different values.
+
+A history in which a missing key hid values is forgotten. For a closed run, the position of every
+page is remembered too, so later pages can be fetched directly. Only ``GetHistory`` is used, which
+older nodes answer too.
 """
 
 from collections.abc import Sequence

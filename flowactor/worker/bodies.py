@@ -4,6 +4,23 @@ A body belongs to a step, not to a connection. Each owner that waits for it has 
 gets its outcome. Usually there is one claim. There is none while the run changes
 its owner, and there are two while the old owner has not noticed the change. A body without a claim
 is cancelled after a lease.
+
+When an owner stops waiting, it sends ``Stop``. That cancels the body if the step has ended or the
+attempt has timed out. After a change of owner, a move to another group or a lost connection, the
+body only loses the claim. An outdated owner cannot cancel a body that a later attempt has claimed.
+
+**Adoption.** Beats list the keys of the bodies and results that the worker holds, and a repeated
+attempt goes straight to the holder. If that information was outdated, the worker answers
+``Unknown``, and the attempt is offered as usual. Results are held for a lease, up to 64 MiB,
+because their owner may die before it has recorded them. A first attempt never adopts anything,
+because a held key then belongs to an earlier use of the same run id.
+
+``may_hold`` decides what can be adopted. It excludes bodies that have failed, were cancelled, or
+have sent to a stream. Checkpoints need no such rule: the body waits until each one is committed,
+and the worker sends unanswered requests again to the next owner.
+
+Adoption saves work, but correctness does not depend on it. If a new owner has not yet heard of a
+body, it starts the step again.
 """
 
 import math

@@ -1,4 +1,9 @@
-"""The connections of a worker: one to every node, which it finds by asking any of them."""
+"""The connections of a worker: one to every node, which it finds by asking any of them.
+
+The worker's own thread sends a ``Beat`` to each node every second, or four times in a short lease.
+An idle worker sends only every third one, which keeps large fleets cheap for the nodes.
+``cluster.workers.connected`` explains the leases.
+"""
 
 import logging
 import sys

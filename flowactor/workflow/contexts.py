@@ -2,6 +2,11 @@
 
 Clients and steps keep the context in a context variable. Workflow code keeps it in the running
 task, or in the scheduler for code that has no task, so nothing can leak in from the node.
+
+A caller's context is stored inside the encoded arguments (``codec.payloads.context_envelope``). It
+therefore reaches children, forks, queues and continued runs without a field in any record. Code
+that compares or hashes arguments must call ``without_context`` first. A step gets the context of
+its task through ``StepCall``; it is not recorded again, since a replay reproduces it.
 """
 
 from collections.abc import Iterator, Mapping

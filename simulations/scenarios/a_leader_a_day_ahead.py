@@ -4,7 +4,7 @@ Other runs continue, so the leader stamps batches. The run must still sleep for 
 clocks of the other 2 nodes do not confirm that a day has passed.
 
 Protects: one wrong wall clock fires no timer early.
-Source: docs/internals/decisions/0010-log-time.md.
+Source: flowactor/cluster/group/log_clock.py.
 """
 
 from typing import Final

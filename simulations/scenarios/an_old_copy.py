@@ -6,7 +6,7 @@ acknowledged entries. But node 3 has heard of marks that the copy lacks.
 
 Protects: a voter needs its latest data directory; an older copy is refused.
 Source: hashicorp/raft#661, a forgotten vote;
-docs/internals/decisions/0019-an-old-copy-is-refused.md.
+flowactor/cluster/peers/disk_marks.py.
 """
 
 from flowactor.simulation.faults import Crash, OldCopy

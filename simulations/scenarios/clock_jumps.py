@@ -5,7 +5,7 @@ a majority of the clocks is an hour ahead, log time follows: timers fire that mu
 sessions that were idle for so long expire. No lease is lost, because leases are counted in ticks.
 
 Protects: time in replicated state comes only from the log.
-Source: docs/internals/decisions/0010-log-time.md.
+Source: flowactor/cluster/group/log_clock.py.
 """
 
 from flowactor.simulation.faults import ClockJump, Crash

@@ -4,7 +4,7 @@ Node 3 has voted and helped to commit entries. It restarts with an empty disk. I
 as before, a majority without the committed entries could form.
 
 Protects: a voter is bound to its disk; a known node with an empty disk is refused.
-Source: hashicorp/raft#661, a forgotten vote; docs/internals/decisions/0011-a-voter-is-its-disk.md.
+Source: hashicorp/raft#661, a forgotten vote; flowactor/cluster/bootstrap.py.
 """
 
 from flowactor.simulation.faults import Crash, Wipe

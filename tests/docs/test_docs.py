@@ -52,11 +52,11 @@ def test_links_of_the_page_lead_somewhere(page):
 
 
 def test_the_index_lists_every_page():
-    """Each page is in a table of ``docs/index.md``, from which the site makes its sidebar. Design
-    pages and decision records have their own lists.
+    """Each page is in a table of ``docs/index.md``, from which the site makes its sidebar. The
+    architecture page lists the design pages.
     """
     listed = re.findall(r"^\| \[[^\]]+\]\(([^)]+)\)", (DOCS / "index.md").read_text(), re.MULTILINE)
-    pages = [*DOCS.glob("*.md"), *DOCS.glob("*/*.md"), DOCS / "internals/decisions/index.md"]
+    pages = [*DOCS.glob("*.md"), *DOCS.glob("*/*.md")]
     assert {*listed, "index.md"} == {page.relative_to(DOCS).as_posix() for page in pages}
 
 

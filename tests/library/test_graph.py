@@ -518,7 +518,7 @@ def test_texts_in_pictures_are_escaped():
 
 def test_the_library_uses_public_names_only():
     """Whatever the library imports from flowactor, users can import as ``fa``. The exceptions
-    are those of ``docs/internals/packages/library.md``.
+    are those of the docstring of ``flowactor.library``.
     """
     private = {}
     for path in FOLDER.rglob("*.py"):

@@ -153,7 +153,7 @@ def test_unchanged_state_writes_no_rows(group):
 
 
 def test_an_unknown_operation_stops_the_group_loudly():
-    """A newer record fails to decode and is never skipped (``principles.md``, D15)."""
+    """A newer record fails to decode and is never skipped."""
     for operation in (records.encode_plain((9999, 1)), records.encode_plain("text")):
         with pytest.raises(MalformedDataError):
             decode_batch(encode_batch(0, [operation]))

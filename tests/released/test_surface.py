@@ -42,7 +42,7 @@ WARM_BY_DEFAULT = (
     "breaks programs: flowactor.workflow has another default for 'standby': 'warm', and it was"
     " 'hot'"
 )
-"""An intended difference (decision 0028). Runs have the same histories and results."""
+"""An intended difference (decision 28). Runs have the same histories and results."""
 RUN_QUERY = "breaks programs: flowactor.RunHandle.query "
 """The released method did nothing but raise ``WorkflowMisuse``. Older runs still get that error."""
 PROBLEM_KINDS = "breaks programs: flowactor.Problem.kind "

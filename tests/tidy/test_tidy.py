@@ -11,7 +11,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import cache
-from itertools import chain
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import Any
 
@@ -343,13 +343,13 @@ def test_scenario_ids_are_recognized():
 @pytest.mark.long
 def test_cited_invariants_and_principles_are_defined():
     """Each numbered invariant has a row in the simulator's design page, and each numbered principle
-    has a paragraph in ``principles.md``.
+    has one in ``architecture.md``.
     """
     table = (ROOT / "docs/internals/packages/simulation.md").read_text()
-    principles = (ROOT / "docs/internals/principles.md").read_text()
+    principles = (ROOT / "docs/internals/architecture.md").read_text()
     defined = {
         *", ".join(re.findall(r"^\| (I\d[^|]*) \|", table, re.MULTILINE)).split(", "),
-        *re.findall(r"^\*\*(D\d+) ", principles, re.MULTILINE),
+        *re.findall(r"^\| (D\d+) ", principles, re.MULTILINE),
     }
     cited = {
         each: path for path, text in texts() for each in re.findall(r"\b(?:I\d+|D\d\d?)\b", text)
@@ -358,23 +358,34 @@ def test_cited_invariants_and_principles_are_defined():
     assert {each: path for each, path in cited.items() if each not in defined} == {}
 
 
-def test_each_package_has_a_design_page():
-    """A reader finds ``docs/internals/packages/<package>.md`` for every public package."""
-    packages = [path.parent.name for path in (ROOT / "flowactor").glob("[a-z]*/__init__.py")]
-    missing = [
-        name
-        for name in sorted(packages)
-        if not (ROOT / f"docs/internals/packages/{name}.md").exists()
-    ]
+def test_the_architecture_page_lists_each_package():
+    """Each public package has a link to its design page, or to its docstring."""
+    page = (ROOT / "docs/internals/architecture.md").read_text()
+    listed = re.findall(r"\((?:packages/|\.\./\.\./flowactor/)(\w+)(?:\.md|/__init__\.py)\)", page)
+    packages = {path.parent.name for path in (ROOT / "flowactor").glob("[a-z]*/__init__.py")}
     assert packages
-    assert missing == []
+    assert packages - {*listed} == set()
+
+
+def test_the_modules_on_the_path_of_a_step_name_each_other():
+    """Each of their docstrings leads to the module that the architecture page lists next."""
+    page = (ROOT / "docs/internals/architecture.md").read_text()
+    modules = re.findall(r"^\| \d+ \| \[`(\S+)\.py`", page, re.MULTILINE)
+    assert len(modules) == 20
+    for number, (module, following) in enumerate(pairwise(modules), 1):
+        pointer = f"{number} of 20. Next: ``{following.replace('/', '.')}``"
+        assert pointer in (ROOT / f"flowactor/{module}.py").read_text()
 
 
 def test_decisions_are_numbered_without_gaps():
-    """Decision records are numbered 0001, 0002, ... and each is listed in their index."""
-    records = sorted(path.name for path in (ROOT / "docs/internals/decisions").glob("[0-9]*.md"))
-    assert [name[:4] for name in records] == [
-        f"{number:04}" for number in range(1, len(records) + 1)
-    ]
-    index = (ROOT / "docs/internals/decisions/index.md").read_text()
-    assert [name for name in records if name not in index] == []
+    """No number is skipped or used twice."""
+    page = (ROOT / "docs/internals/decisions.md").read_text()
+    numbers = sorted(map(int, re.findall(r"^\| (\d+) \|", page, re.MULTILINE)))
+    assert numbers == list(range(1, len(numbers) + 1))
+
+
+def test_the_source_cites_only_pages_that_exist():
+    """A docstring that sends its reader to the manual names a file that is there."""
+    cited = {page for _, text in texts() for page in re.findall(r"\bdocs/[\w/-]+\.md", text)}
+    assert cited
+    assert {page for page in cited if not (ROOT / page).exists()} == set()

@@ -1,4 +1,14 @@
-"""``node``: runs a node of a cluster until it is stopped."""
+"""``node``: runs a node of a cluster until it is stopped.
+
+1. The hash seed is fixed, if necessary by restarting the same command line.
+2. ``python -O`` is refused. The app is imported; an error is reported in one line with file and
+   line number.
+3. ``Node`` is entered. The ready line on stdout tells supervisors, tests and the demo the address.
+4. SIGTERM or Ctrl-C ends the node cleanly. A second signal, or one before the node serves, cancels
+   it at once.
+
+A node never reloads or daemonizes itself, because process managers do that better.
+"""
 
 import gc
 import importlib

@@ -3,6 +3,9 @@
 It starts three nodes and some orders on each, then kills the node that owns most of them. The other
 nodes continue its runs until every order has ended. Then the killed node is restarted and catches
 up, and everything is counted.
+
+The demo has no overall time limit, so it also works on a slow machine. If a node crashes, or
+nothing progresses for three minutes, a watchdog ends it and reports the state of each node.
 """
 
 import os

@@ -1,4 +1,9 @@
-"""``dev``: supervises a node process, and replaces it when the app's source files change."""
+"""``dev``: supervises a node process, and replaces it when the app's source files change.
+
+Reloading modules in place would leave old classes behind. Changed files are compiled before the
+node is stopped, so a syntax error does not interrupt running steps. The child has its own session,
+so Ctrl-C reaches it only once.
+"""
 
 import json
 import os

@@ -9,6 +9,9 @@
 If a node reports that it cannot reach the rest of the cluster, the channel connects to another
 node. New requests then use the new connection, while outstanding requests stay on the old one.
 Resending is safe: changes carry a session and a sequence number, and reads change nothing.
+
+A connection for each request would cost three round trips, and nothing could be batched. A client
+stays with the cluster of the first node that answered, and rejects nodes of any other cluster.
 """
 
 import random

@@ -9,6 +9,20 @@ nothing and do not delay reads on the same connection.
 
 This module also creates the tracing span of a request, and has a fast path for variable writes from
 a client in the node's own process (``DirectChange``).
+
+Each attempt gets a third of the call's deadline. If a node is unavailable or silent, the request
+moves to the next address. ``outcome_unknown`` is false for reads, and whenever no attempt can have
+entered the log. If an earlier attempt may have been applied, the outcome stays unknown even if a
+later attempt is refused.
+
+**Rejected alternatives.**
+
+- *Retries in the channel.* The channel only resends after a broken connection. Other retries are
+  decided above it, once for both kinds of channel.
+- *Sending requests to the leader.* Clients would have to follow elections. Any node forwards
+  requests, so one address is enough.
+
+The path of a step, 1 of 20. Next: ``cluster.api.router``.
 """
 
 import math

@@ -3,6 +3,15 @@
 Every change carries a session id and a sequence number. The cluster keeps the reply until the
 client confirms, with ``acknowledged``, that it will not resend the change. An abandoned change also
 counts as acknowledged: it is never resent, and the cluster refuses late duplicates.
+
+At most ``SESSION_REPLIES_MAX`` sequence numbers are in use, because the cluster keeps that many
+replies. Requests to the management group use a separate session, so they do not depend on any other
+group.
+
+A session that has been idle for half its expiry time is replaced before the next change. If a
+session turns out to have expired on the first attempt, nothing was applied, and the change is sent
+in a new session. Only a node that installed a snapshot during the attempt cannot be sure of that,
+and reports an unknown outcome.
 """
 
 import trio

@@ -3,6 +3,29 @@
 ``fork_point`` chooses where the fork leaves that history, and ``fork_request`` builds the request.
 The fork keeps the activations before that point. Anything the code is waiting for at that point
 keeps its later outcome if it succeeded, and is started again otherwise.
+
+A node replays the plan, and one operation writes it as the new run's history, so that history must
+fit into one operation. Until the ``Forked`` event, the code sees the original run's ids, so that
+recorded values match.
+
+**Why a plan.** A fork may belong to a different group than its origin, and must survive the
+origin's deletion. Choosing the fork point in the client lets us improve that choice without
+changing replicated rules.
+
+From level 6, histories record what a safe fork needs. Without it, a fork could ship a refunded
+order, return an outdated child's result, or apply an update twice:
+
+- A saga adds ``MarkUndo`` when its compensations begin and end. A fork is refused if these marks
+  leave no safe point. Replaying could not find the compensations, because the code has often
+  changed by then.
+- A fork and its descendants record the run that they repeat (``Rerun``). A child is replaced only
+  if the original started it after the fork point, so ids that guard one-time work stay effective.
+- The plan includes the answers of earlier updates, because the original run may be deleted.
+- ``RunStarted`` includes the scheduled time of a scheduled run.
+
+**Costs.** Runs that started below level 6 have no marks, so their default fork is refused if they
+may have run compensations. Older clients plan forks by the old rules. Nodes remove the marks and
+the scheduled time from exports for these clients, and restore the time in their forks.
 """
 
 import logging

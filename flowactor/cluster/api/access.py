@@ -3,6 +3,9 @@
 Each node checks the requests of its own clients. It then passes them on, with no trace of the
 account: so roles never reach a log, and other nodes need not know them. A request only says whether
 its caller may see encrypted values.
+
+Only a certificate with the role ``node`` can relay requests. ``type_rights`` restricts an account
+to its workflow types, and ``built_in_rights`` has the role of each built-in workflow.
 """
 
 from collections.abc import Callable

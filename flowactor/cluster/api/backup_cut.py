@@ -4,6 +4,20 @@ The instant lies after the last leader has reported the end of its log, and befo
 is released. Each leader then confirms that its log did not grow in between, and that it was the
 real leader all that time. So the cut has every entry that was committed at that instant, and no
 entry that was appended later. No clock is involved: the hold only makes a confirmation likely.
+
+**Why.** Runs in different groups exchange messages, and hash slots move between groups. Copies from
+different moments can lose a message, or drop a new one as a duplicate. One instant is what a power
+cut leaves, so no feature needs its own rule for backups. Nothing is written to a log for the cut,
+so it also works while an upgraded cluster is held at its old level. Nodes need credentials for the
+store only if they take scheduled backups.
+
+**Rejected alternatives.** Markers that travel with the messages, as in the Chandy-Lamport
+algorithm, need no pause. But they would have to follow every path between groups, including steps
+that call other groups through a client. A cut by log time depends on the clocks of the leaders.
+
+**Costs.** Writes pause for a round trip, and for at most 250 ms. If a leader is more than about 200
+ms of round trip away from the client's node, a busy cluster may find no cut. Each leader needs free
+disk space for one copy of its state. Every backup is a full one.
 """
 
 from collections.abc import Awaitable, Callable, Mapping

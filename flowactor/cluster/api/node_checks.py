@@ -2,6 +2,9 @@
 
 Both checks compare a replica with what its group had committed when the check began. A healthy
 replica gets there in a moment however busy the group is, whereas its lag in entries is never zero.
+
+``/ready`` uses a read barrier on this node's replicas, and ``/safe-to-stop`` asks the other voters
+for their applied index. Both run only on request, and do not wake a quiet group.
 """
 
 from collections.abc import Callable, Iterator, Mapping

@@ -3,6 +3,15 @@
 A workflow id or variable belongs to a slot, and a slot to a group. If this node has a replica of
 the group, it answers the request itself, otherwise it relays it to a node that has one. Requests
 about the cluster go to the management group, which has a replica on every node.
+
+A request is relayed at most twice: to a node that has a replica of the group, and from there to a
+node that has the workflow's code. When a hash slot has moved, the old group answers ``WrongGroup``.
+The router then repeats the request at the new group, with the same session and sequence number.
+
+A global table of runs would also tell where a run is. But it would grow with the number of runs, on
+a single leader, whereas the slot table has a fixed size.
+
+The path of a step, 2 of 20. Next: ``cluster.service.runs``.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping

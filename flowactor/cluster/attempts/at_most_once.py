@@ -4,6 +4,13 @@ The record is the first report of the attempt, an empty ``ReportProgress``. It i
 attempt has its slots, so a step that was still waiting for them survives a change of its owner. An
 owner that has lost the run cannot commit the record, and therefore never starts the body. Once the
 record is committed, only the actor that proposed it may start the body, and only once.
+
+**Why.** Some effects must never happen twice, and have no idempotency key. An error such as a
+broken connection does not prove that nothing happened. Treating every scheduled step as started
+would save the commit, but a restart would then fail steps that were only waiting.
+
+**Costs.** Each such step takes one more commit. If a node dies between the record and the body, the
+outcome is reported as unknown although nothing happened.
 """
 
 from typing import Final

@@ -1,10 +1,33 @@
 """Flight recorder: notes which user code is at work, in memory that outlives the process.
 
 If the process dies, the next one finds these notes. It reports the runs that may have caused the
-death to their groups, which count the reports and park a run that keeps killing processes
-(``docs/internals/decisions/0020``).
+death to their groups, which count the reports and park a run that keeps killing processes.
 
 The notes need no sync: the kernel keeps them when a process dies. They cost a few bytes per call.
+
+Each suspect gets points (``machine.ownership``), and is parked at 12 points without an ``Advance``
+in between:
+
+- Workflow code or an async step that was *running* gets 4. Because of the GIL, this is rarely more
+  than one. Worker threads then get 1.
+- Otherwise, code in worker threads gets 4, because one of them probably killed the process. A crash
+  counts half if unsuspected threads were also running.
+- Otherwise, async steps that were *waiting* get 1. The process was probably killed from outside.
+
+Threads cannot be told apart, so after two crashes the suspects take turns (``crash_isolation``).
+Until the report is applied, the node does not replay suspected workflow code. A run that is parked
+this way is never replayed, even for a query.
+
+**Why.** A step that crashes in C or exhausts memory is retried on the next node, so one run could
+keep a whole cluster down. Equal blame for all active code would park every long step after three
+external kills. A parent process could not tell which run was responsible, and a process for all
+user code would be too slow.
+
+**Costs.** The notes add a little CPU time to each step, and a 256 KiB file. A step in a thread
+survives only 2 external kills in a row, and a waiting async step 11. More than three processes may
+die if a run fails over before the crashed node has reported.
+
+**Reconsider if** Python runs without the GIL.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,5 +1,14 @@
-"""Proposes what the step bodies of one run report. Each attempt has one report in progress, and
-what comes meanwhile makes up the next one.
+"""Proposes what the step bodies of one run report: heartbeats, stream values and checkpoints.
+
+Each attempt has one ``ReportProgress`` in flight, and whatever the body reports meanwhile makes up
+the next one, so batches grow with the load. The attempt's outcome waits for its last report.
+``machine.interaction.heartbeats`` decides whether a report is accepted.
+
+A result needs no operation of its own: the run's actor passes it to the next activation as the
+event ``StepCompleted``, and that activation's ``Advance`` records it. A failure is proposed as
+``FailAttempt``, and the result of a paused run's step as ``KeepResult``.
+
+The path of a step, 19 of 20. Next: ``machine.steps``.
 """
 
 from collections.abc import Callable, Hashable

@@ -2,6 +2,16 @@
 
 A body runs on the owner, after the activation that scheduled it is committed. It may run again
 elsewhere (at least once), unless the step is at-most-once; its outcome is recorded once.
+
+An attempt first waits for step slots, and then checks that it is still due, because the run may
+have changed in the meantime. A step with a label is lent to a worker instead (``cluster.workers``).
+If slots are free and there is nothing else to wait for, such as a timeout or a heartbeat,
+``direct_attempt`` takes a shortcut that needs no task.
+
+The owner enforces the timeouts of a running attempt, including ``schedule_to_close``. The state
+machine cannot do that, because only the owner knows whether a result is already on its way.
+
+The path of a step, 17 of 20. Next: ``steps.executor``.
 """
 
 import math

@@ -4,6 +4,16 @@ All input of the group passes through its mailbox and is handled in ``process``:
 becomes Raft events, one step of the core, and the effects of that step. The visible state (the
 machine and the applied index) changes only there, between two checkpoints, so every task on the
 event loop sees a consistent state.
+
+A follower forwards operations to the leader, and the leader adds them to its next log entry. Every
+node applies committed entries to its state machine, gives the replies to the requests that wait on
+this node, and passes the notices on to the actors of the runs.
+
+Installing a snapshot replaces ``GroupActor.machine`` and ``.state``, so do not keep references to
+them. The skipped entries produce no notices. Instead, actors check their state (``resync``), and
+pending requests are proposed again.
+
+The path of a step, 5 of 20. Next: ``cluster.group.batching``.
 """
 
 from collections.abc import Callable, Sequence

@@ -4,6 +4,14 @@ An entry costs each node a message, a disk sync and several wake-ups, however fe
 contains. ``NextEntry`` collects the operations for the leader's next entry, ``BatchStamps`` gives
 each entry its log time, and ``DeferredEntries`` lets urgent messages leave before an entry is
 applied.
+
+Operations that arrive while an entry is in flight share the next entry. Batches therefore grow with
+the load, and a single request never waits for a timer. After a large entry with forwarded
+operations, the leader also *lingers* briefly, because most operations have a successor. The price
+is that under load an operation may wait up to ``HELD_SECONDS_MAX`` for the previous entry, plus
+``LINGER_SECONDS_MAX``. Batching on followers too gave no clear gain.
+
+The path of a step, 6 of 20. Next: ``cluster.group.raft_driver``.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,4 +1,9 @@
-"""Log compaction: when a group deletes old log entries, and up to which index."""
+"""Log compaction: when a group deletes old log entries, and up to which index.
+
+Each node removes log entries beyond ``LOG_ENTRIES_MAX`` or ``LOG_BYTES_MAX``, provided that its
+durable state includes them. It keeps up to ``LOG_HELD_TIMES_MAX`` times as much while a live
+follower needs it. A follower that is further behind gets a snapshot.
+"""
 
 from collections.abc import Iterable
 

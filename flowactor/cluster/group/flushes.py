@@ -3,6 +3,8 @@
 A flush costs by the pages that it touches, and most of them are touched by the next one again. So
 flushes are rare. Whoever reads the file with SQL asks for one, and they are frequent while somebody
 waits for news in it.
+
+The price is a higher tail latency of steps during a flush.
 """
 
 from collections.abc import Callable

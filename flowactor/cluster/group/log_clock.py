@@ -2,7 +2,26 @@
 
 It starts from the stamp of the last committed batch and advances with this node's monotonic clock.
 It never goes back and never stops. Wall clocks can only move it forward, and only to a time that a
-majority of them has reached (``docs/internals/decisions/0010``).
+majority of them has reached.
+
+While voters change, both sets need such a majority. A voter without a recent report counts as
+behind all others, which can delay timers but never fires them early. A request for a session
+carries its log time, and is refused if the session would have expired, so a jump cannot cause
+changes to be applied twice.
+
+**Why.** A wall clock can be wrong by years. If the leader's clock decided alone, it could fire all
+timers at once or hold them all back, and a node cannot tell that its own clock is wrong. With a
+majority, a minority of wrong clocks has no effect. After an outage or a suspend, log time catches
+up.
+
+**Costs.**
+
+- A jump is permanent. If a majority of the clocks was ahead, ``fa.now()`` stays ahead after they
+  are corrected.
+- A timer that is set while log time is behind fires early when log time catches up. This can happen
+  just after all machines were suspended, or after an outage if one voter is down and another's
+  clock is far behind.
+- An outage counts towards the expiry of client sessions and towards ``replace_after_seconds``.
 """
 
 from collections.abc import Callable

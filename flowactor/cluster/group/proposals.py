@@ -3,6 +3,19 @@
 The leader sends no replies. A request completes when this node's own machine applies the operation,
 so clients of this node read their own writes. Any loss on the way is repaired by proposing the same
 bytes again; sessions make duplicates harmless (rule *proposal_once*).
+
+**Why.** If the leader sent the answers, it would have to track remote requests, and a leader change
+could lose the answer to a committed operation. Every node computes every answer anyway. Clients
+also read their own writes, because the node that answered has applied them.
+
+**Costs.** Every operation must be safe to resend, so it carries a session and sequence, an epoch
+and position, an attempt, or a term. Followers learn of a commit one message later than the leader.
+To shorten that delay, the leader notifies forwarding nodes immediately (``ShareCommit``).
+
+Deadlines are checked once per tick, because a cancel scope for each request would cost more than
+the request itself.
+
+The path of a step, 4 of 20. Next: ``cluster.group.actor``.
 """
 
 from collections.abc import Collection, Iterable

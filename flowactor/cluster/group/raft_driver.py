@@ -4,6 +4,8 @@ The docstring of ``flowactor/raft/__init__.py`` lists the driver's duties and th
 are sent at once. The write goes to the log's thread, and its completion comes back through the
 group's mailbox as ``WritePersisted``. Until then the core holds back replies that depend on it, so
 nothing is acknowledged before it is durable, whichever finishes first.
+
+The path of a step, 7 of 20. Next: ``raft.core``.
 """
 
 from collections.abc import Callable, Sequence

@@ -6,6 +6,17 @@ are sent, so memory holds only what is in flight: at most one window for each of
 The receiver names the offset to start from, and reports its progress after each chunk. If messages
 are lost, the sender notices the silence and offers the copy again, and the receiver again names its
 offset. So a lost message, a broken connection and a restarted receiver are all handled alike.
+
+A transfer without progress for ``SNAPSHOT_PATIENCE_SECONDS`` is abandoned. Chunks are small and
+rate-limited, so they do not delay heartbeats.
+
+**Rejected alternatives.**
+
+- *Letting the receiver request each snapshot chunk.* Every chunk would take a round trip, and the
+  receiver does not know the leader's load.
+- *A separate snapshot for each receiver.* Copying the state is the leader's main cost.
+- *A second connection for snapshots.* It would share the same network link, and small chunks
+  already protect heartbeats.
 """
 
 from collections import deque

@@ -6,6 +6,13 @@ connects, learns whether it is still a member, and hangs up.
 A connection sends all queued messages in one frame, drops the oldest beyond its limit, and
 reconnects forever with back-off. It never blocks anything else: a failure only loses messages,
 from which every protocol above recovers (rule *transport_error_is_local*).
+
+**Why only one side dials.** If both nodes connected, they would have to agree on which connection
+to keep. The usual rules for that lose messages or flap.
+
+**Costs.** A node whose firewall allows only outgoing connections must have the lowest id. The
+listener cannot replace a dead connection until the other side notices, which TCP's user timeout
+bounds.
 """
 
 from collections.abc import Callable, Mapping

@@ -15,6 +15,15 @@ the same way, so only the node itself ever reports an old copy.
 The peers that know the latest mark may be down when an old copy starts, and others let it in. So
 each new mark is sent together with all known marks of other nodes. A node that finds a mark of its
 own there which it has never had stops too. Nodes of level 1 have no marks and are always accepted.
+
+**Why marks.** A copy has the same directory id as the original. Terms and commit indexes cannot
+reveal it either, because a follower that was merely down also has lower ones. The random word
+distinguishes two copies that have both continued from the same point. A copy that is refused must
+stop for good, because each restart would raise its count until it was accepted.
+
+**Costs.** A busy node needs one extra sync every 10 seconds, and one for each mark that it
+receives. A copy that is newer than the last mark is not detected. Closing that gap would take an
+extra sync for every commit.
 """
 
 from collections.abc import Callable

@@ -6,6 +6,29 @@ to those that request them. Any other message counts as a heartbeat too.
 
 When a node falls silent, loses its connection or comes back, the affected groups wake up and decide
 for themselves. The detector decides nothing: a false alarm only costs some wake-ups.
+
+An owner's lease counts from its last message, so runs fail over as fast as in a busy group.
+Election timeouts start when the group wakes up, so a slow leader is not deposed. A group stays
+awake for longer than a lease after any work, and every change in who monitors whom counts as work,
+so monitoring begins in time. A removed member whose node is alive keeps the leader awake, because
+its replica may still be on its way.
+
+**Why.** Most groups are idle, and their ticks would be the main cost of an idle node. Merging their
+heartbeats into one message would not save the ticks. Waiting for the next request would reveal a
+dead leader, but not a dead owner. Replicated node leases would make every group depend on one
+group.
+
+**Costs.**
+
+- Replacing a leader that goes silent without closing its connection takes up to 1.75 s, instead of
+  1 s in an awake group.
+- Going quiet and waking up take two rounds of messages. On an overloaded machine, false alarms keep
+  groups awake.
+- A hung node is not noticed while no group depends on it.
+- If the detector misses a failure, nothing else finds a dead owner. The simulator therefore checks
+  quiet groups independently (``checks/consensus/quiescence.py``).
+
+**Reconsider if** clusters grow beyond a few hundred nodes.
 """
 
 import math

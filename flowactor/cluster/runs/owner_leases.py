@@ -6,6 +6,13 @@ Silence is counted in the leader's own ticks, so clocks of different nodes are n
 idle group, heartbeats keep the count correct. In a quiet group, which has no ticks and no
 heartbeats, the failure detector provides the count (rules *leader_waits_a_lease_before_reassigning*
 and *failure_detected_on_idle_cluster*). A false verdict is safe, as epochs fence the old owner.
+
+**Rejected alternatives.**
+
+- *Heartbeats for each run.* Monitoring nodes instead means that ten thousand idle runs cost no
+  messages.
+- *Asking a silent node before reassigning its runs.* The answer could be outdated on arrival.
+  Epochs make a wrong guess safe.
 """
 
 from collections.abc import Callable

@@ -11,6 +11,10 @@ new owner can replay a short history at once, so a node becomes a standby only i
 open. A sample of runs is followed from the start, to detect nondeterminism in short runs too. A run
 that passes large values stays young for longer: it is slow because of these values, and every
 standby would decode and encode all of them again.
+
+The price is that nondeterminism in short runs is found later; ``standby="hot"`` finds it
+immediately. A node that gets a query for a young run replays it, so queries do not depend on the
+owner.
 """
 
 from collections.abc import Callable

@@ -15,6 +15,19 @@ If the owner's code does not match the history, the owner parks the run. Every o
 replays it, and asks to become the owner if its own code matches. A process never asks for a run
 that has diverged in it, so a run cannot be passed back and forth between the same processes. A
 value that cannot be opened counts as such a mismatch, until the keys of the process change.
+
+**One activation at a time.** Pipelining would let a run make more than one activation per commit.
+Waiting needs fewer log entries under load, and is easier to reason about: the interpreter is at
+most one activation ahead of the log, and queries see only committed state. Throughput therefore
+comes from many concurrent runs.
+
+**Recovery by replay.** Reverting a bad edit should be enough to continue its runs. A hash of the
+source would miss changes in libraries and settings, and resuming runs whenever a node starts could
+send them to bad code again. Trying only newly started nodes would miss a run that the last old node
+parks. A replay cannot check the stored state of a keyed actor, so each process takes over such an
+actor once, and parks it again if the message still fails.
+
+The path of a step, 12 of 20. Next: ``cluster.user_code.hosted_run``.
 """
 
 from collections.abc import Callable, Sequence

@@ -3,7 +3,18 @@
 An activation runs inside a Trio task of the node. If the code entered one of Trio's cancel scopes
 and then waited for something durable, the scope would stay open in the node's task. So Trio is made
 to believe that this thread runs no task. Everything that needs one then raises before it changes
-anything, and the interpreter explains the error (``docs/internals/decisions``, 0012).
+anything, and the interpreter explains the error.
+
+**Why.** The workflow scheduler can refuse a foreign ``await``, but it never sees a cancel scope.
+``with trio.move_on_after(1): await fa.sleep(3)`` would leave a scope open in the calling task while
+the run waits, and corrupt that task's state. A surrounding scope would detect this only afterwards,
+without the line. Searching the source for ``trio`` would miss helpers and libraries.
+
+**Costs.** This relies on Trio's private ``GLOBAL_RUN_CONTEXT``. If a release moves it, flowactor
+refuses to start. Code that is called during an activation, such as a ``logging`` handler, cannot
+use Trio either.
+
+**Reconsider if** Trio offers a public way to leave a task.
 """
 
 from collections.abc import Callable

@@ -13,6 +13,18 @@ When many updaters do that at once, all but one of them lose and must retry. So 
 their reads one at a time, and a turn lasts until the variable has a new version. Turns only avoid
 wasted writes. The state machine still compares the version of every write, so it is always safe to
 admit another updater. The actor does that when a turn takes too long.
+
+- The function raises, or the caller is cancelled: the client sends ``EndVariableUpdate``, and the
+  next updater proceeds at once.
+- The updater is slow or dead: its turn expires after ``UPDATE_TURN_SECONDS``, unless its write is
+  being committed. Each further expiry admits twice as many updaters, until one of them writes.
+- A client has many updates of one variable: it queues them itself and has only one request in the
+  node's queue, so clients alternate.
+- An updater has waited for most of its attempt's timeout: it gets the value without a turn.
+- Updates arrive at several nodes: each node has one updater at a time, so an update costs at most
+  about one write for each node.
+- The node is below level 6, or the client is older: the client reads and retries without taking
+  turns.
 """
 
 from collections.abc import Callable, Collection

@@ -3,7 +3,7 @@
 Each criterion is a *source*: a part of an index that yields the start time and run id of its
 matches. If one source is short, its runs are looked up in the others. Otherwise SQLite merges the
 sources, which are all sorted by start time. Neither plan reads the rows of ``runs``, which would
-take thirty times as long (``docs/internals/decisions/0026``).
+take thirty times as long.
 
 To add a criterion, append a field to ``Criteria``, and add a source to ``_sources`` or a condition
 to ``_run_conditions``.

@@ -2,7 +2,30 @@
 
 The runs with the same type and status form a *cell*, and the file stores the size of each cell. A
 list takes the first matches of each selected cell from ``cell_search``, and reads only the runs
-that it returns (``docs/internals/decisions/0026``).
+that it returns.
+
+SQL triggers maintain the size of each cell, and the tables ``parents`` and ``errors``, which are
+derived from encoded columns. None of this is replicated state, so it needs no level, covers old
+data, and stays correct when an older version writes to the file.
+
+**Why.** A list and its total should cost about the same for any number of runs. SQLite counts by
+scanning, cannot know which tenant is small, and an index for every combination of filters would
+slow down every write.
+
+**Costs.**
+
+- Ids can be searched only by prefix, and the results are ordered by id.
+- Matches of a search or a time range are counted by scanning. A page stops at 1,000 per group, but
+  ``Selection.count`` does not.
+- A range with few matches scans the index of its attribute. Broad filters that have few runs in
+  common each scan theirs.
+- The index of attributes has no types, so the bounds of a range decide how values are compared.
+- In a search string, new criteria begin with ``@``, as in ``@parent=``. A plain name already
+  searches for an attribute, and a search that drives a bulk action must not match more runs after
+  an upgrade.
+- While a hash slot moves, ``list`` may count its runs twice or not at all. A selection detects this
+  and retries.
+- The first start on an older data directory reads all runs to build the indexes.
 """
 
 import json

@@ -1,4 +1,11 @@
-"""Turns the stored values in an answer into what its caller may see."""
+"""Turns the stored values in an answer into what its caller may see.
+
+The client's node sets ``Request.hides_values`` for an account with the role ``reader``, and the
+flag travels with a relayed request. Views then have ``{"$sealed": "k1"}`` in place of each
+encrypted value, and errors keep only their type. Requests that ask for nothing but values get
+``Forbidden``. A reader may still wait for a run: ``Ended.withheld`` then tells the client why it
+has no result.
+"""
 
 from functools import lru_cache
 from typing import Final, TypeVar

@@ -1,4 +1,15 @@
-"""Handles the basic requests: sessions, starts, signals, controls, queries and results."""
+"""Handles the basic requests: sessions, starts, signals, controls, queries and results.
+
+Everything that needs the user's code happens here, before the log. The state machine must give the
+same result on nodes that lack that code, so it treats arguments as opaque bytes. ``start``
+therefore finds the workflow's definition, or relays the request to a node that has it, and checks
+the arguments against the type hints. ``RequestContext.change`` then encrypts the values if the node
+has keys, proposes the operation, and waits for its reply.
+
+A read waits for ``RequestContext.barrier``, and is then served from this node's own state.
+
+The path of a step, 3 of 20. Next: ``cluster.group.proposals``.
+"""
 
 from functools import partial
 from typing import Final

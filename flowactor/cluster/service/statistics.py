@@ -3,6 +3,24 @@
 Nothing is stored for this purpose. SQLite counts ranges of the indexes that lists use, one *cell*
 (the runs of a type and status) at a time. The cost grows with the runs in the period, not with the
 runs before it.
+
+Errors are grouped by their type alone, because messages may be encrypted. Counts are exact, but
+durations cover at most the newest 1,000 completed runs of a type.
+
+**Why.** Counters in memory would be lost in a restart and would differ between nodes. Replicated
+counters would add writes to every run, would have to move with hash slots, and would know nothing
+about runs from before the upgrade. Counting stored runs has none of these problems, and each figure
+agrees with the list that it links to. Durations are limited because sorting 100,000 of them takes
+longer than the whole page may.
+
+**Costs.**
+
+- The time grows with the number of runs in the period, and lists wait meanwhile. A group that needs
+  more than three seconds is reported as missing.
+- Deleted runs no longer count. The page warns about the retention of the apps and of the newest
+  runs, but cannot know about runs that were deleted by hand or had their own retention.
+- While a hash slot moves, counting reads every run of the period, and the slot's runs may be
+  counted twice or not at all. The page says so.
 """
 
 import json

@@ -1,4 +1,13 @@
-"""The interpreter of one run on the workflow side. Turns requests into answers."""
+"""The interpreter of one run on the workflow side. Turns the engine's requests into answers.
+
+Workflow code may block, loop or exit, so it runs outside the engine's thread (see the docstring of
+this package). The run's actor sends the events of an activation, and gets back the ``Advance``,
+already encoded. Encrypted values are opened here before the interpreter gets them, and the values
+in the ``Advance`` are sealed here, so the interpreter sees only plain values and the log only
+sealed ones.
+
+The path of a step, 13 of 20. Next: ``workflow.engine.interpreter``.
+"""
 
 from collections.abc import Generator, Iterable, Iterator
 from typing import Final, assert_never

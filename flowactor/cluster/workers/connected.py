@@ -2,6 +2,22 @@
 
 Nothing here is replicated. The log only sees the outcomes of attempts, as it does for local bodies.
 ``workers.offers`` decides who gets an attempt, and ``workers.loans`` follows it from there.
+
+**Leases.** A node gives up on a worker a lease after the last message that it *received*. The
+worker gives up on a node a lease after it *sent* the last beat that was answered, which is never
+later. So a worker that is merely cut off has cancelled a body before the next attempt starts. A
+closed connection fails the attempts at once, and a frozen worker cancels only when it wakes up. In
+those two cases, attempts can overlap.
+
+**Why.** A task queue in the log would cost a commit for each assignment and each lease, and would
+need new rules for fencing. The epoch and the attempt number already ensure that one outcome counts.
+Without adoption, every deploy of the nodes would restart all remote work. Running workflow code on
+workers too would cost a round trip for each activation, and would send histories over the network.
+
+**Costs.** Every worker needs a connection to every node. The order of waiting steps is exact only
+within one node, and their waiting times start again when the owner changes. Waiting runs stay in
+memory. The history shows a new attempt for each adoption, and does not say which worker ran a step.
+A step that has sent to a stream cannot be adopted.
 """
 
 import math

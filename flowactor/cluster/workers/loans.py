@@ -2,6 +2,15 @@
 
 To ``StepRunner``, a ``Loan`` is both the slots of the attempt and its executor. Everything else is
 the same as for a local body, so the epoch and the attempt number also fence the results of workers.
+
+A waiting attempt is a task of its run's actor. It takes no step slot on the node, and stays out of
+the flight recorder, because a remote body cannot crash the node. Only the owner knows that an
+attempt is waiting, so other nodes relay ``DescribeRun`` to it.
+
+The node enforces all time limits, so a worker in another language does not have to. A Python worker
+also enforces ``start_to_close`` itself. That gives the error a traceback, and lets an adopted body
+keep its original limit. The node therefore waits half a second longer. While the process of a step
+with ``process=True`` starts, the worker reports ``is_preparing``, and the node's timers do not run.
 """
 
 import math

@@ -6,6 +6,11 @@ its oldest attempt that fits, or withdraws the offer. A new attempt causes one o
 waiting, ``widen`` asks more and more workers, so a busy or frozen worker delays nothing for long.
 
 This module does no I/O and reads no clock. Times are the seconds of the node's event loop.
+
+The first offer goes to the suitable worker that this node has loaded least. A node has at most as
+many open offers at a worker as that worker has slots, so a backlog stays on the node. Offers for
+several slots are withdrawn when their queue is empty, because collecting those slots holds up all
+later offers.
 """
 
 from collections import Counter, OrderedDict

@@ -20,6 +20,19 @@ A member of a union is ``[label, type, whether its values are annotated with tha
 
 A class is ``[kind, name, fields, other names, removed names]``. ``fields`` maps names to types, or
 the members of an enum to their numbers. Large descriptions are compressed.
+
+A description also lists *risks*, such as a field that is a descriptor. The writer reads such a
+value back once, and refuses it unless writing it again gives the same bytes.
+
+**Costs.** A value with classes grows by some 50 to 500 bytes. Older nodes, workers and clients
+cannot decode a description, so it is removed on the way to them. A value whose classes have changed
+is read by the slower reference decoder until it is written again.
+
+**Rejected alternatives.** A type name on every enum member, ``Decimal`` and tuple would cost time
+and space for each row of a large value, and could be removed only by parsing it. A registry of
+descriptions in the cluster would make values smaller, but a value in an export, a blob or a client
+would not be readable by itself. Guessing a rename from the types of two fields would sometimes be
+wrong.
 """
 
 import collections

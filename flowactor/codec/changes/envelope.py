@@ -6,6 +6,9 @@ value. A context envelope goes around this one.
 
 It has the shape of an annotation (``payloads.forms``), so code that knows no types sees only the
 value. Older versions cannot decode it with types, so ``without_descriptions`` removes it for them.
+
+Digests and replays compare values without their descriptions. A node adds its own description to
+arguments that arrive without one.
 """
 
 from typing import Any, Final

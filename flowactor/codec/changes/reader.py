@@ -6,6 +6,9 @@ decoded, ``_Part`` compares the two types and rewrites one level of the wire for
 
 A value from before level 7 has no description. Its fields can still follow a rename, because their
 names are in the value.
+
+If workflow code cannot read a described value, the codec marks the scheduler, and the interpreter
+discards the activation. So the run is parked even if its code catches the error.
 """
 
 import collections

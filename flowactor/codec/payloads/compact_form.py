@@ -10,6 +10,19 @@ It differs from the exact form (see ``payloads.forms``) in three ways:
 
 Any part of a compact payload may still have the exact form. Every release can read the first two
 differences. Short models can be expanded for older readers without knowing any types.
+
+**Why.** Steps account for most of the encoding in a run. Their payloads are never hashed, and are
+compared only in replays, which ignore the form. Other payloads are compared by their bytes, or come
+from clients, which do not know the level of a group. Leaving them alone means that repeated starts,
+ids and compare-and-set work across versions without any new rule.
+
+A model without its class name would be smaller, but views could not show its ``"$type"``, and a
+node without the class could not convert it for an older client.
+
+**Costs.** There are three forms. The input of a run with a large dict costs more than twice as much
+as a step's argument, and is stored again when it is passed to the first step, because the bytes
+differ. Nodes parse and convert results and histories for older clients. Clients below level 6 can
+show a NumPy array only as raw JSON.
 """
 
 import re

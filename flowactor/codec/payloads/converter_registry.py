@@ -3,6 +3,11 @@
 The wire form of a converted object is ``27([class name, undefined, {"$value": stored}])``, whatever
 its type hint is. No other value has this form, so a reader never has to guess whether a converter
 wrote it. A reader without the converter can still show it as JSON.
+
+Converters belong to the process, not to an ``App``, because clients and the processes of steps
+encode values without an app. To keep that safe, a class can have only one converter, and built-in
+formats cannot be replaced. Any cache of hooks or generated code must be cleared in
+``use_new_converters``.
 """
 
 import functools

@@ -4,6 +4,16 @@ The form of the first release loses parts of some values: the zone of a ``dateti
 ``dict``, fields that are no parameters. The exact form annotates such a value instead of replacing
 its first form: ``27([type name, first form, rest])``. Without annotations both forms are the same
 bytes. So the first form of any payload is found without knowing its types.
+
+``first_form`` removes the annotations. It is used:
+
+- for runs that started below level 3, so that their replays produce the same bytes;
+- for older groups and clients, which cannot read annotations. A value without a first form, such as
+  a Pydantic model, is refused;
+- for the digest of a run's arguments, so that a repeated start matches in either form;
+- for commands that differ from their history (``comparable``). ``Interpreter.reread`` first
+  re-encodes the recorded value with the current classes, so a class may gain or lose a field with a
+  default while runs are open.
 """
 
 import operator

@@ -4,6 +4,30 @@ A node decodes such a value once before it accepts it, inside ``from_caller``. B
 that could run code of an undeclared class, or expand a few bytes to many objects, the decoder calls
 a function of this module, which refuses the value. Outside ``from_caller`` these functions do
 nothing, so recorded values are read as they were when they were written.
+
+The decoder refuses to run a constructor, validator, default factory, property, ``__hash__`` or
+``_missing_`` of an undeclared class, and to look up a name through a property or a lazy import. A
+refusal counts even if another member of a union would fit, because the run would try the first
+member. Clients send an object of an undeclared class in the annotated form, which is rebuilt
+without its constructor.
+
+The arguments of starts, signals and updates are exempt. They need the operator role, and an
+operator can run constructors through a variable or an imported history anyway. Queries are never
+exempt, and neither are promises, which anyone with a token may resolve.
+
+**Why.** A value without a type hint names its own class, so anyone allowed to send a query could
+run the constructor of any imported dataclass. Refusing all undeclared classes would break programs
+without type hints. Trusting the app's modules would expose helpers with side effects, and building
+objects from JSON without their constructor would silently skip validation.
+
+**Costs.** For queries and promises, you must declare classes with constructors or validators that
+arrive as JSON, and objects that need their own code, such as set elements whose ``__hash__`` calls
+a method. For older clients, also declare classes with attrs validators or with attributes that are
+not fields.
+
+An operator can bypass the rule through an imported history or a cluster variable, which count as
+recorded values. Released versions stored objects that only their constructor can rebuild, and a
+forged value is indistinguishable from these.
 """
 
 import collections

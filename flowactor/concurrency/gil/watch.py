@@ -9,6 +9,19 @@ users' code. Each line, and each of its own wake-ups, records a *sample*. If two
 apart, the thread of the first one has held the GIL in between. That is called a *hold*.
 
 A process that gets no CPU time has such gaps too, and nobody is blamed for them (``starvation``).
+
+At its next function call or loop iteration, that thread pauses for half the length of the hold, up
+to 250 ms. A thread without holds never pauses. The program's other threads are not watched, so a
+step can be blamed for their holds. With holds of 100 ms, other runs wait 0.3 to 1.2 s until the
+thread is found, and up to 2 s if many such steps start at once. Debugger and coverage hooks stay in
+place, but on Python 3.11 a thread that has such a hook does not pause.
+
+**Rejected alternatives.** Pausing or tracing all user code would slow down innocent steps. Giving
+up leadership would not help the node's own runs, and many steps cannot move to a process because
+they share objects with their program.
+
+**Costs.** Such code takes at least 1.5 times as long, even on an idle node. A single long call
+still blocks the node.
 """
 
 import logging

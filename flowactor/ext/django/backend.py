@@ -1,4 +1,9 @@
-"""The backend for ``django.tasks``. The id of a task's result is the workflow id of its run."""
+"""The backend for ``django.tasks``. The id of a task's result is the workflow id of its run.
+
+``get_result`` searches the outbox before the cluster, because the relay deletes a row only after
+the run exists. This module and ``jobs`` need Django 6, so nothing imports them unless a project
+uses tasks.
+"""
 
 import django
 

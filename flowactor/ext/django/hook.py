@@ -1,4 +1,8 @@
-"""Gives each attempt of a step its own database connections, as Django does for a request."""
+"""Gives each attempt of a step its own database connections, as Django does for a request.
+
+A worker process unpickles the hooks before it imports a step, and the hook uses that moment to call
+``django.setup()``.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Iterator

@@ -1,4 +1,7 @@
-"""The statements on the bookkeeping tables of one database. They bypass the project's routers."""
+"""The statements on the bookkeeping tables of one database. They bypass the project's routers.
+
+Django imports the package before it can load models, so this module imports them on first use.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack

@@ -4,6 +4,15 @@ A relay may die after it has delivered a row and before it has removed it. Repea
 for a limited time: a start is recognized for as long as its run is retained, and a signal for 24
 hours. So the relay first notes the time in the row, and never repeats a delivery that the cluster
 may have forgotten.
+
+A row is started with the default policy of ``client.start``. ``attach`` would silently drop a start
+whose id belongs to a run with another input, whereas the default leaves the conflict visible in the
+table. A row that is too old to repeat stays with an error, and an operator decides. A cluster that
+remembered the ids of deleted runs would need a new replicated table, and that table would need a
+time limit as well.
+
+To learn a run's retention period, the relay creates a delayed run of the same call,
+``outbox-probe-KEY``, and deletes it before it begins.
 """
 
 import math

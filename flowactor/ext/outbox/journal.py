@@ -7,6 +7,10 @@ each row stands, without any clock:
 - ``last <= counter``: the backup has the delivery.
 - ``counter < first``: it does not.
 - Otherwise it was taken during the batch, and the row is like one whose relay has died.
+
+A restored cluster could instead repeat the rows since the time of its backup, with a margin for
+clocks. But once the backup is a day old, it no longer recognizes the signals within that margin.
+``tests/ext/outbox/model.py`` runs the relay through crashes and restores.
 """
 
 from collections.abc import Sequence

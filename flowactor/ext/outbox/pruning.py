@@ -1,4 +1,8 @@
-"""Deletes the rows of ``once`` that no run can need any more."""
+"""Deletes the rows of ``once`` that no run can need any more.
+
+It asks the cluster about each old row's run, and about a fork that has taken over its workflow id,
+because age alone does not show that a step will never run again.
+"""
 
 from typing import Any, Final
 

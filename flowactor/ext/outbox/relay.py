@@ -1,4 +1,10 @@
-"""The relay: a scheduled step that looks after the bookkeeping tables of one database."""
+"""The relay: a scheduled step that looks after the bookkeeping tables of one database.
+
+Its schedule is marked as polling (``Schedule.is_polling``), so simulations leave it out, and time
+skipping runs it once for each skip. A schedule that fires every five seconds would add 17,280 runs
+to each simulated or skipped day, and each would query a real database. A simulation therefore does
+not follow a start from one run through the outbox to another.
+"""
 
 import math
 from collections.abc import Sequence

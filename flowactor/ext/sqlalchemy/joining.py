@@ -3,6 +3,9 @@
 A session can choose its connections in many ways. It is offered the step's connection wherever that
 is equivalent to its choice. Every other connection on which it then really begins a transaction is
 allowed only to read.
+
+``after_commit`` is held back until the real commit, for which an attribute of ``session.dispatch``
+has to be replaced.
 """
 
 import inspect

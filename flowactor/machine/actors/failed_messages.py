@@ -4,6 +4,17 @@ A failed message is stored until an operator redelivers or discards it. Nothing 
 even the deletion of its actor. These rows use no memory, so their number is not limited. Instead,
 the work per log entry is limited: a request for all messages of an actor handles the first batches
 immediately, and the ``Sweeper`` handles the rest.
+
+A redelivered message gets a new number, so that its steps and children do not collide with the
+first delivery. Redelivery fills at most half of the inbox.
+
+**Why.** These messages have no caller to receive the error. Retrying or parking would let one bad
+message block all later ones. A limit would either stop the actor or drop messages during the very
+incident that they are kept for.
+
+**Costs.** Ignored failures fill the disk, and keep a deleted actor from expiring. To erase all of
+an actor's data, discard its failed messages too. A redelivery repeats the steps that completed
+before the error.
 """
 
 from collections import Counter

@@ -6,6 +6,11 @@ uses no memory on any node.
 A *deleted* actor has a ``closed_ns`` until it writes state again, and does not appear in lists. It
 expires after it has been idle for as long as update answers are kept, unless it has failed
 messages.
+
+An actor is a run because runs already have owners, inboxes, steps, children and a dashboard page.
+An idle actor keeps the status ``running``, which older clients understand. The day for which a
+deleted actor remains keeps retried updates from taking effect twice. The actors behind queues,
+schedules and debounces never expire.
 """
 
 from hashlib import blake2b

@@ -1,7 +1,17 @@
-"""Imports closed runs from a file, in batches. Since level 5; see decision record 0032.
+"""Imports closed runs from a file, in batches. Since level 5.
 
 The run appears when its last batch arrives. Until then nothing refers to its rows, so they do not
 migrate with their hash slot. They are deleted if the next batch does not arrive in time.
+
+Each batch says how many rows precede it, and a batch that is out of sequence is ignored.
+
+**Why.** An open run has timers, messages and children, and is still running elsewhere. A fork can
+continue an imported run without those. The sequence rule handles retries, concurrent clients and
+moved hash slots alike, and readers need no "importing" status. The run id must stay because it
+seeds ``fa.random()`` and the ids of children.
+
+**Costs.** All groups must be available, because each is checked for the run id. The check is not a
+lock, so two edited copies with different workflow ids could pass it at the same moment.
 """
 
 from collections.abc import Sequence

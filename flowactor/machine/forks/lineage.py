@@ -1,4 +1,8 @@
-"""The ancestry of runs: the origins of forks, and earlier runs of a workflow id. Since level 4."""
+"""The ancestry of runs: the origins of forks, and earlier runs of a workflow id. Since level 4.
+
+The table ``workflows`` maps each id to its current run. When a start or a fork reuses the id, the
+earlier run moves to ``past_runs``, so that it still migrates with its slot.
+"""
 
 from typing import Final
 

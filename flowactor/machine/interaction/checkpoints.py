@@ -3,6 +3,15 @@
 Each checkpoint is a row of its run's history, so it is exported, moved, truncated and deleted with
 that history. The rows of one step form a chain, and this table holds the end of the chain for as
 long as the step is pending.
+
+A checkpoint travels in the attempt's next ``ReportProgress``, and the call returns once that report
+is applied. Only the current attempt's reports are accepted, so a deposed owner stops at its next
+call. A separate table would need its own pages in exports and imports, and its own batched
+deletion.
+
+**Costs.** The rows stay after their step has ended, and a replay reads and skips them. Clients
+below level 6 cannot export or fork a run that has checkpoints. A fork is one operation, so it can
+inherit less than the 16 MiB that a step may record.
 """
 
 from hashlib import blake2b

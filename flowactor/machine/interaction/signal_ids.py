@@ -8,6 +8,12 @@ group is not woken for that.
 Since level 7, the idempotency keys of starts are stored in the same way. The uses of the id of a
 signal or an update are counted for ``ID_USES_SECONDS`` longer, because a message that reuses an
 expired id is another message (see ``call_identities``).
+
+A plain signal is a duplicate if the run that accepted the id is its target, or an origin of its
+target. A signal with ``start=`` is a duplicate whichever run accepted it, because its sender cannot
+know how many runs have ended since the first attempt. The limit is a time rather than a count
+because callers know how long they retry, but not how many other signals arrive. An imported run has
+no signal ids.
 """
 
 from hashlib import blake2b

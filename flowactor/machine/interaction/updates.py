@@ -1,4 +1,9 @@
-"""Updates of runs. An update is pending from its acceptance until it is answered, exactly once."""
+"""Updates of runs. An update is pending from its acceptance until it is answered, exactly once.
+
+Answers are stored as rows of the run, because answers in the client's session would be invisible to
+other clients. Holding updates in the owner's memory would save a commit, but a parked or moving run
+could not accept them.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final

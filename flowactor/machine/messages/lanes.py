@@ -3,6 +3,12 @@
 Lanes take no memory. A sweep visits each slot once per ``LANE_EXPIRY_SECONDS`` and deletes the
 lanes that have not been used for that long. It advances with the entries of the log, so it never
 wakes an idle group.
+
+A delayed ``Deliver`` must not recreate a deleted lane. It therefore carries a *stamp*: the target's
+log time and the number of the slot's last move. If the lane does not exist, the delivery is refused
+when the move differs or the time is an hour old. Every reply brings a new stamp. The leader passes
+a read barrier before it uses one, because a deposed leader may still have rows that were settled
+long ago.
 """
 
 from typing import Any, Final, NamedTuple

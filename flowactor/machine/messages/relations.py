@@ -1,4 +1,13 @@
-"""The relations of a run: its parent, its children, and the runs that wait for its end."""
+"""The relations of a run: its parent, its children, and the runs that wait for its end.
+
+A child's run id is a digest of the parent's run id and the key of the command. The child is in its
+parent's table from the ``Send`` until its start is refused or its outcome arrives. When a run ends,
+it applies ``on_parent_close`` to each child in the table. It addresses them by run id, so it never
+hits another run with the same workflow id.
+
+A request for a result replaces the requests from the sender's earlier histories, or from an actor's
+earlier messages.
+"""
 
 from operator import attrgetter
 from typing import Final, NamedTuple

@@ -13,6 +13,26 @@ groups: they have no owner, and nothing in them falls due.
 The coordinator of a move decides only once between activation and release. It proposes a transition
 only after the previous one is visible in the state of its group. Duplicates and late operations are
 harmless, because a slot remembers the number of its last move and accepts only higher ones.
+
+- **Rows** are copied in pages. Each page names the progress that precedes it, so it is valid only
+  as the next page, and any node of the source can continue the copy. The rows go directly into
+  their tables, and are hidden while their slot is ``ARRIVING``. The cost of activation therefore
+  depends only on the number of open runs.
+- **Sessions** are copied completely, after the rows. Without its reply, a request could be applied
+  twice. Without the floor, a late duplicate would look new. Merging takes the higher floor and the
+  union of the replies, so extra entries are harmless even if the move is aborted.
+- **Due times** stay the same, and fire by the log time of the serving group. The target's clock is
+  not adjusted, because its own timers would then fire early. Instead, each run remembers the
+  source's time at the freeze (``floor_ns``), and its history is never dated before that time.
+- **History rows** from another group have log index -1, so they have no position among this group's
+  events.
+
+**Rejected alternatives.**
+
+- *Importing rows into separate tables.* Activation would have to copy them all in one entry.
+- *Moving only the replies of the moved slots.* Replies would need to know their slot, and all
+  floors must be copied anyway.
+- *Evicting frozen runs from memory.* An aborted move would have to read all their rows again.
 """
 
 import enum

@@ -1,6 +1,19 @@
 """Runs that were started in a queue, and the events that they send to it. Since level 4.
 
 All events of a run travel in one lane, so the queue receives them in order and exactly once.
+
+A queued start creates the run immediately, and holds it like a delayed run. The run notifies the
+queue when it joins, begins and ends, and the queue answers with ``Admit``. ``close_run`` sends the
+last event, so no kind of ending can leak a queue slot. A full inbox never refuses these events. All
+policy is in the queue's actor (``library.queues``).
+
+**Why.** If the queue started runs later as its children, then results, cancellation, signals,
+search and validation would each need a second path for waiting runs. A queued child would also have
+two parents.
+
+**Costs.** A waiting run uses memory in the state machine, and admission takes extra messages and
+log entries. If the queue is in another group, a start returns only after the queue has heard of it,
+to preserve the order of starts.
 """
 
 from collections.abc import Mapping

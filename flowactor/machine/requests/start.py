@@ -1,4 +1,12 @@
-"""Start a run."""
+"""Starts a run: the request, and the rule that applies it on every node.
+
+The rule decides what happens if the workflow id is taken, and chooses the version and the owner.
+The node that took the request becomes the owner if it can run the type. The new run has one event
+in its inbox, ``RunStarted``, and a notice tells the owner that there is work to do. If no node has
+the code, the run is parked until one does.
+
+The path of a step, 11 of 20. Next: ``cluster.runs.run_actor``.
+"""
 
 from typing import TYPE_CHECKING, Final
 

@@ -3,6 +3,18 @@
 A deleted run disappears immediately. Its history and its other unbounded rows are deleted in
 batches, and the table ``remains`` lists the runs that still have such rows. Nothing refers to these
 rows any more, so they are never migrated.
+
+Each entry may delete as many runs as it closed, so the backlog cannot grow with the load. The
+outgoing messages of a deleted run are still delivered. Each run gets a copy of the app's retention
+period when it starts.
+
+**Why.** Deleting a run frees its id, so all replicas must agree on the moment. Batches keep a large
+backlog from stalling the group. If a new retention period applied to existing runs, one bad
+deployment could delete them all. A full ``VACUUM`` would block writes and need twice the space.
+
+**Costs.** The batch size is fixed by the level, and cannot be configured. A backlog adds 50 empty
+log entries per second. Run ids are random, so deleting a small share of the runs frees few whole
+pages.
 """
 
 from collections.abc import Callable, Container, Iterator

@@ -1,4 +1,20 @@
-"""Deletes the obsolete rows of open runs in batches. Since level 5."""
+"""Deletes the obsolete rows of open runs in batches. Since level 5.
+
+A dropped history or actor collection of more than 256 rows is hidden immediately, and deleted at
+256 rows per 20 ms. Each entry also deletes as many rows as it added, so deletion keeps up.
+
+**Why.** Retention covers only closed runs, and deleting 200,000 rows in one entry would block the
+group for over half a second. Generation numbers in keys would make actor code depend on the group's
+level. A timer for each answer would wake idle groups.
+
+**Costs.**
+
+- Hidden rows move with their hash slot. If the run ends first, they stay until it is deleted.
+- A query that overlaps the clearing of a large collection fails with ``Unavailable``, which clients
+  retry.
+- Answers from a run's first history are kept, and reminders are deleted in one entry.
+- The actors behind queues, schedules and debounces never expire.
+"""
 
 from collections.abc import Iterable
 from typing import Final

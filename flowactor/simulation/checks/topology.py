@@ -1,7 +1,7 @@
 """The topology checker: what the management log says about nodes, groups and slots, on every node.
 
 The management state is small and changes rarely, so the whole state is compared at every entry. The
-rules are described in ``docs/internals/packages/management.md``.
+rules are described in ``docs/internals/packages/placement.md``.
 """
 
 from collections.abc import Callable, Iterator

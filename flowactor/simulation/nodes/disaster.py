@@ -2,6 +2,9 @@
 
 The original cluster first recovers and passes all its usual checks. Then its machines are gone. One
 backup from the fault phase is restored onto a new machine, and two more join it.
+
+A backup from the middle of a slot move is preferred. Only the checkers of messages and slots follow
+the restored cluster, and it sees no faults.
 """
 
 from collections.abc import Sequence

@@ -6,6 +6,15 @@ simulated cluster. The simulation runs each request as a task, and then resumes 
 
 The body's thread never changes the simulation's state. It posts functions, which the simulation's
 thread calls.
+
+- An event loop posts only when it is idle, so the tasks of one body make their requests in a
+  reproducible order.
+- When a node dies, its waiting bodies get a ``BaseException``, and the simulation waits until they
+  have unwound and released their locks. When a living node cancels an attempt, a plain body keeps
+  running in virtual time, as its thread would in production.
+- If a body blocks for two real seconds while another is paused, it is assumed to wait for that
+  body's lock, and virtual time continues at the pace of real time. This is the only place where
+  real time affects a schedule.
 """
 
 import inspect

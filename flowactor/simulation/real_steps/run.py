@@ -1,5 +1,10 @@
 """Runs a scenario with real steps, and compares the outside state with that of a run without
 faults.
+
+If the requests only start runs, the reference starts them one after another on one node. It is made
+twice with different seeds, which shows which columns hold generated values. Invariants and the
+state function run after the simulation has ended, in the caller's thread. The trace digest leaves
+out the contents of log entries, which contain real ids and times.
 """
 
 from collections.abc import Callable

@@ -2,6 +2,8 @@
 
 An app lists its workflows, but not the steps that they call. So this module follows the names that
 the workflows' code refers to, without running any of it.
+
+If it finds none, no workers start, and the nodes execute every step.
 """
 
 import gc

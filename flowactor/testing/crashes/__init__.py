@@ -2,4 +2,16 @@
 
 ``observers`` report the effects of an attempt to ``effects``. A ``trial`` is one execution of the
 test, in which one attempt may die. ``verdicts`` compares the trials, and ``plugin`` runs them.
+
+No simulator is involved. The user needs to know whether a step can be cut short and run again, and
+an ordinary test already supplies the input, the signals, the mock servers and a clean database. A
+separate command would have to snapshot and restore databases.
+
+The engine has one hook for it, ``cluster/attempts/step_probe.py``. A dead attempt ends like one
+that lost its worker, so it does not count towards the retry limit, and its hooks, heartbeats and
+checkpoints behave as after a real crash. Its sibling steps keep running.
+
+Steps without observed effects are first crashed all in one trial, and one by one only if that
+fails. An async step cannot be held for an overlap, because the observers of plain drivers would
+block its event loop.
 """

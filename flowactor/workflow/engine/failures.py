@@ -2,6 +2,14 @@
 
 A failure keeps the type's name, message, arguments, fields, notes and chain of causes: everything
 that code can catch and inspect. It also keeps the traceback, for display.
+
+To raise it again, flowactor looks the type up among the modules that are already imported. If the
+type is missing or its fields do not fit, ``StepFailed`` is raised instead. Exceptions are rebuilt
+without calling ``__init__``. Replays never compare the traceback, because lines move while runs are
+open.
+
+**Why.** A workflow must be able to catch a step's error by type, perhaps in another process.
+Pickles execute code when they are loaded, and error codes would not work with ``except``.
 """
 
 import re

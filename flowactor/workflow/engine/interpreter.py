@@ -1,8 +1,29 @@
-"""The interpreter of one run: events in, commands out (see
-``docs/internals/packages/workflow.md``).
+"""The interpreter of one run: events in, commands out.
 
 Owners, standbys, queries, replay tests and the simulator all use this class. It has no access to
 nodes, logs or clocks, and never blocks.
+
+``activate`` delivers each event: it wakes the task whose step has ended or whose timer has fired,
+spawns a signal handler, or cancels the root. It then resumes ready tasks until all of them are
+waiting, and returns the commands that they issued, in order.
+
+A suspended run is just its coroutines, and a new owner rebuilds them by replaying the history. A
+replay compares everything that determines the course of a run: the kinds, keys, arguments, due
+times and outcomes of its commands. Retry policies, step timeouts and line numbers may change while
+runs are open.
+
+**Rejected alternatives.**
+
+- *Trio tasks.* Trio deliberately shuffles ready tasks, so branches would interleave differently in
+  every replay.
+- *A sandbox that re-imports modules.* It is slow, breaks C extensions and still has gaps. Instead,
+  standbys detect differences, and tests reject calls to the clock, randomness, files and the
+  network.
+- *Pickled coroutine frames.* Every new build would break them.
+- *Evaluating only the conditions that an event affects.* Nothing reveals what a condition reads,
+  and a wrong guess would leave a task waiting forever.
+
+The path of a step, 14 of 20. Next: ``workflow.steps.definition``.
 """
 
 import sys

@@ -1,4 +1,17 @@
-"""Validates the updates of a run, runs their handlers and issues their answers."""
+"""Validates the updates of a run, runs their handlers and issues their answers.
+
+The owner runs an update's validator before writing to the log, because a refused update should
+leave no trace. It runs it again right before the handler, because the run can change in between.
+Only a refusal by the second check is recorded (``AnswerUpdate.refused``), and replays read it
+instead of calling the validator.
+
+An early refusal is confirmed after a read barrier. If a previous attempt might still reach the log,
+the client records the refusal under the update's id, and whichever arrives first wins. A caller
+therefore never sees a refusal for an update that takes effect.
+
+Handlers that are still waiting when ``run`` returns are cancelled, because they could keep the run
+open forever.
+"""
 
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext

@@ -15,6 +15,11 @@ so it could not be replayed or continued on another node. A foreign cancel scope
 also stay open in whichever task of the node happens to run the code. The scheduler rejects foreign
 awaitables that reach it. The libraries reject everything else themselves, because the driver hides
 its event loop (``CallUserCode``), and this module translates their errors.
+
+After a missing await, the next call that acts on the run raises ``WorkflowMisuse``, so
+compensations and cleanup code still run. Catching that error does not prevent the failure. The hook
+in ``warnings`` ignores libraries, finalizers and log handlers, which a replay does not run at the
+same moments.
 """
 
 import contextvars

@@ -7,6 +7,18 @@ that a workflow uses are compiled a second time, with a call around everything t
 
 A function stays as it is if its source is unavailable or differs from what was compiled. For
 example, pytest rewrites ``assert`` statements.
+
+The rewrite covers loops, comprehensions, unpacking, ``pop``, f-strings and builtins such as
+``list`` and ``join``. It skips the standard library and other installed distributions. It applies
+to runs from level 3 (``SETS_IN_ORDER``), and to installed programs and the methods of stored values
+from level 6 (``SETS_IN_WHOLE_PROGRAM``).
+
+**Rejected alternatives.** An embedded node cannot fix the hash seed of a running process, and a
+fixed seed would not help with objects or ``None``. Patching bytecode would depend on the Python
+version. Recompiling all dependencies would parse much of Django or pandas at every start.
+
+**Costs.** The first ``App`` parses the workflow files, and each loop makes one extra call, which a
+debugger steps into. For code that is not covered, an embedded node can only warn.
 """
 
 import ast

@@ -1,4 +1,17 @@
-"""The interpreter of a keyed actor: it handles the messages of the inbox one after another."""
+"""The interpreter of a keyed actor: it handles the messages of the inbox one after another.
+
+Each message is interpreted like a short run, on a new object that is built from the stored rows. A
+failed handler therefore changes no state, and actors need no supervision strategies. Updates are
+validated in their turn, because the state is not known earlier. Actors have no standbys, so only
+the simulator checks them for determinism.
+
+Since level 6, ``BeginMessage`` and ``EndMessage`` record the level at which the message began. Its
+code runs under the rules of that level, also in a replay. Messages that began earlier run under the
+rules of level 4.
+
+If the object cannot be constructed or a row cannot be decoded, the message is not consumed. The
+owner records the earlier messages of the activation and then parks the actor.
+"""
 
 from collections.abc import Generator, Iterable, Sequence
 from typing import Final

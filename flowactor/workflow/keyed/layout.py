@@ -2,7 +2,9 @@
 
 From level 7 on, an actor has a row that lists the attributes of the code that handled its last
 message. Comparing that list with the current class shows what was renamed, by the rules of
-``codec.class_changes``. The row of an attribute that is gone stays, for a rollback.
+``codec.changes.classes``. The row of an attribute that is gone stays, for a rollback.
+
+A renamed ``Map`` or ``Log`` keeps its rows, because it may be too large to move in one message.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,10 @@
-"""The rows of one actor as its code sees them: read in pages as needed, then kept."""
+"""The rows of one actor as its code sees them: read in pages as needed, then kept.
+
+The workflow thread receives the first 64 rows with the request, and waits for the engine to read
+any other page (``UserCode.in_engine``). Restarting the handler instead would take quadratic time.
+If another owner has changed the rows in the meantime, the activation is refused because its
+position is stale.
+"""
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator

@@ -1,4 +1,8 @@
-"""Children: runs that another run starts, and that end with it unless it says otherwise."""
+"""Children: runs that another run starts, and that end with it unless it says otherwise.
+
+Cancelling ``execute_child`` spares a child that is to be abandoned. Otherwise cancelling the parent
+would defeat that policy.
+"""
 
 from collections.abc import Callable
 from typing import Any, Literal, TypeVar, TypeVarTuple, Unpack, overload

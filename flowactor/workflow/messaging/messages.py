@@ -1,4 +1,9 @@
-"""Sends messages from workflow code, and waits for their answers and replies."""
+"""Sends messages from workflow code, and waits for their answers and replies.
+
+``execute_child``, ``update`` and ``result`` wait for the final reply, and hear about the delivery
+only if it is refused, which saves an activation. The interpreter limits the number of unanswered
+messages, because the wait must be the same in every replay.
+"""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple

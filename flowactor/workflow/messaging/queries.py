@@ -1,8 +1,11 @@
 """Queries that workflow code sends to other runs. Since level 6.
 
 A query is a built-in step, so its answer is recorded and a replay never asks again. The node that
-owns the calling run executes it (``cluster.runs.builtin_steps``), and the queried run records
+owns the calling run executes it (``cluster.attempts.builtin_steps``), and the queried run records
 nothing.
+
+It cannot be a message between runs, because only workflow code can answer it. ``ActorRef.query`` is
+a message, and waits for its turn in the actor's inbox.
 """
 
 import copy

@@ -4,6 +4,9 @@ From level ``CHECKPOINT_POSITIONS`` on, the heartbeats of a step with checkpoint
 of each name had returned, and each checkpoint notes the heartbeat before it and a digest of its
 arguments. The counts say where a resumed loop continues. The digests reveal a body that repeats
 calls although it has read its heartbeat, such as the setup before its loop.
+
+These notes are inside the payloads, so they are recorded and encrypted together with them. Nodes
+remove them for workers below level 7.
 """
 
 import dataclasses

@@ -1,4 +1,16 @@
-"""Steps: the parts of a workflow with side effects. Their outcome is recorded once."""
+"""Steps: the parts of a workflow with side effects. Their outcome is recorded once.
+
+Inside a workflow, awaiting ``charge_card(order)`` does not call the function. ``_perform`` encodes
+the arguments, emits the command ``ScheduleStep``, and suspends the task until an event brings the
+outcome. A replay emits the same command and finds the outcome in the history. Anywhere else, a step
+is an ordinary function call; ``context.ACTIVE`` tells the two cases apart.
+
+A step is identified by the path of its task, its name, and the number of times that the task has
+used that name. Matching results by their order of arrival would break whenever two branches changed
+their relative speed.
+
+The path of a step, 15 of 20. Next: ``machine.advance``.
+"""
 
 import copy
 import functools
@@ -551,10 +563,9 @@ def step(
     Use a plain function for code that blocks, as most database and HTTP libraries do.
 
     With ``process=True``, worker processes are reused, so module globals, the environment and the
-    working directory carry over between attempts. Context variables do not. A worker is replaced if
-    it dies, if it is killed because its attempt was cancelled or timed out, or if its step leaves a
-    process running. Processes that the step starts are killed when the attempt ends, even if it
-    succeeds, so wait for them before you return.
+    working directory carry over between attempts. Context variables do not. If an attempt times
+    out, is cancelled or crashes, its worker is killed together with the programs that the attempt
+    has started. If the attempt returns or raises, those programs keep running.
 
     Args:
         function: the function, when used without parentheses.

@@ -1,4 +1,8 @@
-"""The hooks of ``App(around=)``: context managers that surround steps, runs and handlers."""
+"""The hooks of ``App(around=)``: context managers that surround steps, runs and handlers.
+
+An app with hooks keeps its own copies of the workflow definitions, which carry the hooks to the
+interpreter. Built-in actors have neither hooks nor a context.
+"""
 
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Sequence

@@ -1,4 +1,9 @@
-"""What the steps of a node share: pools of connections, clients, models."""
+"""What the steps of a node share: pools of connections, clients, models.
+
+The lifespan is entered in the loop of the async steps, because connection pools belong to one loop.
+Each additional Trio loop opens its own resources, and plain functions use the first loop's.
+Shutdown waits up to 5 s for them to close.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager

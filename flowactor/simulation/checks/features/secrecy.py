@@ -3,6 +3,10 @@
 A workload marks a value by putting ``marker(kind)`` into it. This checker searches raw bytes on
 their way to storage. It knows nothing about records or envelopes, so it also finds a value in a
 field that the engine has forgotten to encrypt.
+
+It also searches the contents of zlib streams. It sees each log entry when it is appended, each row
+at core depth, each write to a file at node depth, and each backup. With ``Sealing(encrypt=False)``
+it only counts the markers, which shows that the workload reaches all those places.
 """
 
 import re
