@@ -239,8 +239,8 @@ FIELDS_MAX: Final = 2_000_000
 WORK_MIN: Final = 300_000
 WORK_PER_ITEM: Final = 50
 WORK_MAX: Final = 8_000_000
-"""The units of work (see ``codec.input_work``) that a caller's value may cost: a fixed allowance,
-more for each of its items, and a limit for both together.
+"""The units of work (see ``codec.payloads.input_work``) that a caller's value may cost: a fixed
+allowance, more for each of its items, and a limit for both together.
 """
 NUMBER_BITS_MAX: Final = 16_384
 """A caller's integer that may be converted to a decimal, which takes quadratic time."""

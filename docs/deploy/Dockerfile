@@ -1,5 +1,6 @@
 # A node with your workflows. From the root of the repository:
 #   docker build -f docs/deploy/Dockerfile -t orders:1 .
+# This image has never been built. Try it before you rely on it.
 FROM python:3.13-slim AS build
 RUN python -m venv /srv/flowactor
 COPY pyproject.toml README.md LICENSE /src/

@@ -1,4 +1,5 @@
 # A cluster of 3 or more nodes. It needs the secret flowactor-tls: see docs/operating/deploy.md.
+# This file has never been applied to a real cluster. Try it before you rely on it.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

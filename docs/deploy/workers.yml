@@ -1,5 +1,6 @@
 # Workers for the steps with on="gpu", scaled by KEDA. They need the secret flowactor-worker-tls and
 # the cluster of kubernetes.yml: see docs/operating/deploy.md.
+# This file has never been applied to a real cluster, with or without KEDA.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -217,8 +217,9 @@ so a backup also works while these nodes keep their cluster at a lower level.
 """
 
 CONTEXTS: Final = 6
-"""From this level on, arguments may carry their caller's context (``codec.context_envelope``), and
-the digest of an input leaves it out. Runs that started at a lower level send no context.
+"""From this level on, arguments may carry their caller's context
+(``codec.payloads.context_envelope``), and the digest of an input leaves it out. Runs that started
+at a lower level send no context.
 """
 
 RUN_QUERIES: Final = 6

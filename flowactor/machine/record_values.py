@@ -1,8 +1,9 @@
 """Finds and replaces the users' values in any record.
 
-The function for each record class is derived from the marks on its fields (``codec.payload_marks``)
-when it is first needed. A ``Failure`` counts as one value. Parts of a record in which nothing
-changes are not copied, so the result is the same object if nothing changes at all.
+The function for each record class is derived from the marks on its fields
+(``codec.payloads.marks``) when it is first needed. A ``Failure`` counts as one value. Parts of a
+record in which nothing changes are not copied, so the result is the same object if nothing changes
+at all.
 """
 
 import typing

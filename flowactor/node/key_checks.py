@@ -6,7 +6,7 @@ never stop each other, which could cost the cluster its majority. Instead, a mem
 hellos of its peers that they encrypt. It then uses their key, or stores no values if it lacks it.
 It remembers that across restarts, and tells members that cannot reach the peers which encrypt.
 
-The file ``encrypted`` in the data directory is that memory, and a restored backup has it too. A
+The file ``encrypted`` marks a directory that has encrypted, and a restored backup has it too. A
 node that lacks its peers' key also reassigns its runs, and its groups drop its own operations with
 new values, which covers those that were already waiting for a leader. The file ``peer-keys`` has
 the key ids of the peers.

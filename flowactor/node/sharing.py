@@ -5,6 +5,8 @@ socket in the data directory. Every process, including the holder, is a client o
 the holder exits or dies, another process gets the lock, and the clients reconnect with the same
 sessions, so a request that they send again is still applied only once.
 
+These rules hold:
+
 1. The lock is taken before the directory is opened, and released after it is closed.
 2. A killed holder may lose the lock just before its port and its other files. It also leaves its
    socket behind, so a new holder that finds a socket retries a failed start for 2 s.

@@ -5,6 +5,8 @@ knows about ``logging``, and a test can collect events with ``list.append``. Usi
 throughout the engine would not work: it is global, reads the clock and may block, and tests would
 have to parse its messages.
 
+These rules hold:
+
 1. Events are frozen classes in a closed union, so the type checker finds any output that misses
    one.
 2. No behavior depends on an event.

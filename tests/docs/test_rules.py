@@ -8,7 +8,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 FOLDERS = ("flowactor", "simulations", "tests", "docs")
 DEFINED = re.findall(
-    r"^\|[^|]+\| `(\w+)` \|", (ROOT / "docs/internals/rules.md").read_text(), re.MULTILINE
+    r"^\| `(\w+)` \|", (ROOT / "docs/internals/rules.md").read_text(), re.MULTILINE
 )
 NAME = r"[a-z0-9]+(?:_[a-z0-9]+)+"
 CITATION = re.compile(rf"(?<![\w*])\*({NAME})\*(?![\w*])|(?:\(|# )rules?\s+({NAME})\b")

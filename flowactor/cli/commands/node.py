@@ -1,5 +1,7 @@
 """``node``: runs a node of a cluster until it is stopped.
 
+The process goes through these stages:
+
 1. The hash seed is fixed, if necessary by restarting the same command line.
 2. ``python -O`` is refused. The app is imported; an error is reported in one line with file and
    line number.

@@ -14,6 +14,8 @@ their reads one at a time, and a turn lasts until the variable has a new version
 wasted writes. The state machine still compares the version of every write, so it is always safe to
 admit another updater. The actor does that when a turn takes too long.
 
+These are the special cases:
+
 - The function raises, or the caller is cancelled: the client sends ``EndVariableUpdate``, and the
   next updater proceeds at once.
 - The updater is slow or dead: its turn expires after ``UPDATE_TURN_SECONDS``, unless its write is

@@ -1,8 +1,7 @@
 """Progress reports of running steps: heartbeat details, stream values and checkpoints.
 
-Workflow code never sees them, and only checkpoints are part of the history.
-
-Otherwise every replay would read data that it has no use for.
+Workflow code never sees them, and only checkpoints are part of the history. Otherwise every replay
+would read data that it has no use for.
 """
 
 from itertools import groupby

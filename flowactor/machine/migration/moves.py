@@ -14,6 +14,8 @@ The coordinator of a move decides only once between activation and release. It p
 only after the previous one is visible in the state of its group. Duplicates and late operations are
 harmless, because a slot remembers the number of its last move and accepts only higher ones.
 
+A move treats each kind of state differently:
+
 - **Rows** are copied in pages. Each page names the progress that precedes it, so it is valid only
   as the next page, and any node of the source can continue the copy. The rows go directly into
   their tables, and are hidden while their slot is ``ARRIVING``. The cost of activation therefore

@@ -2,9 +2,8 @@
 
 The effects of a crash are not tested here, because that requires a device that can fail.
 
-The suites do not cut the power, so a disk that passes may still lie about its syncs. A suite is a
-class because a class is inherited as a whole, whereas a missing import of a test function would go
-unnoticed.
+A suite is a class because a class is inherited as a whole, whereas a missing import of a test
+function would go unnoticed.
 """
 
 from abc import ABC, abstractmethod
